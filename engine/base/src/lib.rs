@@ -1,0 +1,1 @@
+//! What all rooms of the engine share: errors, batches, keys, time.

@@ -1,0 +1,1 @@
+//! Sources, sinks and formats: their traits, and the built-in ones.

@@ -1,0 +1,1 @@
+//! PostgreSQL: change data capture, a sink, lookups.

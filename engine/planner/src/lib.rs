@@ -1,0 +1,1 @@
+//! From SQL to a dataflow: parser, catalog, planner.

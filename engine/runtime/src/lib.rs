@@ -1,0 +1,1 @@
+//! Runs a dataflow on pinned cores: exchange, epochs, checkpoints.
