@@ -34,26 +34,16 @@
 //! The rest of this page is about how it works inside. Ring 0 (`runtime::core`) is one pinned thread a core: synchronous, no lock, no await, no allocation per row. Sources and sinks that block
 //! live on Ring 1 threads behind bounded rings. It knows no Kubernetes and no client of a foreign system.
 
-#[cfg(test)]
-mod allocation_watch;
-pub mod batch;
-pub mod catalog;
-pub mod connect;
 pub mod embed;
-pub mod error;
-pub mod format;
-pub mod functions;
-pub mod ids;
-pub mod infer;
-pub mod key;
-pub mod operators;
-pub mod plan;
-pub mod runtime;
-pub mod sql;
-pub mod time;
 
 pub use arrow;
 pub use embed::{ChangeBatch, Input, InputBatch, Pipeline, PipelineBuilder, Subscription, TryPushError};
+pub use tiderace_base::{batch, error, ids, key, time};
+pub use tiderace_connect::{connect, format, infer};
+pub use tiderace_functions::functions;
+pub use tiderace_operators::operators;
+pub use tiderace_planner::{catalog, plan, sql};
+pub use tiderace_runtime::runtime;
 
 /// The SQL parser's version must be DataFusion's own: their syntax trees are one type.
 const _: fn(sqlparser::ast::Expr) -> datafusion::sql::sqlparser::ast::Expr = |expr| expr;

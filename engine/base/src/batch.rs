@@ -148,7 +148,8 @@ pub fn rows_bytes(rows: &RecordBatch) -> usize {
 /// Approximate memory of `count` values of a column from `start` on, without a copy or an allocation. Elements of lists and texts count for
 /// these values alone.
 #[must_use]
-pub(crate) fn values_bytes(column: &dyn Array, start: usize, count: usize) -> usize {
+#[doc(hidden)]
+pub fn values_bytes(column: &dyn Array, start: usize, count: usize) -> usize {
     let between = |offsets: (usize, usize)| offsets.1 - offsets.0;
     match column.data_type() {
         DataType::Null => 0,

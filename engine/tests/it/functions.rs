@@ -8,7 +8,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringViewArray, Timestamp
 use datafusion::execution::FunctionRegistry;
 use datafusion::prelude::{SessionConfig, SessionContext};
 
-use super::*;
+use tiderace_engine::functions::*;
 
 /// Long enough not to be inlined in a view.
 const URL: &str = "https://www.nexmark.com/abo/vue/dir_three/item.htm?query=1&channel_id=1234567890123456";
@@ -38,8 +38,9 @@ fn context() -> SessionContext {
 
 /// The values of an expression over the four rows of `t`, as text; parsed by our parser, so rewrites count.
 fn values(expr: &str) -> Result<Vec<String>, String> {
-    let script = crate::sql::parse(&format!("SELECT {expr} AS x FROM t"), &Default::default()).map_err(|e| e.to_string())?;
-    let crate::sql::StatementKind::Query(query) = &script.statements[0].kind else { unreachable!() };
+    let script =
+        tiderace_engine::sql::parse(&format!("SELECT {expr} AS x FROM t"), &Default::default()).map_err(|e| e.to_string())?;
+    let tiderace_engine::sql::StatementKind::Query(query) = &script.statements[0].kind else { unreachable!() };
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let sql = query.query.to_string();
     let batches = runtime

@@ -190,7 +190,7 @@ const CASES: &[(Code, Reach)] = &[
     ),
     (Code::NoColumns, Cli(&["query", "SELECT * FROM '/dev/null'"], "")),
     (Code::OutputNotKept, Elsewhere("worker/src/plan_check.rs", "files_that_go_with_the_pod_are_a_warning")),
-    (Code::SinkPoisoned, Elsewhere("engine/src/connect/filesystem/tests.rs", "Code::SinkPoisoned")),
+    (Code::SinkPoisoned, Elsewhere("engine/connect/src/connect/filesystem/tests.rs", "Code::SinkPoisoned")),
     (Code::BadRecord, Run(concat!(file!("cut.json"), "SELECT id FROM f"))),
     (Code::BadUtf8, Run(concat!(file!("bytes.json"), "SELECT k FROM f"))),
     (Code::RecordTooLong, Run(concat!(file!("good.json", "'max-record-size' = '16 b'"), "SELECT id FROM f"))),
@@ -204,14 +204,14 @@ const CASES: &[(Code, Reach)] = &[
             "CREATE TABLE n (a INT) WITH ('connector' = 'filesystem', 'path' = '${dir}/broken.parquet', 'format' = 'parquet'); SELECT a FROM n",
         ),
     ),
-    (Code::PartialRow, Elsewhere("engine/src/format/debezium/tests.rs", "Code::PartialRow")),
-    (Code::UntoldEncoding, Elsewhere("engine/src/format/debezium/tests.rs", "Code::UntoldEncoding")),
-    (Code::StateCorrupt, Elsewhere("engine/src/key/tests.rs", "Code::StateCorrupt")),
+    (Code::PartialRow, Elsewhere("engine/connect/src/format/debezium/tests.rs", "Code::PartialRow")),
+    (Code::UntoldEncoding, Elsewhere("engine/connect/src/format/debezium/tests.rs", "Code::UntoldEncoding")),
+    (Code::StateCorrupt, Elsewhere("engine/base/src/key/tests.rs", "Code::StateCorrupt")),
     (Code::StateUnavailable, Run("SET 'state.directory' = '/proc/state'; SELECT a FROM (VALUES (1)) AS v (a)")),
     (Code::CheckpointMismatch, Elsewhere("engine/tests/it/recovery.rs", "Code::CheckpointMismatch")),
     (Code::CheckpointDamaged, Elsewhere("engine/tests/it/recovery.rs", "Code::CheckpointDamaged")),
     (Code::CheckpointFailed, Run("SET 'checkpoint.directory' = '/proc/checkpoints'; SELECT a FROM (VALUES (1)) AS v (a)")),
-    (Code::CheckpointTooLarge, Elsewhere("engine/src/runtime/checkpoint/directory.rs", "Code::CheckpointTooLarge")),
+    (Code::CheckpointTooLarge, Elsewhere("engine/runtime/src/runtime/checkpoint/directory.rs", "Code::CheckpointTooLarge")),
     (
         Code::CheckpointUnsupported,
         Run(
@@ -243,7 +243,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::WrongEpoch, Elsewhere("worker/src/serve/answer.rs", "Code::WrongEpoch")),
     (Code::BadRequest, Elsewhere("worker/src/serve/answer.rs", "Code::BadRequest")),
     (Code::Internal, Elsewhere("engine/tests/it/runtime/ending.rs", "Code::Internal")),
-    (Code::Datafusion, Elsewhere("engine/src/plan/diagnose.rs", "what_has_no_code_of_its_own_is_a_gap_of_ours")),
+    (Code::Datafusion, Elsewhere("engine/planner/src/plan/diagnose.rs", "what_has_no_code_of_its_own_is_a_gap_of_ours")),
 ];
 
 /// The codes on stderr, and all of it.

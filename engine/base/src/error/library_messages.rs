@@ -1,11 +1,11 @@
 //! What the libraries below say of types and values, in SQL's words. All their sentences that reach a user come through here: those about a
-//! plan from `plan::planner_messages`, those about a row from [`classify`](crate::operators::chain::classify).
+//! plan from `plan::planner_messages`, those about a row from `operators::chain::classify`.
 
 use super::Code;
 use super::record::{value, with_values};
 
 /// The sentence without the names of layers that it came through.
-pub(crate) fn without_layers(text: &str) -> &str {
+pub fn without_layers(text: &str) -> &str {
     const LAYERS: &[&str] = &[
         "Error during planning: ",
         "This feature is not implemented: ",
@@ -44,12 +44,12 @@ pub(crate) fn without_layers(text: &str) -> &str {
 }
 
 /// What is wrong with a value, if `text` is one of the sentences about values: its code and the sentence for the user.
-pub(crate) fn about_a_value(text: &str) -> Option<(Code, String)> {
+pub fn about_a_value(text: &str) -> Option<(Code, String)> {
     about_a_value_of_a_row(text).map(|(code, sentence)| (code, with_values(&sentence)))
 }
 
 /// The same with the value [marked](value).
-pub(crate) fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
+pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
     let text = without_layers(text);
     let line = text.lines().next().unwrap_or_default().trim();
     let unread =
@@ -131,7 +131,7 @@ fn in_single_quotes(value: &str) -> String {
 }
 
 /// With types and constants as SQL writes them: `List(Int64)` is `ARRAY<BIGINT>`, `Int64(1)` is `1`.
-pub(crate) fn in_sql_types(line: &str) -> String {
+pub fn in_sql_types(line: &str) -> String {
     let mut out = String::with_capacity(line.len());
     let mut rest = line;
     while let Some(ch) = rest.chars().next() {
@@ -267,7 +267,7 @@ fn parts(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Where the parenthesis that stands open before `text` is closed.
-pub(crate) fn closing(text: &str) -> Option<usize> {
+pub fn closing(text: &str) -> Option<usize> {
     let (mut depth, mut quote) = (0usize, None);
     for (at, ch) in text.char_indices() {
         match (quote, ch) {

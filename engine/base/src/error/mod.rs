@@ -5,8 +5,10 @@
 //! [`Class`]; nobody matches on message text.
 
 mod code;
-pub(crate) mod library_messages;
-pub(crate) mod record;
+#[doc(hidden)]
+pub mod library_messages;
+#[doc(hidden)]
+pub mod record;
 
 use std::fmt;
 

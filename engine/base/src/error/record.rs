@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use super::{Code, Diagnostic};
-use crate::connect::Rejected;
+use crate::row::Rejected;
 
 /// Around a value inside a message: Unicode's own marks for text that comes from elsewhere.
 const START: char = '\u{2068}';
@@ -18,7 +18,7 @@ const EXCERPT_BYTES_MAX: usize = 2000;
 
 /// A text of a row, to be put into the message of a [`Rejected`].
 #[must_use]
-pub(crate) fn value(text: impl fmt::Display) -> String {
+pub fn value(text: impl fmt::Display) -> String {
     let mut out = String::from(START);
     out.extend(text.to_string().chars().filter(|ch| !matches!(*ch, START | END)));
     out.push(END);
@@ -27,13 +27,13 @@ pub(crate) fn value(text: impl fmt::Display) -> String {
 
 /// The message with its values, as a terminal and a dead letter have it.
 #[must_use]
-pub(crate) fn with_values(message: &str) -> String {
+pub fn with_values(message: &str) -> String {
     if message.contains(START) { message.replace([START, END], "") } else { message.to_owned() }
 }
 
 /// The message without its values. Of one that is nothing else the title of its code stays.
 #[must_use]
-pub(crate) fn without_values(code: Code, message: &str) -> String {
+pub fn without_values(code: Code, message: &str) -> String {
     let mut out = String::with_capacity(message.len());
     let mut rest = message;
     while let Some((before, behind)) = rest.split_once(START) {
@@ -61,13 +61,15 @@ impl fmt::Debug for RefusedRecord {
 }
 
 impl RefusedRecord {
-    pub(crate) fn new(bad: Rejected) -> Self {
+    #[doc(hidden)]
+    pub fn new(bad: Rejected) -> Self {
         let (without_values, with_values) = (without_values(bad.code, &bad.message), with_values(&bad.message));
         Self { without_values, with_values, text: bad.raw }
     }
 
     /// What a panic said while rows were worked on: it may quote them.
-    pub(crate) fn of_panic(without_text: &str, text: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of_panic(without_text: &str, text: &str) -> Self {
         Self { without_values: without_text.to_owned(), with_values: format!("{without_text}: {text}"), text: String::new() }
     }
 
@@ -103,7 +105,7 @@ impl RefusedRecord {
 }
 
 /// The error of a job that ends because of a bad record. Of the record itself it says nothing: see [`RefusedRecord`].
-pub(crate) fn ended_by(bad: &Rejected) -> Diagnostic {
+pub fn ended_by(bad: &Rejected) -> Diagnostic {
     let place = bad.position.map(|line| format!(", line {line}")).unwrap_or_default();
     let message = format!("{} ({}{place})", without_values(bad.code, &bad.message), bad.origin);
     Diagnostic { hint: advice(bad.code).map(str::to_owned), ..Diagnostic::new(bad.code, message) }

@@ -20,7 +20,8 @@
 
 mod decode;
 mod encode;
-pub(crate) mod ordinal;
+#[doc(hidden)]
+pub mod ordinal;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::SortOptions;

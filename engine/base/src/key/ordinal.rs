@@ -14,7 +14,7 @@ const SIGN: u64 = 1 << 63;
 
 /// How a column is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum View {
+pub enum View {
     /// An integer of at most 64 bits, or the ordinal of a value whose order fits into 64 bits.
     Ordinal64,
     /// A decimal's digits, an unsigned 64-bit integer, or an interval's ordinal.
@@ -25,28 +25,28 @@ pub(crate) enum View {
 
 /// The numbers of one column of a batch. Those at NULL are undefined.
 #[derive(Clone, Debug)]
-pub(crate) enum Numbers {
+pub enum Numbers {
     Ordinal64(ScalarBuffer<i64>),
     Ordinal128(ScalarBuffer<i128>),
     Float(ScalarBuffer<f64>),
 }
 
 impl Numbers {
-    pub(crate) fn as_i64(&self) -> &[i64] {
+    pub fn as_i64(&self) -> &[i64] {
         if let Self::Ordinal64(v) = self { v } else { &[] }
     }
 
-    pub(crate) fn as_i128(&self) -> &[i128] {
+    pub fn as_i128(&self) -> &[i128] {
         if let Self::Ordinal128(v) = self { v } else { &[] }
     }
 
-    pub(crate) fn as_f64(&self) -> &[f64] {
+    pub fn as_f64(&self) -> &[f64] {
         if let Self::Float(v) = self { v } else { &[] }
     }
 }
 
 /// Whether values of a type are compared as one integer, and of how many bits.
-pub(crate) fn ordinal_of(data_type: &DataType) -> Option<View> {
+pub fn ordinal_of(data_type: &DataType) -> Option<View> {
     Some(match data_type {
         DataType::Boolean
         | DataType::Int8
@@ -72,7 +72,7 @@ pub(crate) fn ordinal_of(data_type: &DataType) -> Option<View> {
 }
 
 /// A double as an integer of the same order; one NaN, above all; −0 = +0.
-pub(crate) fn float_ordinal(value: f64) -> i64 {
+pub fn float_ordinal(value: f64) -> i64 {
     let value = if value.is_nan() { f64::NAN.abs() } else { value + 0.0 };
     let bits = value.to_bits() as i64;
     bits ^ (((bits >> 63) as u64) >> 1) as i64
@@ -82,7 +82,7 @@ fn ordinal_float(ordinal: i64) -> f64 {
     f64::from_bits((ordinal ^ (((ordinal >> 63) as u64) >> 1) as i64) as u64)
 }
 
-pub(crate) fn interval_ordinal(value: IntervalMonthDayNano) -> i128 {
+pub fn interval_ordinal(value: IntervalMonthDayNano) -> i128 {
     let low = ((value.days as u32 ^ (1 << 31)) as u128) << 64 | u128::from(value.nanoseconds as u64 ^ SIGN);
     (i128::from(value.months) << 96) | low as i128
 }
@@ -101,7 +101,7 @@ fn wrong(data_type: &DataType) -> Diagnostic {
 }
 
 /// Reads a column; it must not be a dictionary.
-pub(crate) fn numbers(array: &ArrayRef, view: View) -> Result<Numbers> {
+pub fn numbers(array: &ArrayRef, view: View) -> Result<Numbers> {
     let data_type = array.data_type();
     Ok(match view {
         View::Float => {
@@ -160,7 +160,7 @@ fn unmapped<T: ArrowPrimitiveType, O: Copy>(
 }
 
 /// Ordinals as a column of `data_type`: the inverse of [`numbers`].
-pub(crate) fn from_ordinals64(ordinals: &[i64], nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
+pub fn from_ordinals64(ordinals: &[i64], nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
     macro_rules! of {
         ($type:ty, $map:expr) => {
             unmapped::<$type, _>(ordinals, nulls, data_type, $map)
@@ -201,7 +201,7 @@ pub(crate) fn from_ordinals64(ordinals: &[i64], nulls: Option<NullBuffer>, data_
 }
 
 /// As [`from_ordinals64`].
-pub(crate) fn from_ordinals128(ordinals: &[i128], nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
+pub fn from_ordinals128(ordinals: &[i128], nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
     Ok(match data_type {
         DataType::Decimal128(..) => unmapped::<Decimal128Type, _>(ordinals, nulls, data_type, |o| o),
         DataType::Interval(IntervalUnit::MonthDayNano) => {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use crossbeam_utils::CachePadded;
 
-use crate::operators::Watermark;
+use crate::time::Watermark;
 
 type Members = Arc<Vec<CachePadded<AtomicI64>>>;
 

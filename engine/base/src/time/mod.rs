@@ -4,6 +4,9 @@
 //! one `max_drift` group hold each other back through [`DriftGroups`].
 
 mod drift;
+pub mod interval_literal;
+pub mod interval_text;
+mod mark;
 mod schedule;
 mod splits;
 mod zone;
@@ -13,9 +16,19 @@ use std::sync::Arc;
 use datafusion::physical_plan::PhysicalExpr;
 
 pub use drift::{DriftGroups, DriftSlot};
+pub use mark::{EpochMark, Watermark};
 pub use schedule::TickSchedule;
 pub use splits::{Silent, SplitWatermarks};
 pub use zone::{Zone, ZoneClock};
+
+/// µs of a second.
+pub const SECOND_US: i64 = 1_000_000;
+/// µs of a minute.
+pub const MINUTE_US: i64 = 60 * SECOND_US;
+/// µs of an hour.
+pub const HOUR_US: i64 = 60 * MINUTE_US;
+/// µs of a day.
+pub const DAY_US: i64 = 24 * HOUR_US;
 
 /// How a source makes its watermark. Event time is µs since 1970.
 #[derive(Clone, Debug)]

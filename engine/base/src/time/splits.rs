@@ -3,7 +3,7 @@
 use hashbrown::HashMap;
 
 use crate::ids::SplitId;
-use crate::operators::Watermark;
+use crate::time::Watermark;
 
 #[derive(Debug)]
 struct Split {

@@ -16,7 +16,8 @@ pub mod memory;
 pub mod nexmark;
 mod options;
 pub mod print;
-pub(crate) mod random;
+#[doc(hidden)]
+pub mod random;
 mod registry;
 mod row_digest;
 mod secrets;
@@ -35,11 +36,12 @@ use serde_json::Value;
 use crate::batch::Weights;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch, SplitId};
-use crate::operators::Watermark;
+use crate::time::Watermark;
 
 pub use options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use registry::{ConnectorSpec, TableSpec, connector, connectors};
 pub use secrets::Secrets;
+pub use tiderace_base::row::{Rejected, RowKind};
 
 /// Where a reader or writer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +152,6 @@ pub type Position = BTreeMap<u64, Value>;
 
 /// What a reader knows of a split's event time beyond its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EventTime {
     /// No row below it, in µs since 1970, comes any more.
     Reached(i64),
@@ -191,52 +192,6 @@ pub struct SourceBatch {
     pub weights: Weights,
     /// Records that could not be decoded; the table's `on_error` applies to them.
     pub rejected: Vec<Rejected>,
-}
-
-/// A record or row that can't be used: what `on_error = dead_letter(…)` keeps, `skip` counts and `fail` reports.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Rejected {
-    /// What is wrong.
-    pub code: Code,
-    /// One sentence.
-    pub message: String,
-    /// The file, topic or operator it comes from.
-    pub origin: String,
-    /// The line (from 1), offset or ordinal in `origin`.
-    pub position: Option<u64>,
-    /// The record as valid UTF-8, at most [`Rejected::RAW_BYTES_MAX`] bytes.
-    pub raw: String,
-}
-
-impl Rejected {
-    /// The longest excerpt of a bad record that is kept.
-    pub const RAW_BYTES_MAX: usize = 16 * 1024;
-}
-
-/// The kind of a change outside of the engine, where there are no weights. Flink's `RowKind`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum RowKind {
-    /// `+I`
-    Insert,
-    /// `-U`: the old image of a row that changes; directly followed by its `UpdateAfter`.
-    UpdateBefore,
-    /// `+U`
-    UpdateAfter,
-    /// `-D`
-    Delete,
-}
-
-impl RowKind {
-    /// `+I`, `-U`, `+U` or `-D`.
-    #[must_use]
-    pub fn short(self) -> &'static str {
-        match self {
-            Self::Insert => "+I",
-            Self::UpdateBefore => "-U",
-            Self::UpdateAfter => "+U",
-            Self::Delete => "-D",
-        }
-    }
 }
 
 /// Net changes of an epoch, or a part of them, for a sink.

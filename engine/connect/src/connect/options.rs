@@ -112,13 +112,15 @@ impl Options {
 
     /// The same with `key = SECRET 'name'`.
     #[must_use]
-    pub(crate) fn with_secret(mut self, key: String, name: String, span: Option<Span>) -> Self {
+    #[doc(hidden)]
+    pub fn with_secret(mut self, key: String, name: String, span: Option<Span>) -> Self {
         self.values.insert(key, OptionValue { text: String::new(), secret: Some(name), span });
         self
     }
 
     /// Puts in the values of secrets; gives an error for each that is not there.
-    pub(crate) fn resolve(&mut self, secrets: &Secrets) -> Vec<Diagnostic> {
+    #[doc(hidden)]
+    pub fn resolve(&mut self, secrets: &Secrets) -> Vec<Diagnostic> {
         let mut errors = Vec::new();
         for (key, value) in &mut self.values {
             let Some(name) = &value.secret else { continue };

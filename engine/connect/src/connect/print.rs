@@ -12,8 +12,8 @@ use super::{
     ChangelogMode, Changes, ConnectorSpec, CoreInit, OptionSpec, OptionType, Ring, RowKind, Sink, SinkRef, SinkWriter, TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
-use crate::functions::with_interval_texts;
 use crate::ids::Epoch;
+use crate::time::interval_text::with_interval_texts;
 
 /// See [`super::registry`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
@@ -169,7 +169,8 @@ impl SinkWriter for PrintWriter {
     }
 }
 
-pub(crate) fn formatters(rows: &RecordBatch) -> Result<Vec<ArrayFormatter<'_>>> {
+#[doc(hidden)]
+pub fn formatters(rows: &RecordBatch) -> Result<Vec<ArrayFormatter<'_>>> {
     const FORMAT: FormatOptions<'_> = FormatOptions::new()
         .with_null("null")
         .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))

@@ -74,7 +74,8 @@ impl Secrets {
 }
 
 /// How a secret is written in SQL, and shown everywhere.
-pub(crate) fn shown(name: &str) -> String {
+#[doc(hidden)]
+pub fn shown(name: &str) -> String {
     format!("SECRET '{}'", name.replace('\'', "''"))
 }
 

@@ -3,7 +3,7 @@
 use super::{ConnectorSpec, OptionSpec, OptionType, Options, connector};
 use crate::error::{Code, Diagnostic};
 use crate::format::{self, FormatSpec};
-use crate::sql::closest_name;
+use tiderace_base::closest::closest;
 
 /// What to do with rows that can't be used.
 pub const ON_ERROR: &str = "on_error";
@@ -105,7 +105,7 @@ pub(super) fn unknown_option(options: &Options, key: &str, known: &[OptionSpec])
     let error = Diagnostic::new(Code::UnknownOption, format!("there is no option '{key}'")).at(options.span(key));
     let candidates: Vec<String> = known.iter().map(|spec| spec.with_name_of(key)).collect();
     let is_free = |candidate: &&str| options.iter().all(|(other, _)| other != *candidate);
-    match closest_name(key, candidates.iter().map(String::as_str).filter(is_free)) {
+    match closest(key, candidates.iter().map(String::as_str).filter(is_free)) {
         Some(near) => error.hint(format!("did you mean '{near}'?")),
         None => {
             let keys: Vec<_> = known.iter().map(|spec| spec.key).collect();

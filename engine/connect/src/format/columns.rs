@@ -21,7 +21,7 @@ use super::scalar::{self, Misfit, TimestampStandard};
 use super::wire::Wire;
 use crate::error::record::value;
 use crate::error::{Code, Diagnostic, Result};
-use crate::sql::types::data_type_name;
+use crate::types::data_type_name;
 
 /// What is wrong with a record.
 #[derive(Clone, Debug, PartialEq)]

@@ -6,7 +6,8 @@
 //! ```
 //! A bad record never takes its neighbours with it. A format knows no files: who frames, names and counts bytes is the connector.
 
-pub(crate) mod cells;
+#[doc(hidden)]
+pub mod cells;
 mod changelog;
 pub(crate) mod columns;
 pub(crate) mod csv;
@@ -19,7 +20,8 @@ pub(crate) mod names;
 mod parquet;
 mod raw;
 mod recode;
-pub(crate) mod scalar;
+#[doc(hidden)]
+pub mod scalar;
 mod text_options;
 pub(crate) mod wire;
 

@@ -8,7 +8,7 @@ use super::Column;
 use super::kind::Kind;
 use crate::connect::filesystem::parquet;
 use crate::error::Result;
-use crate::sql::types;
+use crate::types;
 
 /// The columns of a file, and the names of those that no table can have.
 pub fn look(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {

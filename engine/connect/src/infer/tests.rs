@@ -129,15 +129,3 @@ fn a_folder_has_the_columns_of_all_its_files_and_of_its_folders() {
     let error = find(path, &Given::default()).unwrap_err();
     assert!(error.code == Code::NoColumns && error.message.contains("c.json' is json"), "{error}");
 }
-
-#[test]
-fn what_is_found_is_a_statement_that_a_job_takes() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("Sales 2025.csv");
-    fs::write(&path, "Order ID;Datum;Betrag;when\n1;31.12.2025;1.234,50;x\n").unwrap();
-    let table = find(path.to_str().unwrap(), &Given::default()).unwrap();
-    let script =
-        format!("{} SELECT \"Order ID\", Datum, Betrag, \"when\" FROM {};", table.script(&table.name()), quoted(&table.name()));
-    let plan = crate::plan::plan(&script, &Default::default()).unwrap_or_else(|errors| panic!("{errors}\n{script}"));
-    assert!(!plan.graph.nodes.is_empty());
-}

@@ -1,7 +1,7 @@
 //! What the texts of a column have in common, and so which type reads all of them without losing a digit.
 
 use crate::format::scalar;
-use crate::sql::types::TIME_DIGITS_MAX;
+use crate::types::TIME_DIGITS_MAX;
 
 use super::kind::{DateOrder, Kind};
 

@@ -171,7 +171,7 @@ impl Builtin {
 
     fn typed(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         (self.function.types)(types).ok_or_else(|| {
-            let types: Vec<String> = types.iter().map(crate::sql::types::data_type_name).collect();
+            let types: Vec<String> = types.iter().map(crate::types::data_type_name).collect();
             let message = format!("{}({}) can't be called so", self.function.name, types.join(", "));
             error_with_hint(Code::UnknownFunction, message, &format!("write {}", self.function.signature))
         })

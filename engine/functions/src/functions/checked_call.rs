@@ -29,7 +29,7 @@ thread_local! {
 
 /// A call whose panics and whose too long values are errors of its row.
 #[derive(Debug)]
-pub(crate) struct CheckedCall {
+pub struct CheckedCall {
     call: Arc<ScalarFunctionExpr>,
     /// The call's own, which it lends only: a copy is large.
     options: Arc<ConfigOptions>,
@@ -38,7 +38,7 @@ pub(crate) struct CheckedCall {
 
 impl CheckedCall {
     /// Around a call; one of a function of ours stays as it is, unless it makes long values.
-    pub(crate) fn around(call: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
+    pub fn around(call: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
         let call = call.downcast_ref::<ScalarFunctionExpr>()?;
         let is_limited = value_limit::is_limited(call.fun().name());
         if !is_limited && call.fun().inner().downcast_ref::<super::call::Builtin>().is_some() {

@@ -7,7 +7,7 @@ use datafusion::logical_expr::Volatility;
 
 use super::call::{Call, Function, error};
 use crate::error::Code;
-use crate::sql::types::{timestamp, timestamp_ltz};
+use crate::types::{timestamp, timestamp_ltz};
 
 macro_rules! clock {
     ($name:literal, $aliases:expr, $signature:literal, $types:expr, $doc:literal) => {

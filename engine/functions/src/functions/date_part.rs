@@ -236,7 +236,7 @@ impl ScalarUDFImpl for DatePart {
             _ => None,
         };
         let time = time.ok_or_else(|| {
-            let types: Vec<String> = types.iter().map(crate::sql::types::data_type_name).collect();
+            let types: Vec<String> = types.iter().map(crate::types::data_type_name).collect();
             let message = format!("{NAME}({}) can't be called so", types.join(", "));
             error_with_hint(Code::UnknownFunction, message, &format!("write {SIGNATURE}"))
         })?;
@@ -263,7 +263,7 @@ impl ScalarUDFImpl for DatePart {
         let times = times.to_array(if is_constant { 1 } else { args.number_rows })?;
         let found = |value: Option<Value>| {
             value.ok_or_else(|| {
-                let kind = crate::sql::types::data_type_name(times.data_type());
+                let kind = crate::types::data_type_name(times.data_type());
                 error(Code::InvalidArgument, format!("date_part: {kind} has no such part"))
             })
         };

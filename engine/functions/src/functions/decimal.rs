@@ -8,11 +8,11 @@ use std::fmt::Write as _;
 use arrow::datatypes::i256;
 
 /// The most digits of a DECIMAL.
-pub(crate) const DIGITS_MAX: u8 = 38;
+pub const DIGITS_MAX: u8 = 38;
 /// The digits of a double that PostgreSQL takes over into a DECIMAL: those that come back from a text.
-pub(crate) const DOUBLE_DIGITS: u32 = 15;
+pub const DOUBLE_DIGITS: u32 = 15;
 /// The same of a REAL.
-pub(crate) const REAL_DIGITS: u32 = 6;
+pub const REAL_DIGITS: u32 = 6;
 /// The powers of ten that a double holds exactly.
 const DOUBLE_POWERS: [f64; 23] = [
     1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20, 1e21,
@@ -27,7 +27,7 @@ const EXACT_IN_REAL: u128 = 1 << 24;
 
 /// Why there is no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoDecimal {
+pub enum NoDecimal {
     /// It has more digits than its type, or than any.
     TooLong,
     /// A division by zero.
@@ -37,12 +37,12 @@ pub(crate) enum NoDecimal {
 }
 
 /// 10 to a power up to 38.
-pub(crate) fn power(digits: u32) -> Option<i128> {
+pub fn power(digits: u32) -> Option<i128> {
     10i128.checked_pow(digits)
 }
 
 /// Whether `value` has at most so many digits.
-pub(crate) fn fits(value: i128, precision: u8) -> bool {
+pub fn fits(value: i128, precision: u8) -> bool {
     power(u32::from(precision)).is_none_or(|end| value.unsigned_abs() < end.unsigned_abs())
 }
 
@@ -64,7 +64,7 @@ fn rounded_wide(dividend: i256, divisor: i256) -> Result<i128, NoDecimal> {
 }
 
 /// `dividend · 10^digits / divisor`, rounded half away from zero.
-pub(crate) fn quotient(dividend: i128, divisor: i128, digits: u32) -> Result<i128, NoDecimal> {
+pub fn quotient(dividend: i128, divisor: i128, digits: u32) -> Result<i128, NoDecimal> {
     if divisor == 0 {
         return Err(NoDecimal::DividedByZero);
     }
@@ -81,13 +81,13 @@ pub(crate) fn quotient(dividend: i128, divisor: i128, digits: u32) -> Result<i12
 }
 
 /// `sum · 10^digits / count`, rounded half away from zero; `count` is not 0.
-pub(crate) fn average(sum: i256, count: u64, digits: u32) -> Result<i128, NoDecimal> {
+pub fn average(sum: i256, count: u64, digits: u32) -> Result<i128, NoDecimal> {
     let factor = i256::from_i128(10).checked_pow(digits).ok_or(NoDecimal::TooLong)?;
     rounded_wide(sum.checked_mul(factor).ok_or(NoDecimal::TooLong)?, i256::from_i128(count.into()))
 }
 
 /// `a · b / 10^digits`, rounded half away from zero.
-pub(crate) fn product(a: i128, b: i128, digits: u32) -> Result<i128, NoDecimal> {
+pub fn product(a: i128, b: i128, digits: u32) -> Result<i128, NoDecimal> {
     match (a.checked_mul(b), power(digits)) {
         (Some(product), Some(divisor)) => Ok(rounded(product, divisor)),
         (None, Some(divisor)) => rounded_wide(i256::from_i128(a).wrapping_mul(i256::from_i128(b)), i256::from_i128(divisor)),
@@ -96,7 +96,7 @@ pub(crate) fn product(a: i128, b: i128, digits: u32) -> Result<i128, NoDecimal> 
 }
 
 /// `value`, a number of 10^-from, as one of 10^-to.
-pub(crate) fn rescaled(value: i128, from: u32, to: u32) -> Result<i128, NoDecimal> {
+pub fn rescaled(value: i128, from: u32, to: u32) -> Result<i128, NoDecimal> {
     if to >= from {
         return power(to - from).and_then(|factor| value.checked_mul(factor)).ok_or(NoDecimal::TooLong);
     }
@@ -105,17 +105,17 @@ pub(crate) fn rescaled(value: i128, from: u32, to: u32) -> Result<i128, NoDecima
 }
 
 /// The least whole number that isn't below `value`.
-pub(crate) fn ceil(value: i128, scale: u32) -> i128 {
+pub fn ceil(value: i128, scale: u32) -> i128 {
     power(scale).map_or(i128::from(value > 0), |one| value / one + i128::from(value % one > 0))
 }
 
 /// The greatest whole number that isn't above `value`.
-pub(crate) fn floor(value: i128, scale: u32) -> i128 {
+pub fn floor(value: i128, scale: u32) -> i128 {
     -ceil(-value, scale)
 }
 
 /// The double nearest to `value · 10^-scale`. `buffer` is scratch.
-pub(crate) fn to_double(value: i128, scale: u32, buffer: &mut String) -> f64 {
+pub fn to_double(value: i128, scale: u32, buffer: &mut String) -> f64 {
     if scale == 0 {
         return value as f64;
     }
@@ -128,7 +128,7 @@ pub(crate) fn to_double(value: i128, scale: u32, buffer: &mut String) -> f64 {
 }
 
 /// The same as REAL.
-pub(crate) fn to_real(value: i128, scale: u32, buffer: &mut String) -> f32 {
+pub fn to_real(value: i128, scale: u32, buffer: &mut String) -> f32 {
     match REAL_POWERS.get(scale as usize) {
         Some(power) if value.unsigned_abs() <= EXACT_IN_REAL => return value as f32 / power,
         _ => {}
@@ -145,7 +145,7 @@ fn written(value: i128, scale: u32, buffer: &mut String) -> &str {
 
 /// `value` as a number of 10^-scale, by its first `digits` digits: 0.1 is 0.1, not the 0.1000000000000000055… that a double holds. A REAL is
 /// given as the double that it is.
-pub(crate) fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut String) -> Result<i128, NoDecimal> {
+pub fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut String) -> Result<i128, NoDecimal> {
     if !value.is_finite() {
         return Err(NoDecimal::TooLong);
     }
@@ -163,7 +163,7 @@ pub(crate) fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut Stri
 }
 
 /// A whole number of a double, halves to the even one; `None`: it is none, or far from any type's range.
-pub(crate) fn whole(value: f64) -> Option<i128> {
+pub fn whole(value: f64) -> Option<i128> {
     let whole = value.round_ties_even();
     (whole.abs() < 1e30).then_some(whole as i128)
 }
@@ -210,7 +210,7 @@ impl<'t> Written<'t> {
 }
 
 /// A text as a number of 10^-scale, rounded half away from zero. However many digits it has, none is lost before it is rounded.
-pub(crate) fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
+pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
     let number = Written::read(text).ok_or(NoDecimal::Unreadable)?;
     // So many of the digits stand before the place where it is rounded.
     let kept = number.before.len() as i64 + number.exponent + i64::from(scale);
@@ -233,7 +233,7 @@ pub(crate) fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
 
 /// The number that a text says exactly, with its type's digits and those of them behind the point; `None`: 38 digits don't hold it, or it is
 /// no number.
-pub(crate) fn exact(text: &str) -> Option<(i128, u8, i8)> {
+pub fn exact(text: &str) -> Option<(i128, u8, i8)> {
     let number = Written::read(text)?;
     let mut scale = (number.behind.len() as i64 - number.exponent).max(0);
     // Zeros at the end may go where there is no room for them.
@@ -248,7 +248,7 @@ pub(crate) fn exact(text: &str) -> Option<(i128, u8, i8)> {
 }
 
 /// A text as a double; too large a number is an error, too small a one is 0.
-pub(crate) fn double_of_text(text: &str) -> Result<f64, NoDecimal> {
+pub fn double_of_text(text: &str) -> Result<f64, NoDecimal> {
     let text = text.trim();
     let value: f64 = text.parse().map_err(|_| NoDecimal::Unreadable)?;
     let is_written = text.bytes().any(|b| b.is_ascii_digit());
@@ -256,7 +256,7 @@ pub(crate) fn double_of_text(text: &str) -> Result<f64, NoDecimal> {
 }
 
 /// The same as REAL.
-pub(crate) fn real_of_text(text: &str) -> Result<f32, NoDecimal> {
+pub fn real_of_text(text: &str) -> Result<f32, NoDecimal> {
     let text = text.trim();
     let value: f32 = text.parse().map_err(|_| NoDecimal::Unreadable)?;
     let is_written = text.bytes().any(|b| b.is_ascii_digit());
@@ -264,7 +264,7 @@ pub(crate) fn real_of_text(text: &str) -> Result<f32, NoDecimal> {
 }
 
 /// A text as a whole number.
-pub(crate) fn whole_of_text(text: &str) -> Result<i128, NoDecimal> {
+pub fn whole_of_text(text: &str) -> Result<i128, NoDecimal> {
     let text = text.trim();
     text.parse().map_err(|error: std::num::ParseIntError| match error.kind() {
         std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow => NoDecimal::TooLong,

@@ -18,7 +18,7 @@ use crate::error::Code;
 
 /// What is computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum DecimalMath {
+pub enum DecimalMath {
     /// `a / b`.
     Quotient,
     /// `a * b`, with fewer digits behind the point than both have together.
@@ -50,16 +50,16 @@ impl DecimalMath {
     }
 
     /// The same over `args`, as a value of type `result`.
-    pub(crate) fn call(self, args: Vec<Expr>, result: DataType) -> Expr {
+    pub fn call(self, args: Vec<Expr>, result: DataType) -> Expr {
         let signature = Signature::any(args.len(), Volatility::Immutable);
         ScalarUDF::from(DecimalCall { math: self, result, signature }).call(args)
     }
 }
 
 /// The function that stands for `a / b`.
-pub(crate) const DECIMAL_QUOTIENT: &str = "decimal_quotient";
+pub const DECIMAL_QUOTIENT: &str = "decimal_quotient";
 /// The function that stands for `a * b`.
-pub(crate) const DECIMAL_PRODUCT: &str = "decimal_product";
+pub const DECIMAL_PRODUCT: &str = "decimal_product";
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct DecimalCall {

@@ -16,9 +16,11 @@ pub struct FlinkDifference {
     /// What to write to get Flink's.
     pub instead: &'static str,
     /// The word of the SQL at which it stands.
-    pub(crate) word: &'static str,
+    #[doc(hidden)]
+    pub word: &'static str,
     /// Whether an expression is one whose value may differ.
-    pub(crate) applies: fn(&Expr, &dyn ExprSchema) -> bool,
+    #[doc(hidden)]
+    pub applies: fn(&Expr, &dyn ExprSchema) -> bool,
 }
 
 /// The table.
@@ -205,7 +207,7 @@ mod tests {
     /// The guide's list is this table.
     #[test]
     fn the_guide_lists_the_differences_up_to_date() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guide/flink-differences.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/flink-differences.md");
         let page = std::fs::read_to_string(&path).unwrap();
         let cell = |text: &str| text.replace('|', "\\|");
         let rows: String = FLINK_DIFFERENCES

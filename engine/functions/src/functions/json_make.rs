@@ -14,7 +14,7 @@ use crate::format::cells::{Cells, check_type, write_json_string};
 use crate::format::scalar::TimestampStandard;
 
 /// The name of the field around a value that goes into the result as it is.
-pub(crate) const EMBEDDED: &str = "$json";
+pub const EMBEDDED: &str = "$json";
 
 pub(super) const FUNCTIONS: &[Function] = &[
     Function {

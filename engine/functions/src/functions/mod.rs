@@ -46,22 +46,35 @@ use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::ScalarUDF;
 
+pub use crate::time::interval_text::with_interval_texts;
 use call::{Builtin, Function};
-pub(crate) use checked_call::CheckedCall;
-pub(crate) use decimal::{DIGITS_MAX as DECIMAL_DIGITS_MAX, average, exact as exact_decimal};
-pub(crate) use decimal_math::{DECIMAL_PRODUCT, DECIMAL_QUOTIENT, DecimalMath};
+#[doc(hidden)]
+pub use checked_call::CheckedCall;
+#[doc(hidden)]
+pub use decimal::{DIGITS_MAX as DECIMAL_DIGITS_MAX, average, exact as exact_decimal};
+#[doc(hidden)]
+pub use decimal_math::{DECIMAL_PRODUCT, DECIMAL_QUOTIENT, DecimalMath};
 pub use flink::{FLINK_DIFFERENCES, FlinkDifference};
-pub use interval::with_interval_texts;
-pub(crate) use interval::{INTERVAL_DIVIDED, INTERVAL_LENGTH, INTERVAL_TEXT, INTERVAL_TIMES, JUSTIFY_INTERVAL};
-pub(crate) use json_make::EMBEDDED as EMBEDDED_JSON;
-pub(crate) use number_cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, number_cast};
-pub(crate) use regex::SIMILAR_TO;
-pub(crate) use time_add::{DATE_ADD, DATE_SUBTRACT};
-pub(crate) use time_cut::{TIME_CUT, cuts_times, least_digits, time_cut};
-pub(crate) use time_text::{TIME_TEXT, WRITTEN_TIME, as_written, list_text, read_instant, time_text, with_seconds, written_time};
-pub(crate) use time_unit::is_unit_of_time;
-pub(crate) use value_limit::{VALUE_BYTES_MAX, longest_value};
-pub(crate) use zone::AT_TIME_ZONE;
+#[doc(hidden)]
+pub use interval::{INTERVAL_DIVIDED, INTERVAL_LENGTH, INTERVAL_TEXT, INTERVAL_TIMES, JUSTIFY_INTERVAL};
+#[doc(hidden)]
+pub use json_make::EMBEDDED as EMBEDDED_JSON;
+#[doc(hidden)]
+pub use number_cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, number_cast};
+#[doc(hidden)]
+pub use regex::SIMILAR_TO;
+#[doc(hidden)]
+pub use time_add::{DATE_ADD, DATE_SUBTRACT};
+#[doc(hidden)]
+pub use time_cut::{TIME_CUT, cuts_times, least_digits, time_cut};
+#[doc(hidden)]
+pub use time_text::{TIME_TEXT, WRITTEN_TIME, as_written, list_text, read_instant, time_text, with_seconds, written_time};
+#[doc(hidden)]
+pub use time_unit::is_unit_of_time;
+#[doc(hidden)]
+pub use value_limit::{VALUE_BYTES_MAX, longest_value};
+#[doc(hidden)]
+pub use zone::AT_TIME_ZONE;
 
 /// What `tiderace functions` tells of a function.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -177,12 +190,14 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
 }
 
 /// What EXTRACT is planned by.
-pub(crate) fn date_part() -> ScalarUDF {
+#[doc(hidden)]
+pub fn date_part() -> ScalarUDF {
     ScalarUDF::new_from_impl(date_part::DatePart::new())
 }
 
 /// A function of ours, for the planner to put into an expression.
-pub(crate) fn builtin(name: &str) -> Result<ScalarUDF> {
+#[doc(hidden)]
+pub fn builtin(name: &str) -> Result<ScalarUDF> {
     let function = own().find(|function| function.name == name);
     let function =
         function.ok_or_else(|| call::error(crate::error::Code::Internal, format!("there is no built-in function {name}")))?;
@@ -190,7 +205,8 @@ pub(crate) fn builtin(name: &str) -> Result<ScalarUDF> {
 }
 
 /// Whether a pattern of Java or PostgreSQL writes a time zone. One that can't be read is told about where it is used.
-pub(crate) fn pattern_says_zone(text: &str) -> bool {
+#[doc(hidden)]
+pub fn pattern_says_zone(text: &str) -> bool {
     time_format::Pattern::either(text).is_ok_and(|pattern| pattern.has_zone())
 }
 
@@ -251,6 +267,3 @@ fn entry(name: &str, aliases: &[&str], family: &str, signature: &str, doc: &str)
         doc: doc.to_owned(),
     }
 }
-
-#[cfg(test)]
-mod tests;

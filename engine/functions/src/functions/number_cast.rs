@@ -19,15 +19,15 @@ use super::call::error;
 use super::decimal::{self, DOUBLE_DIGITS, NoDecimal, REAL_DIGITS};
 use super::time_text::one_argument;
 use crate::error::Code;
-use crate::sql::types::data_type_name;
+use crate::types::data_type_name;
 
 /// The name of the function that stands for a cast, for EXPLAIN.
-pub(crate) const NUMBER_CAST: &str = "number_cast";
+pub const NUMBER_CAST: &str = "number_cast";
 /// The same of TRY_CAST.
-pub(crate) const NUMBER_TRY_CAST: &str = "number_try_cast";
+pub const NUMBER_TRY_CAST: &str = "number_try_cast";
 
 /// Whether casts from one type to the other are done here.
-pub(crate) fn casts_numbers(from: &DataType, to: &DataType) -> bool {
+pub fn casts_numbers(from: &DataType, to: &DataType) -> bool {
     use DataType as T;
     let is_text = matches!(from, T::Utf8 | T::LargeUtf8 | T::Utf8View);
     match to {
@@ -39,12 +39,12 @@ pub(crate) fn casts_numbers(from: &DataType, to: &DataType) -> bool {
 }
 
 /// `value` as a number of type `to`; NULL where there is none, if `is_try`.
-pub(crate) fn number_cast(value: Expr, to: &DataType, is_try: bool) -> Expr {
+pub fn number_cast(value: Expr, to: &DataType, is_try: bool) -> Expr {
     ScalarUDF::from(NumberCast { to: to.clone(), is_try, signature: Signature::any(1, Volatility::Immutable) }).call(vec![value])
 }
 
 /// A constant as a number of type `to`; `None`: it has no such value, or isn't cast here.
-pub(crate) fn cast_constant(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
+pub fn cast_constant(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
     if !casts_numbers(&value.data_type(), to) {
         return None;
     }

@@ -434,7 +434,7 @@ mod tests {
     /// Against the regex crate, over texts of the characters that the expressions are about.
     #[test]
     fn the_quick_way_finds_what_the_general_search_finds() {
-        let random = crate::connect::random::RandomStream::new(11, 0);
+        let random = tiderace_connect::connect::random::RandomStream::new(11, 0);
         let mut direct = 0;
         for pattern in [
             "(&|^)channel_id=([^&]*)",

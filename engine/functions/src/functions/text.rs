@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn eight_bytes_at_a_time_finds_what_one_at_a_time_finds() {
-        let random = crate::connect::random::RandomStream::new(3, 1);
+        let random = tiderace_connect::connect::random::RandomStream::new(3, 1);
         for n in 0..20_000 {
             let mut word = random.word(n);
             let len = word as usize % 40;

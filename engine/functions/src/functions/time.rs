@@ -18,8 +18,8 @@ use super::time_format::{DAY_US, HOUR_US, MINUTE_US, Pattern, SECOND_US, civil, 
 use super::time_text::with_seconds;
 use super::zone::{Zones, out_of_range, zone_named};
 use crate::error::Code;
-use crate::sql::types::{timestamp, timestamp_ltz};
 use crate::time::Zone;
+use crate::types::{timestamp, timestamp_ltz};
 
 macro_rules! part {
     ($name:literal, $aliases:expr, $doc:literal, $part:expr) => {

@@ -12,13 +12,13 @@ use datafusion::logical_expr::{
 };
 
 use super::time_text::one_argument;
-use crate::sql::types::{TIME_DIGITS_MAX, time_digits};
+use crate::types::{TIME_DIGITS_MAX, time_digits};
 
 /// The name of the function that cuts times, for EXPLAIN.
-pub(crate) const TIME_CUT: &str = "time_cut";
+pub const TIME_CUT: &str = "time_cut";
 
 /// Whether a column's type declares times with fewer digits than they could have, itself or inside.
-pub(crate) fn cuts_times(field: &Field) -> bool {
+pub fn cuts_times(field: &Field) -> bool {
     if time_digits(field).is_some_and(|digits| digits < TIME_DIGITS_MAX) {
         return true;
     }
@@ -31,7 +31,7 @@ pub(crate) fn cuts_times(field: &Field) -> bool {
 }
 
 /// The fewest digits of a second that a column's type declares, itself or inside.
-pub(crate) fn least_digits(field: &Field) -> u8 {
+pub fn least_digits(field: &Field) -> u8 {
     let own = time_digits(field).unwrap_or(TIME_DIGITS_MAX);
     match field.data_type() {
         DataType::List(inner) => least_digits(inner).min(own),
@@ -42,7 +42,7 @@ pub(crate) fn least_digits(field: &Field) -> u8 {
 }
 
 /// `value`, of the type of `field`, with its times cut to the digits that the type declares. Digits are cut off, not rounded, as in Flink.
-pub(crate) fn time_cut(value: Expr, field: &FieldRef) -> Expr {
+pub fn time_cut(value: Expr, field: &FieldRef) -> Expr {
     ScalarUDF::from(TimeCut { field: field.clone(), signature: Signature::any(1, Volatility::Immutable) }).call(vec![value])
 }
 
@@ -135,7 +135,7 @@ mod tests {
     use arrow::buffer::OffsetBuffer;
 
     use super::*;
-    use crate::sql::types::{timestamp, with_time_digits};
+    use crate::types::{timestamp, with_time_digits};
 
     #[test]
     fn digits_are_cut_off_before_1970_too_and_inside_of_rows_and_lists() {

@@ -7,10 +7,7 @@ use datafusion::common::Result;
 use super::call::{error, error_with_hint};
 use crate::error::Code;
 
-pub(super) const SECOND_US: i64 = 1_000_000;
-pub(super) const MINUTE_US: i64 = 60 * SECOND_US;
-pub(super) const HOUR_US: i64 = 60 * MINUTE_US;
-pub(super) const DAY_US: i64 = 24 * HOUR_US;
+pub(super) use crate::time::{DAY_US, HOUR_US, MINUTE_US, SECOND_US};
 
 const MONTHS: [&str; 12] =
     ["January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December"];

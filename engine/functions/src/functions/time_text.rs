@@ -14,15 +14,15 @@ use super::call::{error, error_with_hint};
 use super::time::read_time_in;
 use super::time_format::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil};
 use crate::error::Code;
-use crate::sql::types::timestamp_ltz;
 use crate::time::Zone;
+use crate::types::timestamp_ltz;
 
 /// The name of the function that writes times, for EXPLAIN.
-pub(crate) const TIME_TEXT: &str = "time_text";
+pub const TIME_TEXT: &str = "time_text";
 
 /// `time`, a TIMESTAMP or TIME, as text of the type `to`: `2020-01-01 00:00:00.123` with so many digits of a second, or, when nothing says
 /// how many (`None`), as many as are not 0.
-pub(crate) fn time_text(time: Expr, digits: Option<u8>, to: DataType) -> Expr {
+pub fn time_text(time: Expr, digits: Option<u8>, to: DataType) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(TimeText { digits, to, signature }).call(vec![time])
 }
@@ -146,7 +146,7 @@ impl ScalarUDFImpl for TimeText {
 }
 
 /// The times of a list as texts, those with a zone as `zone`'s clock shows them; NULLs stay.
-pub(crate) fn list_text(times: Expr, zone: Zone) -> Expr {
+pub fn list_text(times: Expr, zone: Zone) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(ListText { zone, signature }).call(vec![times])
 }
@@ -197,7 +197,7 @@ impl ScalarUDFImpl for ListText {
 
 /// `text` as TIMESTAMP_LTZ: where it says no zone itself, it is read on that zone's clock. A text that is no time is an error, or NULL when
 /// `is_try`.
-pub(crate) fn read_instant(text: Expr, zone: Zone, is_try: bool) -> Expr {
+pub fn read_instant(text: Expr, zone: Zone, is_try: bool) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(ReadInstant { zone, is_try, signature }).call(vec![text])
 }
@@ -250,10 +250,10 @@ impl ScalarUDFImpl for ReadInstant {
 }
 
 /// The name of the function that makes texts ready for casts to times.
-pub(crate) const WRITTEN_TIME: &str = "written_time";
+pub const WRITTEN_TIME: &str = "written_time";
 
 /// `text` as [`as_written`] has it, for a cast to a time.
-pub(crate) fn written_time(text: Expr, keeps_zone: bool) -> Expr {
+pub fn written_time(text: Expr, keeps_zone: bool) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(WrittenTime { keeps_zone, signature }).call(vec![text])
 }
@@ -299,7 +299,7 @@ impl ScalarUDFImpl for WrittenTime {
 
 /// A time without the blanks around it, with its seconds, and without what it says of a zone unless `keeps_zone`; `None` when that is `text`
 /// itself, or it is no such time.
-pub(crate) fn as_written(text: &str, keeps_zone: bool) -> Option<String> {
+pub fn as_written(text: &str, keeps_zone: bool) -> Option<String> {
     let bare = text.trim();
     let with_seconds = with_seconds(bare);
     let whole = with_seconds.as_deref().unwrap_or(bare);
@@ -311,7 +311,7 @@ pub(crate) fn as_written(text: &str, keeps_zone: bool) -> Option<String> {
 }
 
 /// `2024-01-31 10:00` with its seconds, which the reader of ISO 8601 wants; `None` when they are there, or it is no such text.
-pub(crate) fn with_seconds(text: &str) -> Option<String> {
+pub fn with_seconds(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let is_digit = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_digit);
     let has_minutes = matches!(bytes.get(10), Some(b' ' | b'T' | b't'))

@@ -50,7 +50,7 @@ impl Unit {
 }
 
 /// Whether `text` names a unit that is as long on every clock.
-pub(crate) fn is_unit_of_time(text: &str) -> bool {
+pub fn is_unit_of_time(text: &str) -> bool {
     Unit::parse(text).is_some_and(Unit::is_of_time)
 }
 

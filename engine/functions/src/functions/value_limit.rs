@@ -13,7 +13,7 @@ use super::call::{error, error_with_hint};
 use crate::error::Code;
 
 /// The longest value that a function makes out of shorter ones, in bytes; an element of an array counts as at least 8.
-pub(crate) const VALUE_BYTES_MAX: u64 = 16 << 20;
+pub const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// The most bytes that one call may reserve for a batch of several rows. A batch that needs more is computed in parts.
 pub(super) const CALL_BYTES_MAX: u64 = 256 << 20;
 /// The most pairs of characters that `levenshtein` compares for one row.
@@ -48,7 +48,7 @@ pub(super) fn is_limited(function: &str) -> bool {
 }
 
 /// The bytes of the longest value of a column.
-pub(crate) fn longest_value(value: &ColumnarValue) -> Result<u64> {
+pub fn longest_value(value: &ColumnarValue) -> Result<u64> {
     if let ColumnarValue::Array(array) = value
         && let Some(texts) = array.as_string_view_opt()
     {

@@ -9,8 +9,8 @@ use datafusion::logical_expr::Volatility;
 
 use super::call::{Call, Function, error, error_with_hint, is_text};
 use crate::error::Code;
-use crate::sql::types::{timestamp, timestamp_ltz};
 use crate::time::{Zone, ZoneClock};
+use crate::types::{timestamp, timestamp_ltz};
 
 /// The name that `AT TIME ZONE` is planned by.
 pub const AT_TIME_ZONE: &str = "at_time_zone";

@@ -315,7 +315,8 @@ pub fn classify(error: &DataFusionError) -> (Code, String) {
 }
 
 /// The same without values of the row, for an error that ends the job.
-pub(crate) fn classify_without_values(error: &DataFusionError) -> (Code, String) {
+#[doc(hidden)]
+pub fn classify_without_values(error: &DataFusionError) -> (Code, String) {
     let (code, message) = classify_for_row(error);
     (code, without_values(code, &message))
 }

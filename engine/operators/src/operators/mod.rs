@@ -29,6 +29,7 @@ use crate::connect::Rejected;
 use crate::error::Result;
 use crate::error::record::{ended_by, with_values, without_values};
 use crate::ids::{CoreId, Epoch};
+pub use crate::time::{EpochMark, Watermark};
 
 /// An output of a node. Marks go out on all of them.
 pub type Port = usize;
@@ -38,30 +39,6 @@ pub const PORT_MAIN: Port = 0;
 pub const PORT_LATE: Port = 1;
 /// Rows that failed, under `on_error = dead_letter(…)`; schema [`crate::operators::rejected_schema`].
 pub const PORT_REJECTED: Port = 2;
-
-/// The progress of event time, in µs since 1970: no row below it is expected any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Watermark(pub i64);
-
-impl Watermark {
-    /// Nothing is known yet.
-    pub const MIN: Self = Self(i64::MIN);
-    /// The input ended: every window closes.
-    pub const MAX: Self = Self(i64::MAX);
-}
-
-/// The end of an epoch. All rows of the epoch are before it on every lane.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EpochMark {
-    /// The epoch that ends here.
-    pub epoch: Epoch,
-    /// The schedule's time of the cut, µs since 1970, the same on all cores: the only "now" that operators know.
-    pub time_us: i64,
-    /// The watermark in force from the next epoch on: rows of epoch n are judged by the mark of epoch n−1. Never lower than before.
-    pub watermark: Watermark,
-    /// Whether this is the last mark: the job drains, nothing follows.
-    pub last: bool,
-}
 
 /// Whether an operator is done with a mark, or with a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -78,7 +78,8 @@ use crate::time::Zone;
 pub use definition::{definition, definition_in};
 pub use edition::Edition;
 pub use explain::ExplainFormat;
-pub(crate) use program::Program;
+#[doc(hidden)]
+pub use program::Program;
 pub use settings::{AggregatePhases, LengthPolicy, OnError, SETTINGS, Settings};
 pub use view_query::ViewQuery;
 
@@ -186,7 +187,8 @@ pub fn plan_in(edition: Edition, sql: &str, options: &PlanOptions) -> Result<Job
 }
 
 /// As [`plan_in`], for a program that feeds and reads tables itself.
-pub(crate) fn plan_for(
+#[doc(hidden)]
+pub fn plan_for(
     program: Option<&dyn Program>,
     edition: Edition,
     sql: &str,

@@ -8,7 +8,7 @@ use crate::connect::{SinkRef, SourceRef, TableSpec};
 use crate::error::Result;
 
 /// See the module. Planning may ask several times for one table: for each statement that is explained or run.
-pub(crate) trait Program: fmt::Debug + Sync {
+pub trait Program: fmt::Debug + Sync {
     /// The source of a table, if the program feeds it; `None`: its connector reads it.
     fn source(&self, table: &TableSpec<'_>) -> Result<Option<SourceRef>>;
     /// The sink of a table, if the program reads it; `None`: its connector writes it.

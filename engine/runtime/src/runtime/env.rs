@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use super::wake::Wake;
+pub use super::wake::Wake;
 use crate::ids::CoreId;
 
 /// The clock and the random choices of a core. One instance a core; only its thread calls it.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
+pub use tiderace_base::route::Route;
 
 use crate::connect::{ChangelogMode, SinkRef, SourceRef};
 use crate::error::Result;
@@ -59,17 +60,6 @@ pub struct Input {
     pub port: Port,
     /// Which core gets a row.
     pub route: Route,
-}
-
-/// Which core gets a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Route {
-    /// The core that has it.
-    Local,
-    /// The owner of the vnode of these columns' canonical key ([`crate::key`]).
-    Hash(Vec<usize>),
-    /// Core 0.
-    Single,
 }
 
 /// Makes a core's instance of an operator.

@@ -260,12 +260,14 @@ impl Job {
     }
 
     /// How it is, for those who must not keep it.
-    pub(crate) fn pulse(&self) -> Pulse {
+    #[doc(hidden)]
+    pub fn pulse(&self) -> Pulse {
         Pulse { control: self.control.clone(), running: self.running.clone() }
     }
 
     /// How many rows a source has taken in, and the epoch at whose end all of them have been worked on.
-    pub(crate) fn taken_in(&self, source: &str) -> (u64, Epoch) {
+    #[doc(hidden)]
+    pub fn taken_in(&self, source: &str) -> (u64, Epoch) {
         let snapshots = self.control.snapshots();
         let of_source = snapshots.iter().flat_map(|snapshot| &snapshot.nodes).filter(|node| node.name == source);
         of_source.fold((0, Epoch(0)), |(rows, epoch), node| {
@@ -275,7 +277,8 @@ impl Job {
     }
 
     /// Whether all nodes behind sources have completed an epoch, or have nothing more to do.
-    pub(crate) fn has_come_to(&self, epoch: Epoch) -> bool {
+    #[doc(hidden)]
+    pub fn has_come_to(&self, epoch: Epoch) -> bool {
         let has_come = |node: &NodeProgress| node.kind == NodeKind::Source || node.ended || node.epoch >= epoch;
         self.control.snapshots().iter().all(|core| !core.nodes.is_empty() && core.nodes.iter().all(has_come))
     }
@@ -380,151 +383,5 @@ fn run_core(plan: &CorePlan, links: Links, env: Box<dyn Env>, cpu: Option<usize>
             let (failure, text) = panicked_over_rows(&*panic);
             control.fail_by(at_node(failure, kind, node), text);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use std::sync::atomic::AtomicBool;
-
-    use arrow::array::{ArrayRef, Int64Array, RecordBatch};
-    use arrow::datatypes::SchemaRef;
-
-    use super::*;
-    use crate::batch::DeltaBatch;
-    use crate::connect::memory::MemoryInput;
-    use crate::connect::{CoreInit, Ring, Source, SourceEvent, SourcePoll, SourceReader, SourceRef};
-    use crate::plan::{PlanOptions, plan};
-    use crate::runtime::CheckpointOptions;
-
-    /// The machine, where a sleep without an end in sight lasts until somebody wakes the core: a lost wake-up is seen, and not taken for a pause.
-    struct Sleepy {
-        machine: SystemEnv,
-        overslept: Arc<AtomicUsize>,
-    }
-
-    const OVERSLEPT: Duration = Duration::from_secs(10);
-
-    impl Env for Sleepy {
-        fn now_us(&mut self) -> i64 {
-            self.machine.now_us()
-        }
-
-        fn choose(&mut self, n: usize) -> usize {
-            self.machine.choose(n)
-        }
-
-        fn park(&mut self, wake: &Wake, timeout_us: i64, ready: &mut dyn FnMut() -> bool) {
-            if timeout_us < 100_000 {
-                return self.machine.park(wake, timeout_us, ready);
-            }
-            let since = Instant::now();
-            wake.sleep(OVERSLEPT, ready);
-            self.overslept.fetch_add(usize::from(since.elapsed() >= OVERSLEPT), Ordering::Relaxed);
-        }
-    }
-
-    #[test]
-    fn a_core_that_only_has_its_last_checkpoint_to_take_is_woken_for_each_block() {
-        // Some hundred blocks of 64 KiB, of which 32 may wait.
-        let keys: ArrayRef = Arc::new(Int64Array::from_iter_values(0..250_000));
-        let rows = RecordBatch::try_from_iter([("k", keys)]).unwrap();
-        let batches = (0..250).map(|i| DeltaBatch::append(rows.slice(i * 1000, 1000))).collect();
-        let registered = MemoryInput::new(rows.schema(), batches).unwrap().register("woken-in").unwrap();
-        let sql = "CREATE TABLE t (k BIGINT) WITH ('connector' = 'memory', 'name' = 'woken-in');
-            CREATE TABLE o (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
-            INSERT INTO o SELECT k, count(*) FROM t GROUP BY k;";
-        let planned = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}"));
-        let folder = tempfile::tempdir().unwrap();
-        let overslept: Arc<AtomicUsize> = Arc::default();
-        let (machine, counts) = (SystemEnv::new(0), overslept.clone());
-        let env = move |_: CoreId| Box::new(Sleepy { machine: machine.clone(), overslept: counts.clone() }) as Box<dyn Env>;
-        let options = JobOptions {
-            pin: false,
-            interval_ms: 5,
-            env: Some(Arc::new(env)),
-            checkpoints: Some(CheckpointOptions {
-                directory: folder.path().join("checkpoints"),
-                interval_ms: 3_600_000,
-                definition: sql.to_owned(),
-                reopens_finished: false,
-            }),
-            ..JobOptions::default()
-        };
-        Job::start(planned.graph, options).wait().unwrap();
-        drop(registered);
-        assert_eq!(overslept.load(Ordering::Relaxed), 0, "sleeps that nobody ended");
-    }
-
-    /// A source whose readers give their first answer when they are let.
-    #[derive(Debug)]
-    struct Late {
-        source: SourceRef,
-        is_let: Arc<AtomicBool>,
-    }
-
-    struct LateReader {
-        reader: Box<dyn SourceReader>,
-        is_let: Arc<AtomicBool>,
-    }
-
-    impl Source for Late {
-        fn schema(&self) -> SchemaRef {
-            self.source.schema()
-        }
-
-        fn is_bounded(&self) -> bool {
-            false
-        }
-
-        fn is_append_only(&self) -> bool {
-            true
-        }
-
-        fn ring(&self) -> Ring {
-            Ring::Io
-        }
-
-        fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
-            Ok(Box::new(LateReader { reader: self.source.open(init)?, is_let: self.is_let.clone() }))
-        }
-    }
-
-    impl SourceReader for LateReader {
-        fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
-            while !self.is_let.load(Ordering::Relaxed) {
-                thread::sleep(Duration::from_millis(1));
-            }
-            self.reader.poll(rows_max, out)
-        }
-    }
-
-    #[test]
-    fn a_job_is_open_when_each_source_has_answered() {
-        let sql = "CREATE TABLE t (k BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');
-            CREATE TABLE o (k BIGINT) WITH ('connector' = 'blackhole');
-            INSERT INTO o SELECT k FROM t;";
-        let mut graph = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
-        let is_let: Arc<AtomicBool> = Arc::default();
-        for node in &mut graph.nodes {
-            if let Role::Source(spec) = &mut node.role {
-                spec.source = Arc::new(Late { source: spec.source.clone(), is_let: is_let.clone() });
-            }
-        }
-        let job = Job::start(graph, JobOptions { pin: false, interval_ms: 5, ..JobOptions::default() });
-        let until = |done: &dyn Fn() -> bool| {
-            let deadline = Instant::now() + OVERSLEPT;
-            while !done() {
-                assert!(Instant::now() < deadline && !job.is_finished());
-                thread::sleep(Duration::from_millis(1));
-            }
-        };
-        until(&|| job.progress().epoch >= Epoch(3));
-        assert!(!job.is_open(), "epochs end, and nothing was read");
-        is_let.store(true, Ordering::Relaxed);
-        until(&|| job.is_open());
-        job.stop();
-        job.wait().unwrap();
     }
 }

@@ -29,10 +29,13 @@ mod wake;
 
 #[doc(hidden)]
 pub use checkpoint::find_checkpoint as look;
-pub(crate) use checkpoint::positions;
+#[doc(hidden)]
+pub use checkpoint::positions;
 pub use checkpoint::{CheckpointOptions, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
-pub(crate) use control::panicked;
+#[doc(hidden)]
+pub use control::panicked;
 pub use job::Job;
 pub use options::JobOptions;
 pub use progress::{CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo};
-pub(crate) use pulse::Pulse;
+#[doc(hidden)]
+pub use pulse::Pulse;

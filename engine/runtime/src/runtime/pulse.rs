@@ -9,29 +9,29 @@ use crate::error::Diagnostic;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Pulse {
+pub struct Pulse {
     pub(super) control: Arc<Control>,
     pub(super) running: Arc<AtomicUsize>,
 }
 
 impl Pulse {
     /// Whether all threads of the job shall end at once.
-    pub(crate) fn is_aborted(&self) -> bool {
+    pub fn is_aborted(&self) -> bool {
         self.control.is_aborted()
     }
 
     /// Whether all cores have ended. Threads that write may still have something in hand.
-    pub(crate) fn is_finished(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.running.load(Ordering::Acquire) == 0
     }
 
     /// The first failure.
-    pub(crate) fn failure(&self) -> Option<Diagnostic> {
+    pub fn failure(&self) -> Option<Diagnostic> {
         self.control.failure()
     }
 
     /// Calls `waker` when the last core ends; at once if it has.
-    pub(crate) fn call_at_end(&self, waker: Waker) {
+    pub fn call_at_end(&self, waker: Waker) {
         self.control.call_at_end(waker);
         if self.is_finished() {
             self.control.wake_at_end();

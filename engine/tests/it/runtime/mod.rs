@@ -6,3 +6,4 @@ mod marks;
 mod parts;
 mod random;
 pub mod support;
+mod waking;

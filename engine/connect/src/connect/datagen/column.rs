@@ -15,8 +15,8 @@ use twox_hash::XxHash3_64;
 use crate::connect::Options;
 use crate::connect::random::{RandomStream, below_wide};
 use crate::error::{Code, Diagnostic, Result};
-use crate::sql::closest_name;
-use crate::sql::types::data_type_name;
+use crate::types::data_type_name;
+use tiderace_base::closest::closest;
 
 /// The most characters of a string, bytes of a BYTES, elements of an ARRAY.
 const LENGTH_MAX: u64 = 1 << 20;
@@ -80,7 +80,7 @@ fn no_column(options: &Options, key: &str, path: &str, physical: &SchemaRef) -> 
     let names = physical.fields().iter().map(|field| field.name().as_str());
     let error = Diagnostic::new(Code::UnknownColumn, format!("option '{key}': there is no column `{path}` that is generated"))
         .at(options.span(key));
-    match closest_name(path, names.clone()) {
+    match closest(path, names.clone()) {
         Some(near) => error.hint(format!("did you mean `{near}`? Names are compared exactly")),
         None => error.hint(format!("the columns are: {}; a field of a ROW is a.b", names.collect::<Vec<_>>().join(", "))),
     }

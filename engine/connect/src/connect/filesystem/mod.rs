@@ -14,7 +14,8 @@ mod source;
 use super::{ConnectorSpec, OptionSpec, OptionType, Options};
 
 /// The metadata with a record's text, which the planner asks for where refused rows are kept.
-pub(crate) const FILE_RECORD: &str = "file.record";
+#[doc(hidden)]
+pub const FILE_RECORD: &str = "file.record";
 
 /// See [`super::registry`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {

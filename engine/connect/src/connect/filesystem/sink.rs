@@ -20,7 +20,7 @@ use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
 use crate::format::{Format, FormatKind};
 use crate::ids::Epoch;
-use crate::operators::Watermark;
+use crate::time::Watermark;
 
 /// The planned sink; see [`super::SPEC`].
 #[derive(Debug)]

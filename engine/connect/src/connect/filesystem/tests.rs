@@ -17,7 +17,7 @@ use crate::connect::{
 };
 use crate::error::{Code, Result};
 use crate::ids::{CoreId, Epoch, SplitId};
-use crate::operators::Watermark;
+use crate::time::Watermark;
 
 fn table() -> SchemaRef {
     Arc::new(Schema::new(vec![
@@ -142,7 +142,7 @@ fn read(source: &SourceRef, cores: usize) -> Result<Read> {
 }
 
 fn dirty(file: &str) -> String {
-    format!("{}/tests/data/dirty/{file}", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../tests/data/dirty/{file}", env!("CARGO_MANIFEST_DIR"))
 }
 
 #[test]

@@ -12,7 +12,8 @@
 mod feed;
 mod input;
 mod output;
-pub(crate) mod project;
+#[doc(hidden)]
+pub mod project;
 mod timeline;
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use crate::error::{Code, Diagnostic, Result};
 
 /// Whether values of one type can be given as the other without changing them.
-pub(crate) fn fits(from: &DataType, to: &DataType) -> bool {
+pub fn fits(from: &DataType, to: &DataType) -> bool {
     let is_text = |t: &DataType| matches!(t, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View);
     let is_bytes = |t: &DataType| matches!(t, DataType::Binary | DataType::LargeBinary | DataType::BinaryView);
     match (from, to) {

@@ -42,7 +42,7 @@ impl TableIds {
     }
 
     /// The node that a table was assigned to.
-    pub(crate) fn node_of(table: TableId) -> NodeId {
+    pub fn node_of(table: TableId) -> NodeId {
         let is_beyond = table.0 >> 63 == 1;
         NodeId(if is_beyond { (table.0 & !(1 << 63)) >> 31 } else { table.0 >> 16 } as u32)
     }

@@ -5,7 +5,7 @@ use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::ScalarValue;
 
 use crate::error::{Code, Diagnostic, Result};
-use crate::sql::types::data_type_name;
+use crate::types::data_type_name;
 
 /// An aggregate function. All ignore NULL arguments but `count(*)`, `array_agg`, `first_value`, `last_value` (which can be told to).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -40,7 +40,7 @@ const WEIGHT_MAX: u64 = 1 << 32;
 
 /// What numbers a state is made from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Numeric {
+pub enum Numeric {
     /// Doubles.
     Float,
     /// Whole numbers of up to 64 bits.
@@ -51,7 +51,7 @@ pub(crate) enum Numeric {
 
 /// The sum of numbers, and if `SQUARES` of their squares. See the module.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Exact<const SQUARES: bool> {
+pub struct Exact<const SQUARES: bool> {
     sum: i128,
     squares_low: u128,
     squares_high: i64,
@@ -75,7 +75,7 @@ struct Far {
 
 impl<const SQUARES: bool> Exact<SQUARES> {
     #[inline]
-    pub(crate) fn add_double(&mut self, value: f64, weight: i64) {
+    pub fn add_double(&mut self, value: f64, weight: i64) {
         let (digits, exponent) = parts(value);
         let mut shift = exponent - self.exponent;
         let shift_max = if SQUARES { SQUARES_SHIFT_MAX } else { SHIFT_MAX };
@@ -95,7 +95,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     }
 
     #[inline]
-    pub(crate) fn add_integer(&mut self, value: i128, weight: i64) {
+    pub fn add_integer(&mut self, value: i128, weight: i64) {
         let digits = value.unsigned_abs();
         if self.exponent != 0 || digits > 1 << 63 || !self.add_near(digits as u64, 0, value < 0, weight) {
             self.add_number(digits, 0, value < 0, weight);
@@ -283,7 +283,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         (self.sum, self.squares_low, self.squares_high) = (0, 0, 0);
     }
 
-    pub(crate) fn merge(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         if let Some(more) = &other.far {
             let far = self.far.get_or_insert_default();
             far.sum.merge(&more.sum);
@@ -493,7 +493,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     }
 
     /// As bytes of any length: those of a slot, or an odd number.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         if let Some(slot) = self.to_slot() {
             out.extend_from_slice(&slot);
             return;
@@ -510,7 +510,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     }
 
     /// What [`encode`](Self::encode) wrote.
-    pub(crate) fn decode(bytes: &[u8]) -> Self {
+    pub fn decode(bytes: &[u8]) -> Self {
         if bytes.len() == EXACT_BYTES {
             return Self::of_slot(bytes).unwrap_or_default();
         }
@@ -524,7 +524,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     }
 
     /// The sum divided by a whole number above 0, as the nearest double.
-    pub(crate) fn over(&self, divisor: i64) -> f64 {
+    pub fn over(&self, divisor: i64) -> f64 {
         let far = self.far.as_deref();
         if let Some(far) = far {
             if far.nan != 0 || far.positive != 0 && far.negative != 0 {
@@ -547,7 +547,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     }
 
     /// The variance, or its root; `None` where it isn't defined.
-    pub(crate) fn variance(&self, of: Numeric, sample: bool, root: bool) -> Option<f64> {
+    pub fn variance(&self, of: Numeric, sample: bool, root: bool) -> Option<f64> {
         let far = self.far.as_deref();
         let infinite = far.map_or(0, |far| far.nan + far.positive + far.negative);
         let count = self.count + infinite;

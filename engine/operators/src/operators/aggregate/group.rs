@@ -19,7 +19,7 @@ use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys, RowCodec};
 use crate::operators::touched::Touched;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
-use crate::sql::types::data_type_name;
+use crate::types::data_type_name;
 
 /// A grouping as the planner sees it.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ impl GroupPlan {
     }
 }
 
-/// The operator of `GROUP BY` and `SELECT DISTINCT`. Input: rows by [`crate::runtime::graph::Route::Hash`] of the keys, or `Single` without
+/// The operator of `GROUP BY` and `SELECT DISTINCT`. Input: rows by [`crate::route::Route::Hash`] of the keys, or `Single` without
 /// keys. Output at each mark: for each group whose result changed in the epoch the old row with weight −1 and the new one with +1.
 ///
 /// State: a slot a group ([`Aggregates`]). The emitted row isn't kept: the slot is copied when the epoch first touches its group, and

@@ -11,10 +11,12 @@ mod compile;
 mod digits;
 mod doubled;
 pub mod evaluate;
-pub(crate) mod exact;
+#[doc(hidden)]
+pub mod exact;
 pub mod group;
 pub mod local_distinct;
-pub(crate) mod numeric;
+#[doc(hidden)]
+pub mod numeric;
 pub mod phases;
 mod recent;
 mod rounding;

@@ -28,7 +28,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
-use crate::runtime::graph::Route;
+use crate::route::Route;
 
 /// Makes a first phase's operator for a node on a core.
 pub type PhaseFactory = Arc<dyn Fn(NodeId, CoreId) -> Result<Box<dyn Operator>> + Send + Sync>;

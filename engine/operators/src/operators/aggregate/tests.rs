@@ -17,7 +17,7 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic};
 use crate::ids::{CoreId, Epoch, NodeId};
 use crate::operators::{EpochMark, OpCx, Operator, Output, Progress, RowAccounts, RowPolicy, Watermark};
-use crate::runtime::graph::Route;
+use crate::route::Route;
 
 #[derive(Clone, Debug, PartialEq)]
 struct Row {

@@ -117,7 +117,7 @@ pub(super) enum Layout {
     Slices(WindowSpec),
 }
 
-/// The operator of a windowed `GROUP BY`. Input: rows by [`crate::runtime::graph::Route::Hash`] of the keys, or `Single` without keys; with
+/// The operator of a windowed `GROUP BY`. Input: rows by [`crate::route::Route::Hash`] of the keys, or `Single` without keys; with
 /// [`WindowSource::Attached`] the window columns may be part of the hash.
 ///
 /// **Time.** A window closes at the first mark whose watermark (processing time: whose time) is at or above its end; the watermark of the

@@ -19,7 +19,7 @@ use crate::key::Keys;
 use crate::operators::aggregate::group::same_rows;
 use crate::operators::touched::Touched;
 use crate::operators::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_ROWS};
-use crate::sql::types::data_type_name;
+use crate::types::data_type_name;
 
 /// The base cost of an action, so that a call ends among many very small windows, too.
 const ACTION_ROWS: usize = 32;

@@ -388,7 +388,7 @@ impl WindowCursor {
 
 impl fmt::Display for WindowSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let literal = |i: Interval| crate::sql::interval::literal(i.months, i.days, i.micros);
+        let literal = |i: Interval| crate::time::interval_literal::literal(i.months, i.days, i.micros);
         match self.kind {
             WindowKind::Tumble { size } => write!(f, "TUMBLE(size => {}", literal(size))?,
             WindowKind::Hop { slide, size } => write!(f, "HOP(slide => {}, size => {}", literal(slide), literal(size))?,

@@ -53,7 +53,7 @@ pub fn find_checkpoint(options: &CheckpointOptions, cores: usize, max_parallelis
 }
 
 /// Where each source was at the newest checkpoint of a job that runs, by its node's name; on whichever core it was read.
-pub(crate) fn positions(path: &Path) -> Result<BTreeMap<String, Vec<Position>>> {
+pub fn positions(path: &Path) -> Result<BTreeMap<String, Vec<Position>>> {
     let store = DirectoryStore::open(path).map_err(|e| failed(path, &e))?;
     let mut positions = BTreeMap::<String, Vec<Position>>::new();
     let Some(manifest) = newest(path, &store)? else { return Ok(positions) };

@@ -40,7 +40,7 @@ pub(super) use self::core::{CoreCheckpoints, NodeState};
 pub(super) use coordinator::{Coordinator, SinkShare};
 pub(super) use directory::Directory;
 pub use directory::find_checkpoint;
-pub(crate) use directory::positions;
+pub use directory::positions;
 pub use manifest::Found;
 pub(super) use manifest::{CoreNote, NodeNote};
 pub use revisions::remove_finished;
