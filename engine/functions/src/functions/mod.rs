@@ -147,7 +147,8 @@ const REPLACED: &[&str] = &[
 ];
 
 /// What the parser turns into other expressions: name, signature, meaning.
-const REWRITTEN: &[(&str, &str, &str)] = &[
+#[doc(hidden)]
+pub const REWRITTEN: &[(&str, &str, &str)] = &[
     (
         "if",
         "if(condition, then, else)",
