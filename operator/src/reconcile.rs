@@ -41,7 +41,10 @@ const NOT_LEADING_WAIT: Duration = crate::election::RETRY;
 const PASS_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The longest wait between polls of a job's health in its first minutes.
-const POLL_MAX: Duration = Duration::from_secs(20);
+const POLL_MAX: Duration = Duration::from_secs(30);
+
+/// Polls of jobs that have run for a while fall on multiples of this, milliseconds: the process wakes once for many of them.
+const POLL_GRID_MS: i64 = 1_000;
 
 /// The longest wait between looks at something that no watch reports, and between polls of a job that has run for long.
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(60);
@@ -192,6 +195,9 @@ async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
 fn until_next_poll(poll: &HealthPoll, now: Timestamp) -> Duration {
     let age = Duration::try_from(now.duration_since(poll.early_until).saturating_add(EARLY)).unwrap_or_default();
     let wait = (age / 4).clamp(Duration::from_millis(POLL_EARLY_MS), POLL_MAX).max((age / 20).min(LOOK_AGAIN_MAX));
+    let due_ms = now.as_millisecond().saturating_add(i64::try_from(wait.as_millis()).unwrap_or(0));
+    let past_grid = Duration::from_millis(due_ms.rem_euclid(POLL_GRID_MS).unsigned_abs());
+    let wait = if wait >= POLL_MAX / 3 { wait - past_grid } else { wait };
     poll.deadline.map_or(wait, |deadline| wait.min(until(deadline, now)))
 }
 
