@@ -41,7 +41,7 @@ pub use embed::{ChangeBatch, Input, InputBatch, Pipeline, PipelineBuilder, Subsc
 pub use tiderace_base::{batch, error, ids, key, time};
 pub use tiderace_connect::{connect, format, infer};
 pub use tiderace_functions::functions;
-pub use tiderace_operators::operators;
+pub use tiderace_operators::{operators, state};
 pub use tiderace_planner::{catalog, plan, sql};
 pub use tiderace_runtime::runtime;
 

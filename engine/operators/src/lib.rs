@@ -5,6 +5,7 @@
 #[cfg(test)]
 mod allocation_watch;
 pub mod operators;
+pub mod state;
 
 use tiderace_base::{batch, error, ids, key, route, time, types};
 use tiderace_connect::{connect, format};

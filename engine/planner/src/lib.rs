@@ -12,5 +12,5 @@ pub mod sql;
 use tiderace_base::{batch, error, ids, time};
 use tiderace_connect::{connect, infer};
 use tiderace_functions::functions;
-use tiderace_operators::operators;
+use tiderace_operators::{operators, state};
 use tiderace_runtime::runtime;

@@ -13,6 +13,7 @@ use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::Keys;
+use crate::state::Tables;
 
 /// `EMIT EVERY interval`: holds net changes and emits them at the first mark of each new interval, and at the last mark. Intervals are
 /// counted from 1970-01-01 00:00 in epoch time, so all cores, and later runs of the job, emit together. Rows that cancel within an interval
@@ -20,6 +21,7 @@ use crate::key::Keys;
 /// between two runs is noticed at the next run's first mark.
 #[derive(Debug)]
 pub struct EmitEvery {
+    tables: Tables,
     interval_us: i64,
     held: RowWeights,
     /// The interval of the last mark.
@@ -34,11 +36,17 @@ impl EmitEvery {
             return Err(Diagnostic::new(Code::InvalidArgument, "EMIT EVERY needs a positive interval")
                 .hint("as EMIT EVERY INTERVAL '1' SECOND"));
         }
-        Ok(Self { interval_us, held: RowWeights::new(schema, state)?, interval: None, releasing: None })
+        let mut tables = Tables::starting_at(state);
+        let state = tables.local("rows", 1);
+        Ok(Self { interval_us, tables, held: RowWeights::new(schema, state)?, interval: None, releasing: None })
     }
 }
 
 impl Operator for EmitEvery {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn save(&self) -> Vec<u64> {
         self.interval.iter().map(|interval| *interval as u64).collect()
     }
@@ -90,6 +98,7 @@ impl Operator for EmitEvery {
 /// ([`Code::NullEventTime`]). State: one ordered record for each different waiting row.
 #[derive(Debug)]
 pub struct EmitAfterWatermark {
+    tables: Tables,
     time_column: usize,
     codec: RowCodec,
     state: TableId,
@@ -103,7 +112,9 @@ impl EmitAfterWatermark {
     /// Over rows of `schema` whose `time_column` is a timestamp in µs, with state in table `state`.
     pub fn new(schema: &SchemaRef, time_column: usize, state: TableId) -> Result<Self> {
         super::window::timestamp_type(schema, time_column)?;
-        Ok(Self { time_column, codec: RowCodec::new(schema)?, state, keys: Keys::default(), record: Vec::new() })
+        let mut tables = Tables::starting_at(state);
+        let state = tables.local("rows", 1);
+        Ok(Self { time_column, tables, codec: RowCodec::new(schema)?, state, keys: Keys::default(), record: Vec::new() })
     }
 
     /// Order of the bytes = order of the times.
@@ -131,6 +142,10 @@ impl EmitAfterWatermark {
 }
 
 impl Operator for EmitAfterWatermark {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn waits_for_time(&self) -> bool {
         true
     }

@@ -29,6 +29,7 @@ use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 use crate::key::{KeyCodec, Keys};
+use crate::state::Tables;
 
 /// Most readers that may wait on one core.
 const READERS_MAX: usize = 64;
@@ -260,6 +261,7 @@ pub struct Materialize {
     /// The whole content without a key; with one, the changes of this epoch.
     rows: RowWeights,
     keyed: Option<Keyed>,
+    tables: Tables,
     waiting: Vec<Request>,
     phase: Phase,
     collected: Vec<DeltaBatch>,
@@ -293,11 +295,13 @@ impl Materialize {
         let schema = handle.schema();
         let (sender, requests) = sync_channel(READERS_MAX);
         handle.parts().insert(core, Part { requests: sender, ended: None });
+        let mut tables = Tables::starting_at(state);
+        let state = tables.local("rows", 1);
         let keyed = if key.is_empty() {
             None
         } else {
             let (keys, images) = (Keys::default(), Keys::default());
-            let table = TableId(state.0 + 1);
+            let table = tables.point("rows by key", 1, 0);
             Some(Keyed { table, key: KeyCodec::new(schema, key)?, row: RowCodec::new(schema)?, keys, images })
         };
         Ok(Self {
@@ -306,6 +310,7 @@ impl Materialize {
             requests,
             rows: RowWeights::new(schema, state)?,
             keyed,
+            tables,
             waiting: Vec::new(),
             phase: Phase::Idle,
             collected: Vec::new(),
@@ -354,6 +359,10 @@ impl Materialize {
 }
 
 impl Operator for Materialize {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.rows.add(cx.shard, &batch)?;
         out.emit(PORT_MAIN, batch);

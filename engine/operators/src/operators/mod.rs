@@ -29,6 +29,7 @@ use crate::connect::Rejected;
 use crate::error::Result;
 use crate::error::record::{ended_by, with_values, without_values};
 use crate::ids::{CoreId, Epoch};
+use crate::state::Tables;
 pub use crate::time::{EpochMark, Watermark};
 
 /// An output of a node. Marks go out on all of them.
@@ -61,6 +62,11 @@ pub const SLICE_BYTES: usize = 2 << 20;
 pub trait Operator: Send {
     /// If its input is routed by hash: which hashes come to this core. Called once, before all others.
     fn place(&mut self, _is_here: &dyn Fn(u64) -> bool) {}
+
+    /// The tables that it keeps. A checkpoint finds declared tables by their roles, and refuses those of another layout.
+    fn tables(&self) -> Option<&Tables> {
+        None
+    }
 
     /// Creates its state tables. Called once, before rows and marks.
     fn open(&mut self, _shard: &mut Shard) -> Result<()> {

@@ -29,6 +29,7 @@ use crate::operators::chain::{ChainOperator, FusedChain, Step};
 use crate::operators::unnest::Unnest;
 use crate::operators::{Operator, PORT_MAIN, PORT_REJECTED, RowPolicy};
 use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role, Route, SourceSpec};
+use crate::state::Consistency;
 use crate::time::Zone;
 
 /// Builds the graph of one job.
@@ -42,6 +43,7 @@ pub(super) struct Builder<'t> {
     pub shared: HashMap<String, Stream>,
     memo: HashMap<(LogicalPlan, Emission), Stream>,
     pub policy: RowPolicy,
+    pub consistency: Consistency,
     /// Nodes beside the source to which a table's own `on_error` applies: the table's name.
     pub judged_as: HashMap<NodeId, String>,
     pub cores: usize,
@@ -67,6 +69,7 @@ impl<'t> Builder<'t> {
             shared: HashMap::new(),
             memo: HashMap::new(),
             policy,
+            consistency: Consistency::Strict,
             judged_as: HashMap::new(),
             cores,
             allowed_future_us: None,

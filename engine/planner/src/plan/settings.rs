@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::connect::{OptionSpec, OptionType, parse_bytes, parse_duration};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::operators::RowPolicy;
+use crate::state::Consistency;
 use crate::time::Zone;
 
 /// Every key, with its meaning.
@@ -17,6 +18,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("fail"),
         required: false,
         doc: "What becomes of rows that can't be decoded or computed: fail, skip, or dead_letter(sink). A table's own 'on_error' wins.",
+    },
+    OptionSpec {
+        key: "consistency",
+        kind: OptionType::Choice(&["strict", "lenient"]),
+        default: Some("strict"),
+        required: false,
+        doc: "What becomes of the delete of a row that was never there. strict: the job fails; lenient: it is counted and has no effect.",
     },
     OptionSpec {
         key: "engine.mode",
@@ -116,6 +124,8 @@ pub const SETTINGS: &[OptionSpec] = &[
 pub struct Settings {
     /// `on_error`.
     pub on_error: OnError,
+    /// `consistency`.
+    pub consistency: Consistency,
     /// The time between epochs.
     pub tick: Duration,
     /// The bound on state over all cores, bytes.
@@ -158,6 +168,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             on_error: OnError::Fail,
+            consistency: Consistency::Strict,
             tick: Duration::from_millis(100),
             memory_bytes: None,
             state_directory: None,
@@ -257,6 +268,13 @@ impl Settings {
         };
         match spec.key {
             "on_error" => self.on_error = OnError::parse(value).ok_or_else(|| wrong("fail, skip or dead_letter(sink)"))?,
+            "consistency" => {
+                self.consistency = match value.to_ascii_lowercase().as_str() {
+                    "strict" => Consistency::Strict,
+                    "lenient" => Consistency::Lenient,
+                    _ => return Err(wrong("strict or lenient")),
+                }
+            }
             "engine.mode" => {
                 self.tick = match value.to_ascii_lowercase().as_str() {
                     "throughput" => Duration::from_millis(100),
@@ -338,6 +356,7 @@ mod tests {
     fn each_listed_key_is_taken_and_no_other() {
         for (spec, value) in SETTINGS.iter().zip([
             "skip",
+            "lenient",
             "latency",
             "20 ms",
             "64 MiB",

@@ -620,6 +620,7 @@ impl Planner<'_> {
         let tables = Tables { planned: &self.tables, usages, built: HashMap::new() };
         let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1));
         builder.program = self.program;
+        builder.consistency = self.settings.consistency;
         builder.allowed_future_us = self.settings.max_future_us;
         builder.phases = self.settings.phases;
         builder.lengths = self.settings.lengths;

@@ -26,6 +26,7 @@ use crate::operators::{OpCx, SLICE_ROWS};
 #[derive(Clone, Copy, Debug)]
 pub struct TableIds {
     next: u64,
+    end: u64,
     core: CoreId,
 }
 
@@ -33,7 +34,11 @@ impl TableIds {
     /// The tables of a node: 65536 of them.
     #[must_use]
     pub fn of(node: NodeId, core: CoreId) -> Self {
-        Self { next: u64::from(node.0) << 16, core }
+        Self::within(u64::from(node.0) << 16..(u64::from(node.0) + 1) << 16, core)
+    }
+
+    pub(crate) fn within(ids: std::ops::Range<u64>, core: CoreId) -> Self {
+        Self { next: ids.start, end: ids.end, core }
     }
 
     /// The first of 2^31 more tables of a node, for windows.
@@ -199,6 +204,10 @@ impl Aggregates {
         for call in calls {
             let evaluation = this.compile(call, tables)?;
             this.evaluations.push((evaluation, call.output.data_type().clone()));
+        }
+        if tables.next > tables.end {
+            return Err(Diagnostic::new(Code::QueryTooLarge, "the aggregates keep the values of too many different arguments")
+                .hint("compute fewer of them in one SELECT"));
         }
         if this.has_sets() {
             for state in &mut this.states {

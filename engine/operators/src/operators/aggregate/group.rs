@@ -19,6 +19,7 @@ use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys, RowCodec};
 use crate::operators::touched::Touched;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
+use crate::state::Tables;
 use crate::types::data_type_name;
 
 /// A grouping as the planner sees it.
@@ -89,6 +90,7 @@ impl GroupPlan {
 pub struct GroupAggregate {
     schema: SchemaRef,
     codec: KeyCodec,
+    tables: Tables,
     groups: TableId,
     global: bool,
     /// The input is partial results.
@@ -124,15 +126,18 @@ impl GroupAggregate {
     }
 
     fn build(plan: &GroupPlan, codec: KeyCodec, merges: bool, node: NodeId, core: CoreId) -> Result<Self> {
-        let mut tables = TableIds::of(node, core);
-        let groups = tables.next();
+        let mut tables = Tables::of(node);
+        let groups = tables.point("groups", 1, 0);
+        let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables.only_aggregates(core))?;
+        tables.set_width(groups, aggregates.record_width());
         Ok(Self {
             schema: plan.output_schema(),
             codec,
             groups,
             global: plan.keys.is_empty(),
             merges,
-            aggregates: Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables)?,
+            aggregates,
+            tables,
             started: false,
             totals: Keys::default(),
             are_totals_out: false,
@@ -322,6 +327,10 @@ pub(crate) fn same_rows(evaluated: &Evaluated, count: usize) -> Result<impl Fn(u
 }
 
 impl Operator for GroupAggregate {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn save(&self) -> Vec<u64> {
         self.aggregates.save()
     }

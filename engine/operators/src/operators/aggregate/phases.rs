@@ -29,6 +29,7 @@ use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use crate::route::Route;
+use crate::state::Tables;
 
 /// Makes a first phase's operator for a node on a core.
 pub type PhaseFactory = Arc<dyn Fn(NodeId, CoreId) -> Result<Box<dyn Operator>> + Send + Sync>;
@@ -262,6 +263,7 @@ impl Operator for LocalAggregate {
 ///
 /// State: a record for each group and value: for growing input a bit, else a weight, for each FILTER.
 pub struct DistinctCount {
+    tables: Tables,
     schema: SchemaRef,
     key_columns: Vec<usize>,
     set: usize,
@@ -277,7 +279,8 @@ pub struct DistinctCount {
 impl DistinctCount {
     /// The operator of one core, for the column `plan.distinct_columns()[set]`.
     pub fn new(plan: &GroupPlan, set: usize, node: NodeId, core: CoreId) -> Result<Self> {
-        let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut TableIds::of(node, core))?;
+        let mut tables = Tables::of(node);
+        let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables.only_aggregates(core))?;
         refuse_unsplittable(plan, &aggregates)?;
         let columns = aggregates.distinct_columns();
         let Some(column) = columns.get(set) else {
@@ -292,6 +295,7 @@ impl DistinctCount {
             value_codec: KeyCodec::new(&plan.input, &value_columns)?,
             aggregates,
             below_zero: 0,
+            tables,
             keys: Keys::default(),
             groups: BatchGroups::default(),
         })
@@ -299,6 +303,10 @@ impl DistinctCount {
 }
 
 impl Operator for DistinctCount {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn save(&self) -> Vec<u64> {
         self.aggregates.save()
     }

@@ -16,8 +16,9 @@ use crate::batch::DeltaBatch;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
-use crate::operators::aggregate::{AggregateCall, Aggregates, TableIds};
+use crate::operators::aggregate::{AggregateCall, Aggregates};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
+use crate::state::Tables;
 
 /// Where a row's windows come from.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -133,6 +134,7 @@ pub struct WindowAggregate {
     pub(super) plan: WindowPlan,
     pub(super) schema: SchemaRef,
     late_schema: SchemaRef,
+    tables: Tables,
     pub(super) window_type: DataType,
     pub(super) codec: KeyCodec,
     pub(super) aggregates: Aggregates,
@@ -155,9 +157,10 @@ impl WindowAggregate {
         if plan.lateness_us < 0 {
             return Err(Diagnostic::new(Code::InvalidArgument, "ALLOW LATENESS needs an interval that is not negative"));
         }
-        let mut tables = TableIds::of(node, core);
-        let directory = tables.next();
-        let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables)?;
+        let mut tables = Tables::of(node);
+        let directory = tables.local("windows", 1);
+        let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables.only_aggregates(core))?;
+        let ids = tables.windows(node, 1, aggregates.record_width());
         let layout = match plan.windows {
             WindowSource::Assign { spec, .. }
                 if spec.windows_per_row() > 1
@@ -176,7 +179,8 @@ impl WindowAggregate {
             codec: KeyCodec::new(&plan.input, &plan.keys)?,
             aggregates,
             layout,
-            panes: Panes::new(node, directory),
+            panes: Panes::new(ids, directory),
+            tables,
             dirty: Vec::new(),
             firing: Firing::default(),
             keys: Keys::default(),
@@ -295,6 +299,10 @@ impl WindowAggregate {
 }
 
 impl Operator for WindowAggregate {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn waits_for_time(&self) -> bool {
         true
     }

@@ -2,13 +2,11 @@
 //! finds them.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use tiderace_storage::{Shard, TableId};
 
 use super::spec::Window;
-use crate::ids::NodeId;
-use crate::operators::aggregate::TableIds;
 use crate::operators::touched::Touched;
 
 /// A table of groups.
@@ -50,15 +48,8 @@ const CLOSED_KEY: &[u8] = &[0];
 
 impl Panes {
     /// `directory` is an ordered table of the operator's own.
-    pub(super) fn new(node: NodeId, directory: TableId) -> Self {
-        Self {
-            directory,
-            tables_base: TableIds::beyond(node),
-            next: 0,
-            free: Vec::new(),
-            panes: ByEnd::new(),
-            prefixes: ByEnd::new(),
-        }
+    pub(super) fn new(ids: Range<u64>, directory: TableId) -> Self {
+        Self { directory, tables_base: ids.start, next: 0, free: Vec::new(), panes: ByEnd::new(), prefixes: ByEnd::new() }
     }
 
     /// Finds the restored tables, and the watermark up to which windows were closed.

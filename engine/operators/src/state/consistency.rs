@@ -1,0 +1,44 @@
+//! The setting `consistency`.
+
+use crate::error::{Code, Diagnostic, Result};
+use crate::operators::{LastRejected, RowAccounts};
+
+/// What becomes of the delete of a row that was never there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Consistency {
+    /// The job fails.
+    #[default]
+    Strict,
+    /// It is counted among the node's rejected rows, and has no other effect.
+    Lenient,
+}
+
+impl Consistency {
+    /// Reports `count` such deletes. After `Ok` the operator ignores them.
+    #[cold]
+    pub fn missing_row(self, rows: &mut RowAccounts, count: u64) -> Result<()> {
+        const WHAT: &str = "a row was retracted that was never there";
+        let code = Code::NegativeWeight;
+        if count == 0 {
+            return Ok(());
+        }
+        if self == Self::Strict {
+            return Err(Diagnostic::new(code, format!("operator `{}`: {WHAT}", rows.node)).hint(
+                "look at what feeds it; for a changelog that begins in the middle, SET 'consistency' = 'lenient' counts such deletes and goes on",
+            ));
+        }
+        match rows.rejected.iter_mut().find(|(known, _)| *known == code) {
+            Some((_, sum)) => *sum = sum.saturating_add(count),
+            None => {
+                rows.rejected.push((code, count));
+                rows.last_rejected.push(LastRejected {
+                    code,
+                    message: WHAT.to_owned(),
+                    origin: rows.node.clone(),
+                    position: None,
+                });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,26 @@
+//! What operators keep, and where: every record has an address that depends neither on the plan's order nor on the core.
+//!
+//! ```text
+//! operator ─ declares ─▶ Tables: role, layout, kind ─▶ TableId ─▶ the core's shard
+//!
+//! point record     hash = vnode of its key (16 bits) ‖ its own 48 bits     hash_under, hash_of_part
+//! ordered record   key  = vnode (2 bytes) ‖ key ‖ order                    ordered_key
+//! timer            key  = time ‖ hash of its key ‖ key                     Timers
+//! a row in any of them                                                     RowFormat
+//! ```
+
+mod address;
+mod consistency;
+mod row_format;
+mod rows;
+mod tables;
+mod timers;
+mod varint;
+
+pub use address::{VNODE_BYTES, hash_of_part, hash_under, ordered_key, time_bytes, time_of, vnode_prefix};
+pub use consistency::Consistency;
+pub use row_format::RowFormat;
+pub use rows::Rows;
+pub use tables::{TableKind, TableSpec, Tables};
+pub use timers::{Due, Timers};
+pub use varint::{push_varint, take_varint};

@@ -1,0 +1,199 @@
+//! Columns to rows, in two passes: one measures each row, the other writes each column into its places.
+
+use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, GenericByteArray};
+use arrow::buffer::{Buffer, NullBuffer};
+use arrow::compute::cast;
+use arrow::datatypes::{ArrowNativeType, ByteArrayType, DataType};
+
+use super::internal;
+use crate::error::Result;
+use crate::state::Rows;
+use crate::state::varint::{self, zigzag};
+
+/// Rows that are written at once, so that they stay in the first cache from column to column.
+const TILE_ROWS: usize = 128;
+
+/// A column, reduced to what its bytes depend on.
+struct Column {
+    nulls: Option<NullBuffer>,
+    values: Values,
+}
+
+enum Values {
+    /// A varint a row.
+    Numbers(Vec<u64>),
+    /// So many varints a row.
+    Wide(Vec<u64>, usize),
+    /// Where each row's bytes begin, and where the last ends.
+    Bytes(Buffer, Vec<usize>),
+    Views(BinaryViewArray),
+}
+
+/// What is done with each value; `at` is its row's length so far, or its place.
+trait Pass {
+    fn null(&mut self, at: &mut usize);
+    fn number(&mut self, at: &mut usize, number: u64);
+    fn bytes(&mut self, at: &mut usize, bytes: &[u8]);
+}
+
+struct Measure;
+
+impl Pass for Measure {
+    #[inline]
+    fn null(&mut self, at: &mut usize) {
+        *at += 1;
+    }
+
+    #[inline]
+    fn number(&mut self, at: &mut usize, number: u64) {
+        *at += varint::length(number);
+    }
+
+    #[inline]
+    fn bytes(&mut self, at: &mut usize, bytes: &[u8]) {
+        *at += varint::length(bytes.len() as u64) + bytes.len();
+    }
+}
+
+struct Write<'b>(&'b mut [u8]);
+
+impl Pass for Write<'_> {
+    #[inline]
+    fn null(&mut self, at: &mut usize) {
+        self.0[*at] = varint::NULL;
+        *at += 1;
+    }
+
+    #[inline]
+    fn number(&mut self, at: &mut usize, number: u64) {
+        varint::write(self.0, at, number);
+    }
+
+    #[inline]
+    fn bytes(&mut self, at: &mut usize, bytes: &[u8]) {
+        varint::write(self.0, at, bytes.len() as u64);
+        self.0[*at..*at + bytes.len()].copy_from_slice(bytes);
+        *at += bytes.len();
+    }
+}
+
+pub(super) fn rows(arrays: &[ArrayRef], count: usize, out: &mut Rows) -> Result<()> {
+    let columns = arrays.iter().map(Column::new).collect::<Result<Vec<_>>>()?;
+    out.ends.clear();
+    out.ends.resize(count, 0);
+    for column in &columns {
+        column.pass(&mut Measure, 0, &mut out.ends);
+    }
+    // Lengths become starts; writing moves them on to the ends.
+    let mut total = 0;
+    for at in &mut out.ends {
+        total += std::mem::replace(at, total);
+    }
+    out.bytes.resize(total, 0);
+    for (tile, places) in out.ends.chunks_mut(TILE_ROWS).enumerate() {
+        for column in &columns {
+            column.pass(&mut Write(&mut out.bytes), tile * TILE_ROWS, places);
+        }
+    }
+    Ok(())
+}
+
+impl Column {
+    fn new(array: &ArrayRef) -> Result<Self> {
+        let values = match array.data_type() {
+            DataType::Dictionary(_, values) => return Self::new(&cast(array, values).map_err(internal)?),
+            DataType::FixedSizeBinary(_) => return Self::new(&cast(array, &DataType::LargeBinary).map_err(internal)?),
+            DataType::Null => Values::Numbers(Vec::new()),
+            DataType::Boolean => Values::Numbers(array.as_boolean().values().iter().map(|flag| zigzag(flag.into())).collect()),
+            DataType::Utf8 => strings(array.as_string::<i32>()),
+            DataType::LargeUtf8 => strings(array.as_string::<i64>()),
+            DataType::Binary => strings(array.as_binary::<i32>()),
+            DataType::LargeBinary => strings(array.as_binary::<i64>()),
+            DataType::Utf8View => Values::Views(array.as_string_view().clone().to_binary_view()),
+            DataType::BinaryView => Values::Views(array.as_binary_view().clone()),
+            DataType::Struct(_) => nested(array.as_struct().columns(), (0..=array.len()).collect())?,
+            DataType::List(_) => elements(array.as_list::<i32>().values(), array.as_list::<i32>().value_offsets())?,
+            DataType::LargeList(_) => elements(array.as_list::<i64>().values(), array.as_list::<i64>().value_offsets())?,
+            DataType::Map(..) => {
+                let entries: ArrayRef = std::sync::Arc::new(array.as_map().entries().clone());
+                elements(&entries, array.as_map().value_offsets())?
+            }
+            DataType::FixedSizeList(_, size) => {
+                let offsets = (0..=array.len()).map(|row| row * *size as usize).collect();
+                nested(std::slice::from_ref(array.as_fixed_size_list().values()), offsets)?
+            }
+            _ => numbers(array)?,
+        };
+        Ok(Self { nulls: array.logical_nulls().filter(|nulls| nulls.null_count() > 0), values })
+    }
+
+    /// Gives `pass` the values from row `first` on, one for each of `places`.
+    fn pass<P: Pass>(&self, pass: &mut P, first: usize, places: &mut [usize]) {
+        match &self.values {
+            Values::Numbers(numbers) => self.each(pass, first, places, |pass, at, row| pass.number(at, numbers[row])),
+            Values::Wide(numbers, words) => self.each(pass, first, places, |pass, at, row| {
+                numbers[row * words..][..*words].iter().for_each(|number| pass.number(at, *number));
+            }),
+            Values::Bytes(bytes, offsets) => {
+                let bytes = bytes.as_slice();
+                self.each(pass, first, places, |pass, at, row| pass.bytes(at, &bytes[offsets[row]..offsets[row + 1]]));
+            }
+            Values::Views(views) => self.each(pass, first, places, |pass, at, row| pass.bytes(at, views.value(row))),
+        }
+    }
+
+    #[inline]
+    fn each<P: Pass>(&self, pass: &mut P, first: usize, places: &mut [usize], value: impl Fn(&mut P, &mut usize, usize)) {
+        for (row, at) in (first..).zip(places) {
+            if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) { pass.null(at) } else { value(pass, at, row) }
+        }
+    }
+}
+
+fn strings<T: ByteArrayType>(array: &GenericByteArray<T>) -> Values {
+    Values::Bytes(array.values().clone(), array.value_offsets().iter().map(|at| at.as_usize()).collect())
+}
+
+fn elements<O: ArrowNativeType>(elements: &ArrayRef, offsets: &[O]) -> Result<Values> {
+    nested(std::slice::from_ref(elements), offsets.iter().map(|at| at.as_usize()).collect())
+}
+
+/// Value `i` is made of the rows `offsets[i]..offsets[i + 1]` of `inner`.
+fn nested(inner: &[ArrayRef], mut offsets: Vec<usize>) -> Result<Values> {
+    let (first, count) = (offsets[0], offsets[offsets.len() - 1] - offsets[0]);
+    let mut encoded = Rows::default();
+    rows(&inner.iter().map(|array| array.slice(first, count)).collect::<Vec<_>>(), count, &mut encoded)?;
+    for at in &mut offsets {
+        *at = encoded.span(0, *at - first).len();
+    }
+    Ok(Values::Bytes(Buffer::from_vec(encoded.bytes), offsets))
+}
+
+fn numbers(array: &ArrayRef) -> Result<Values> {
+    fn each<const N: usize>(bytes: &[u8], number: impl Fn([u8; N]) -> u64) -> Values {
+        Values::Numbers(bytes.as_chunks::<N>().0.iter().map(|value| number(*value)).collect())
+    }
+    let width = array.data_type().primitive_width().ok_or_else(|| internal(array.data_type()))?;
+    let data = array.to_data();
+    let bytes = &data.buffers()[0].as_slice()[data.offset() * width..][..data.len() * width];
+    Ok(match (array.data_type(), width) {
+        (DataType::Float32, _) => each(bytes, |value| u32::from_be_bytes(value).into()),
+        (DataType::Float64, _) => each(bytes, u64::from_be_bytes),
+        (_, 1) => each(bytes, |value| zigzag(i8::from_le_bytes(value).into())),
+        (_, 2) => each(bytes, |value| zigzag(i16::from_le_bytes(value).into())),
+        (_, 4) => each(bytes, |value| zigzag(i32::from_le_bytes(value).into())),
+        (_, 8) => each(bytes, |value| zigzag(i64::from_le_bytes(value))),
+        _ => {
+            let mut numbers = Vec::with_capacity(bytes.len() / 8);
+            for value in bytes.chunks_exact(width) {
+                let mut sign = 0;
+                for word in value.as_chunks::<8>().0 {
+                    let word = i64::from_le_bytes(*word);
+                    numbers.push(zigzag(word ^ sign));
+                    sign = word >> 63;
+                }
+            }
+            Values::Wide(numbers, width / 8)
+        }
+    })
+}

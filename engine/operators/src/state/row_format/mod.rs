@@ -1,0 +1,100 @@
+//! Rows as they are kept in state: compact, exact, and the same bytes for the same values. The bytes have no order.
+//!
+//! A row is its values, one behind the other. Each begins with a varint, which is all there is of a NULL:
+//!
+//! | value | varint | behind it |
+//! |---|---|---|
+//! | integers, dates, times, BOOLEAN | the number, in zigzag | |
+//! | REAL, DOUBLE | its bits, the bytes reversed, so that round numbers are short | |
+//! | DECIMAL, INTERVAL | its lowest 64 bits, in zigzag | a varint for each further 64, 0 where they only repeat the sign |
+//! | strings, binaries | the length | the bytes |
+//! | ROW | the length | its fields |
+//! | ARRAY, MAP | the length | its elements |
+//!
+//! A dictionary is written as its values, and Arrow's three layouts of strings alike. Batches are written and read a column at a time.
+
+mod decode;
+mod encode;
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, SchemaRef};
+
+use super::{Rows, varint};
+use crate::error::{Code, Diagnostic, Result};
+
+/// Encodes and decodes rows of one schema. Floats are kept bit for bit, so −0.0 is not 0.0.
+#[derive(Clone, Debug)]
+pub struct RowFormat {
+    columns: Vec<usize>,
+    schema: SchemaRef,
+    null_row: Vec<u8>,
+}
+
+impl RowFormat {
+    /// The version of the bytes, which checkpoints name.
+    pub const VERSION: u16 = 1;
+
+    /// For all columns of `schema`; refuses types that SQL doesn't have.
+    pub fn new(schema: &SchemaRef) -> Result<Self> {
+        Self::of_columns(schema, &(0..schema.fields().len()).collect::<Vec<_>>())
+    }
+
+    /// For these columns of batches of `schema`.
+    pub fn of_columns(schema: &SchemaRef, columns: &[usize]) -> Result<Self> {
+        let schema = Arc::new(schema.project(columns).map_err(internal)?);
+        if let Some(field) = schema.fields().iter().find(|field| !can_keep(field.data_type())) {
+            let what = format!("column `{}`: values of type {} can't be kept in state", field.name(), field.data_type());
+            return Err(Diagnostic::new(Code::TypeMismatch, what).hint("cast the column to another type"));
+        }
+        Ok(Self { columns: columns.to_vec(), schema, null_row: vec![varint::NULL; columns.len()] })
+    }
+
+    /// The columns that are kept.
+    #[must_use]
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// The row whose values are all NULL.
+    #[must_use]
+    pub fn null_row(&self) -> &[u8] {
+        &self.null_row
+    }
+
+    /// Encodes each row of a batch; `out` is emptied first.
+    pub fn encode(&self, batch: &RecordBatch, out: &mut Rows) -> Result<()> {
+        let columns: Vec<ArrayRef> = self.columns.iter().map(|column| batch.column(*column).clone()).collect();
+        encode::rows(&columns, batch.num_rows(), out)
+    }
+
+    /// A batch of [`schema`](Self::schema). Bytes behind a row are ignored.
+    pub fn decode<'r>(&self, rows: impl IntoIterator<Item = &'r [u8]>) -> Result<RecordBatch> {
+        let mut rows: Vec<&[u8]> = rows.into_iter().collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+        let columns = decode::columns(self.schema.fields(), &mut rows)?;
+        RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(internal)
+    }
+
+    /// The same as columns, which may have NULLs where the schema has none.
+    pub fn decode_columns<'r>(&self, rows: impl IntoIterator<Item = &'r [u8]>) -> Result<Vec<ArrayRef>> {
+        decode::columns(self.schema.fields(), &mut rows.into_iter().collect::<Vec<_>>())
+    }
+}
+
+fn can_keep(data_type: &DataType) -> bool {
+    use DataType as T;
+    match data_type {
+        T::Null | T::Boolean | T::Utf8 | T::LargeUtf8 | T::Utf8View => true,
+        T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => true,
+        T::Dictionary(_, values) => can_keep(values),
+        T::Struct(fields) => fields.iter().all(|field| can_keep(field.data_type())),
+        T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) | T::Map(item, _) => can_keep(item.data_type()),
+        other => other.primitive_width().is_some(),
+    }
+}
+
+fn internal(error: impl std::fmt::Display) -> Diagnostic {
+    Diagnostic::new(Code::Internal, format!("rows of state don't fit their columns: {error}"))
+}

@@ -1,0 +1,159 @@
+//! The tables that an operator declares.
+
+use std::ops::Range;
+
+use tiderace_storage::TableId;
+
+use super::Timers;
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::{CoreId, NodeId};
+use crate::operators::aggregate::TableIds;
+
+/// The most tables of a node, beside those of its windows.
+const TABLES_MAX: u64 = 1 << 16;
+/// The most tables of one set of aggregates among others: one for long values, one for each DISTINCT column, order and sketch.
+const AGGREGATE_TABLES_MAX: u64 = 256;
+/// The layout of what aggregates keep outside their slots.
+const AGGREGATES_LAYOUT: u16 = 1;
+
+/// How a table's records are found, and where their vnode stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TableKind {
+    /// By hash, whose top bits are the vnode.
+    Point,
+    /// The same, with a time to live.
+    Expiring,
+    /// In the order of their keys, which begin with the vnode.
+    Ordered,
+    /// See [`Timers`].
+    Timers,
+    /// The tables of one [`Aggregates`](crate::operators::aggregate::Aggregates).
+    Aggregates,
+    /// A point table for each window.
+    Windows,
+    /// Records that belong to their core and to no vnode, as the rows of an operator that isn't routed by key.
+    Local,
+}
+
+impl TableKind {
+    /// Its name in checkpoints.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Point => "point",
+            Self::Expiring => "expiring",
+            Self::Ordered => "ordered",
+            Self::Timers => "timers",
+            Self::Aggregates => "aggregates",
+            Self::Windows => "windows",
+            Self::Local => "local",
+        }
+    }
+}
+
+/// A declared table, or a family of tables.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TableSpec {
+    /// What it is to its operator.
+    pub role: String,
+    /// The version of its keys and values.
+    pub layout: u16,
+    /// How its records are found.
+    pub kind: TableKind,
+    /// Bytes of a value; 0: any number.
+    pub width: usize,
+    /// Its numbers in the shard, in this run of the job.
+    pub ids: Range<u64>,
+}
+
+/// The tables of one operator, the same on every core. A checkpoint knows them by their roles, so their numbers must not be stored.
+#[derive(Clone, Debug)]
+pub struct Tables {
+    next: u64,
+    end: u64,
+    specs: Vec<TableSpec>,
+}
+
+impl Tables {
+    /// No tables yet.
+    #[must_use]
+    pub fn of(node: NodeId) -> Self {
+        Self::starting_at(TableId(u64::from(node.0) * TABLES_MAX))
+    }
+
+    /// For an operator that is given its first table.
+    pub(crate) fn starting_at(first: TableId) -> Self {
+        Self { next: first.0, end: first.0.saturating_add(TABLES_MAX), specs: Vec::new() }
+    }
+
+    fn declare(&mut self, role: &str, layout: u16, kind: TableKind, width: usize, count: u64) -> TableId {
+        let first = self.next;
+        self.next += count;
+        self.specs.push(TableSpec { role: role.to_owned(), layout, kind, width, ids: first..self.next });
+        TableId(first)
+    }
+
+    /// Declares a point table with values of `width` bytes; 0: of any length.
+    pub fn point(&mut self, role: &str, layout: u16, width: usize) -> TableId {
+        self.declare(role, layout, TableKind::Point, width, 1)
+    }
+
+    /// Declares a point table whose records expire.
+    pub fn expiring(&mut self, role: &str, layout: u16, width: usize) -> TableId {
+        self.declare(role, layout, TableKind::Expiring, width, 1)
+    }
+
+    /// Declares an ordered table whose keys begin with [`vnode_prefix`](super::vnode_prefix).
+    pub fn ordered(&mut self, role: &str, layout: u16) -> TableId {
+        self.declare(role, layout, TableKind::Ordered, 0, 1)
+    }
+
+    /// Declares a point or ordered table whose records belong to no vnode.
+    pub fn local(&mut self, role: &str, layout: u16) -> TableId {
+        self.declare(role, layout, TableKind::Local, 0, 1)
+    }
+
+    /// Declares an order over time.
+    pub fn timers(&mut self, role: &str, layout: u16) -> Timers {
+        Timers::new(self.declare(role, layout, TableKind::Timers, 0, 1))
+    }
+
+    /// Declares the tables of one [`Aggregates`](crate::operators::aggregate::Aggregates).
+    pub fn aggregates(&mut self, role: &str, core: CoreId) -> TableIds {
+        let first = self.declare(role, AGGREGATES_LAYOUT, TableKind::Aggregates, 0, AGGREGATE_TABLES_MAX);
+        TableIds::within(first.0..self.next, core)
+    }
+
+    /// The same with all numbers that are left.
+    pub(crate) fn only_aggregates(&mut self, core: CoreId) -> TableIds {
+        let first = self.declare("aggregates", AGGREGATES_LAYOUT, TableKind::Aggregates, 0, self.end - self.next);
+        TableIds::within(first.0..self.next, core)
+    }
+
+    /// Declares a point table for each window of `node`; their numbers.
+    pub(crate) fn windows(&mut self, node: NodeId, layout: u16, width: usize) -> Range<u64> {
+        let ids = TableIds::beyond(node)..TableIds::beyond(node) + (1 << 31);
+        self.specs.push(TableSpec { role: "groups".to_owned(), layout, kind: TableKind::Windows, width, ids: ids.clone() });
+        ids
+    }
+
+    /// Tells the width of a table that had to be declared before it was known.
+    pub(crate) fn set_width(&mut self, table: TableId, width: usize) {
+        self.specs.iter_mut().filter(|spec| spec.ids.start == table.0).for_each(|spec| spec.width = width);
+    }
+
+    /// What was declared. Refuses a role that stands twice, and more tables than a node has.
+    pub fn specs(&self) -> Result<&[TableSpec]> {
+        if self.next > self.end {
+            return Err(Diagnostic::new(Code::QueryTooLarge, format!("it needs more than {TABLES_MAX} tables of state"))
+                .hint("compute fewer things in one SELECT"));
+        }
+        let mut roles = std::collections::HashSet::new();
+        match self.specs.iter().find(|spec| !roles.insert(&spec.role)) {
+            Some(spec) => Err(Diagnostic::new(Code::Internal, format!("two of its tables have the role '{}'", spec.role))),
+            None => Ok(&self.specs),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! An order over time: timers of keys, and rows that wait for their time.
+//!
+//! A record's key is `time ‖ hash ‖ key`. So the vnodes of a core are merged as they are written: new timers go to one end of the table,
+//! due ones leave the other in whole blocks, and a mark looks at one record, not at one a vnode. The hash tells the vnode when keys move.
+
+use std::ops::Bound;
+
+use tiderace_storage::{Shard, TableId};
+
+use super::{Rows, time_bytes, time_of};
+use crate::key::Keys;
+use crate::operators::SLICE_BYTES;
+
+const HASH_AT: usize = 8;
+const KEY_AT: usize = 16;
+
+/// The timers of one operator on one core, from [`Tables::timers`](super::Tables::timers). A time and a key name one timer.
+#[derive(Clone, Debug)]
+pub struct Timers {
+    table: TableId,
+    record: Vec<u8>,
+}
+
+/// Timers whose time has come, ascending by time, hash and key.
+#[derive(Debug, Default)]
+pub struct Due {
+    /// The time of each.
+    pub times: Vec<i64>,
+    /// Its key and hash.
+    pub keys: Keys,
+    /// Its value.
+    pub values: Rows,
+}
+
+impl Due {
+    /// How many timers.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.times.len()
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.times.is_empty()
+    }
+}
+
+impl Timers {
+    pub(super) fn new(table: TableId) -> Self {
+        Self { table, record: Vec::new() }
+    }
+
+    /// Their ordered table, whose keys begin with [`time_bytes`].
+    #[must_use]
+    pub fn table(&self) -> TableId {
+        self.table
+    }
+
+    fn record(&mut self, time: i64, key_hash: u64, key: &[u8]) -> &[u8] {
+        self.record.clear();
+        self.record.extend_from_slice(&time_bytes(time));
+        self.record.extend_from_slice(&key_hash.to_be_bytes());
+        self.record.extend_from_slice(key);
+        &self.record
+    }
+
+    /// Sets a timer, or replaces its value.
+    pub fn set(&mut self, shard: &mut Shard, time: i64, key_hash: u64, key: &[u8], value: &[u8]) {
+        shard.ordered(self.table).put(self.record(time, key_hash, key), value);
+    }
+
+    /// The value of a timer.
+    pub fn get<'s>(&mut self, shard: &'s mut Shard, time: i64, key_hash: u64, key: &[u8]) -> Option<&'s [u8]> {
+        shard.ordered(self.table).get(self.record(time, key_hash, key))
+    }
+
+    /// Removes a timer; whether it was set.
+    pub fn cancel(&mut self, shard: &mut Shard, time: i64, key_hash: u64, key: &[u8]) -> bool {
+        shard.ordered(self.table).remove(self.record(time, key_hash, key))
+    }
+
+    /// The time of the first timer.
+    pub fn earliest(&self, shard: &mut Shard) -> Option<i64> {
+        shard.ordered(self.table).range(Bound::Unbounded, Bound::Unbounded).next().map(|(record, _)| time_of(record))
+    }
+
+    /// Whether none is set.
+    pub fn is_empty(&self, shard: &mut Shard) -> bool {
+        shard.ordered(self.table).is_empty()
+    }
+
+    /// Moves the first timers at or before `through` into `due`, which is emptied first: at most `max`, and about [`SLICE_BYTES`]. Whether
+    /// more are due.
+    pub fn take_due(&mut self, shard: &mut Shard, through: i64, max: usize, due: &mut Due) -> bool {
+        due.times.clear();
+        due.keys.clear();
+        due.values.clear();
+        let table = shard.ordered(self.table);
+        let (mut last, mut more) = (None, false);
+        for (record, value) in
+            table.range(Bound::Unbounded, Bound::Unbounded).take_while(|(record, _)| time_of(record) <= through)
+        {
+            if due.len() >= max || due.keys.bytes.len() + due.values.byte_len() >= SLICE_BYTES {
+                more = true;
+                break;
+            }
+            let hash = record[HASH_AT..].first_chunk().expect("a timer has a hash");
+            due.times.push(time_of(record));
+            due.keys.push(&record[KEY_AT..], u64::from_be_bytes(*hash));
+            due.values.push(value);
+            last = Some(record);
+        }
+        if let Some(last) = last {
+            // The least key above the last one.
+            self.record.clear();
+            self.record.extend_from_slice(last);
+            self.record.push(0);
+            table.remove_below(&self.record);
+        }
+        more
+    }
+}

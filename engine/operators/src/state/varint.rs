@@ -1,0 +1,86 @@
+//! A number of 64 bits, or NULL, in 1 to 9 bytes.
+//!
+//! The trailing zeros of the first byte tell the length, so a number is read with one load and two shifts, without a loop.
+//!
+//! ```text
+//! NULL              01
+//! n < 2^56 − 1      k bytes, little endian: k − 1 zeros, a one, then n + 1 in 7k bits
+//! any other         00, then n in 8 bytes, little endian
+//! ```
+
+pub(super) const NULL: u8 = 1;
+const SHORT_END: u64 = (1 << 56) - 1;
+const BYTES_MAX: usize = 9;
+
+/// The bytes that `number` takes.
+#[inline]
+pub(super) fn length(number: u64) -> usize {
+    if number < SHORT_END { (number + 1).ilog2() as usize / 7 + 1 } else { BYTES_MAX }
+}
+
+/// Writes `number` at `*at` and moves that on. Touches no byte behind it: those may be another row's.
+#[inline]
+pub(super) fn write(bytes: &mut [u8], at: &mut usize, number: u64) {
+    let length = length(number);
+    let to = &mut bytes[*at..*at + length];
+    *at += length;
+    if length == BYTES_MAX {
+        to[0] = 0;
+        to[1..].copy_from_slice(&number.to_le_bytes());
+        return;
+    }
+    let word = (((number + 1) << 1) | 1) << (length - 1);
+    // Stores of fixed sizes that overlap, instead of a call of memcpy.
+    if length >= 4 {
+        to[..4].copy_from_slice(&(word as u32).to_le_bytes());
+        to[length - 4..].copy_from_slice(&((word >> (8 * (length - 4))) as u32).to_le_bytes());
+    } else {
+        for i in [0, length / 2, length - 1] {
+            to[i] = (word >> (8 * i)) as u8;
+        }
+    }
+}
+
+/// Takes a number or NULL off the front; `None` when the bytes end too early.
+#[inline]
+pub(super) fn read(bytes: &mut &[u8]) -> Option<Option<u64>> {
+    let length = bytes.first()?.trailing_zeros() as usize + 1;
+    let (own, rest) = bytes.split_at_checked(length)?;
+    let number = if length == BYTES_MAX {
+        Some(u64::from_le_bytes(*own.last_chunk()?))
+    } else {
+        let word = match bytes.first_chunk() {
+            Some(word) => u64::from_le_bytes(*word),
+            None => own.iter().rev().fold(0, |word, byte| (word << 8) | u64::from(*byte)),
+        };
+        ((word << (64 - 8 * length)) >> (64 - 7 * length)).checked_sub(1)
+    };
+    *bytes = rest;
+    Some(number)
+}
+
+/// Makes numbers near zero small, whatever their sign.
+#[inline]
+pub(super) fn zigzag(number: i64) -> u64 {
+    ((number << 1) ^ (number >> 63)) as u64
+}
+
+#[inline]
+pub(super) fn unzigzag(number: u64) -> i64 {
+    (number >> 1) as i64 ^ -((number & 1) as i64)
+}
+
+/// Appends a number: one byte below 127, two below 16,383, nine at most.
+#[inline]
+pub fn push_varint(out: &mut Vec<u8>, number: u64) {
+    let mut at = out.len();
+    out.extend_from_slice(&[0; BYTES_MAX]);
+    write(out, &mut at, number);
+    out.truncate(at);
+}
+
+/// Takes what [`push_varint`] wrote off the front; `None` when there is no such number.
+#[inline]
+pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    read(bytes)?
+}
