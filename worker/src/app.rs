@@ -13,7 +13,7 @@ use crate::exit::Exit;
 use crate::job_file::{JobFile, SourceText};
 use crate::planning::{self, Demand, Given};
 use crate::report::{self, Located, Style};
-use crate::{error_pages, inspect, job_test, listing, machine, plan_check, plan_picture, query, run, serve, termination};
+use crate::{error_pages, inspect, job_test, listing, machine, plan_check, plan_picture, query, run, serve, termination, top};
 
 /// Runs the command that the process's arguments name.
 #[must_use]
@@ -52,6 +52,7 @@ impl Console {
     fn run(&self, command: Command) -> Exit {
         match command {
             Command::Run(arguments) => run::run(self, &arguments),
+            Command::Top(arguments) => top::run(self, &arguments),
             Command::Query(arguments) => query::run(self, &arguments),
             Command::Schema(arguments) => query::schema(self, &arguments),
             Command::Check(arguments) => self.check(&arguments),

@@ -59,6 +59,10 @@ pub enum Command {
     #[command(after_help = RUN_HELP)]
     Run(RunArgs),
 
+    /// Show the jobs that run on this machine, live: rates, state, and what limits them
+    #[command(after_help = TOP_HELP)]
+    Top(TopArgs),
+
     /// Ask files a question: the answer comes at once, as a table, CSV, JSON or Parquet
     #[command(after_help = QUERY_HELP)]
     Query(QueryArgs),
@@ -106,6 +110,25 @@ pub enum Command {
     #[command(hide = true)]
     Man(ManArgs),
 }
+
+/// `tiderace top`.
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct TopArgs {
+    /// A job's name or process number; without it, all of your jobs
+    pub job: Option<String>,
+
+    /// Print one page and end, as into a pipe
+    #[arg(long)]
+    pub once: bool,
+}
+
+const TOP_HELP: &str = "\
+Examples:
+  tiderace top                                  all that `tiderace run` runs for you, until Ctrl-C
+  tiderace top orders --once                    one page of one job
+
+Rates are those of the last second. Jobs in a cluster are shown by `kubectl tiderace top`.";
 
 const RUN_HELP: &str = "\
 Examples:

@@ -35,5 +35,6 @@ pub mod serve;
 pub mod summary;
 mod termination;
 pub mod text_table;
+mod top;
 
 pub use app::main_with_arguments;

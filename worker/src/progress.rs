@@ -351,6 +351,11 @@ impl Live {
 
     /// Shows an observation.
     pub fn show(&self, now: &Observation, rates: &Rates, now_us: i64) {
+        self.show_with(now, rates, now_us, "");
+    }
+
+    /// The same with a remark behind the sinks' line.
+    pub(crate) fn show_with(&self, now: &Observation, rates: &Rates, now_us: i64, remark: &str) {
         for ((bar, source), rate) in self.sources.iter().zip(&now.sources).zip(&rates.sources) {
             if source.rows_total.is_some() {
                 bar.set_position(source.rows);
@@ -360,7 +365,7 @@ impl Live {
             bar.set_message(source_line(source, *rate, now_us));
             bar.tick();
         }
-        self.sinks.set_message(sinks_line(now, rates.out));
+        self.sinks.set_message(sinks_line(now, rates.out) + remark);
         self.sinks.tick();
     }
 

@@ -22,6 +22,7 @@ use crate::progress::{self, Live, Meter, Observation, Silences, SinkObservation,
 use crate::report::Located;
 use crate::result_table::ResultTable;
 use crate::summary::{Ending, Summary};
+use crate::top::{self, Sample, Socket};
 
 /// How often the progress is updated.
 const LOOK: Duration = Duration::from_millis(100);
@@ -190,7 +191,18 @@ fn drive(
     let job = pipeline.job();
     let mut screen = Screen::new(console, &plan.graph, &totals.observe(&job.progress()));
     let (mut is_stopping, mut silences) = (false, Silences::default());
+    // A job runs without it, too; `tiderace top` says what is wrong with the folder.
+    let socket = Socket::open().ok();
+    let mut sampled = (Instant::now(), Sample::of(&file.name, job));
     while !job.is_finished() {
+        if let Some(socket) = &socket {
+            socket.answer(|| Sample::of(&file.name, job));
+        }
+        if sampled.0.elapsed() >= top::INTERVAL {
+            let now = Sample::of(&file.name, job);
+            screen.limit = format!("  limited by {}", now.bottleneck(&sampled.1));
+            sampled = (Instant::now(), now);
+        }
         match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(LOOK)) {
             Ok(_) if !is_stopping => {
                 is_stopping = true;
@@ -328,6 +340,8 @@ struct Screen {
     interval: Option<Duration>,
     shown: Instant,
     is_json: bool,
+    /// What limits the job, as the end of the sinks' line.
+    limit: String,
 }
 
 impl Screen {
@@ -338,12 +352,12 @@ impl Screen {
             && graph.nodes.iter().any(|node| matches!(&node.role, Role::Sink(spec) if spec.sink.writes_stdout()));
         let live = (console.style.is_terminal && !is_json && !prints).then(|| Live::new(&first.sources));
         let interval = if is_json { Some(JSON_INTERVAL) } else { (!console.style.is_terminal).then_some(LOG_INTERVAL) };
-        Self { live, meter: Meter::default(), interval, shown: Instant::now(), is_json }
+        Self { live, meter: Meter::default(), interval, shown: Instant::now(), is_json, limit: String::new() }
     }
 
     fn show(&mut self, console: &Console, now: &Observation) {
         if let Some(live) = &self.live {
-            live.show(now, &self.meter.rates(now), now_us());
+            live.show_with(now, &self.meter.rates(now), now_us(), &self.limit);
         } else if self.interval.is_some_and(|interval| self.shown.elapsed() >= interval) {
             self.shown = Instant::now();
             let rates = self.meter.rates(now);
@@ -353,7 +367,7 @@ impl Screen {
                 for (source, rate) in now.sources.iter().zip(&rates.sources) {
                     console.note(&format!("{}  {}\n", source.name, progress::source_line(source, *rate, now_us())));
                 }
-                console.note(&format!("out  {}\n", progress::sinks_line(now, rates.out)));
+                console.note(&format!("out  {}{}\n", progress::sinks_line(now, rates.out), self.limit));
             }
         }
     }

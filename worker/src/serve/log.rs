@@ -18,7 +18,8 @@ pub(crate) type Hidden = Arc<OnceLock<Secrets>>;
 /// the filter is none. Without effect in a process that logs already.
 pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Exporter>, String> {
     let filter = &arguments.log_filter;
-    let filter = EnvFilter::try_new(filter).map_err(|error| format!("'{filter}' is no log filter: {error}"))?;
+    let filter =
+        EnvFilter::try_new(with_engine_crates(filter)).map_err(|error| format!("'{filter}' is no log filter: {error}"))?;
     let lines = tracing_subscriber::fmt::layer()
         .json()
         .flatten_event(true)
@@ -35,6 +36,13 @@ pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Expo
     let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter)).with(spans);
     let _already_logging = tracing::subscriber::set_global_default(subscriber);
     Ok(exporter)
+}
+
+/// The engine's rooms log under the names of their crates: what a filter says of `tiderace_engine` holds for those, too.
+fn with_engine_crates(filter: &str) -> String {
+    const CRATES: [&str; 6] = ["base", "connect", "functions", "operators", "runtime", "planner"];
+    let of_engine = filter.split(',').filter_map(|directive| directive.trim().strip_prefix("tiderace_engine"));
+    of_engine.flat_map(|rest| CRATES.map(|name| format!("tiderace_{name}{rest},"))).collect::<String>() + filter
 }
 
 /// Panics are told in the log as all else. What a thread says that works on rows may quote them: of it only the place is told, and `/v1/exceptions` has the
@@ -89,5 +97,16 @@ impl Write for Line<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         io::stderr().lock().flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_of_the_engine_holds_for_its_crates() {
+        assert!(with_engine_crates("warn,tiderace_engine::runtime=debug").contains(",tiderace_runtime::runtime=debug,"));
+        assert_eq!(with_engine_crates("info,hyper=off"), "info,hyper=off");
     }
 }

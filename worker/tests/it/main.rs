@@ -14,6 +14,7 @@ mod serve;
 mod stopping;
 mod text_files;
 mod times;
+mod top;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

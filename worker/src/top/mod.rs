@@ -1,0 +1,83 @@
+//! `tiderace top`: the jobs that `tiderace run` runs on this machine, live.
+
+mod page;
+mod sample;
+mod socket;
+
+use std::io;
+use std::time::Duration;
+
+use tiderace_engine::error::{Code, Diagnostic};
+use unicode_width::UnicodeWidthStr;
+
+use crate::app::Console;
+use crate::command::TopArgs;
+use crate::exit::Exit;
+
+pub(crate) use sample::Sample;
+pub(crate) use socket::Socket;
+
+/// The time between two samples, over which rates are taken.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
+/// Moves to the top of the screen and clears it.
+const CLEAR: &str = "\x1b[H\x1b[J";
+
+/// Shows jobs until they end; once, if stdout is no terminal.
+pub(crate) fn run(console: &Console, arguments: &TopArgs) -> Exit {
+    show(console, arguments).unwrap_or_else(|error| {
+        let error = Diagnostic::new(Code::InvalidConfig, format!("running jobs can't be looked for: {error}"));
+        console.refuse_alone(error.hint("set XDG_RUNTIME_DIR to a folder of your own, for `tiderace run` too"))
+    })
+}
+
+fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
+    let folder = socket::folder()?;
+    let is_wanted = |one: &&Sample| arguments.job.as_ref().is_none_or(|job| *job == one.job || *job == one.process.to_string());
+    let mut before = socket::ask_all(&folder)?;
+    if !before.iter().any(|one| is_wanted(&one)) {
+        return Ok(console.refuse_alone(not_running(arguments.job.as_deref(), &before)));
+    }
+    loop {
+        std::thread::sleep(INTERVAL);
+        let now = socket::ask_all(&folder)?;
+        let page = |now: &Sample| page::render(now, before.iter().find(|then| then.process == now.process).unwrap_or(now));
+        let pages = now.iter().filter(is_wanted).map(page).collect::<Vec<_>>().join("\n");
+        if pages.is_empty() {
+            console.info("the job has ended, or is suspended");
+            return Ok(Exit::Success);
+        }
+        if arguments.once || !console.is_stdout_terminal {
+            return Ok(console.rows(&pages));
+        }
+        match console.rows(&format!("{CLEAR}{}", fit_to_screen(&pages))) {
+            Exit::Success => before = now,
+            exit => return Ok(exit),
+        }
+    }
+}
+
+fn not_running(wanted: Option<&str>, running: &[Sample]) -> Diagnostic {
+    let name = wanted.map(|job| format!(" '{job}'")).unwrap_or_default();
+    let error = Diagnostic::new(Code::InvalidConfig, format!("no job{name} of yours runs on this machine"));
+    let names: Vec<String> = running.iter().map(|one| format!("{} (process {})", one.job, one.process)).collect();
+    if names.is_empty() {
+        error.hint("start one with `tiderace run JOB`; jobs in a cluster are shown by `kubectl tiderace top`")
+    } else {
+        error.hint(format!("these run: {}", names.join(", ")))
+    }
+}
+
+/// The lines that the terminal has room for: more would scroll the first ones away.
+fn fit_to_screen(text: &str) -> String {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2 && size.ws_col > 0);
+    let Some(size) = size else { return text.to_owned() };
+    let (mut shown, mut rows) = (String::new(), 2);
+    for line in text.lines() {
+        rows += line.width().div_ceil(size.ws_col.into()).max(1);
+        if rows > size.ws_row.into() {
+            return shown + "… --once prints all\n";
+        }
+        shown.extend([line, "\n"]);
+    }
+    shown
+}

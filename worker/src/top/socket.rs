@@ -1,0 +1,96 @@
+//! How `tiderace top` reaches jobs: each `tiderace run` listens on a socket in a folder of its user's alone, and answers a connection with
+//! one [`Sample`]. It reads nothing from it.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::Sample;
+
+/// How long a job waits for somebody who doesn't read its answer.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(200);
+/// How long a job's answer may take.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+/// The largest answer that is read.
+const ANSWER_BYTES_MAX: u64 = 16 << 20;
+const EXTENSION: &str = "sock";
+
+/// The folder of this user's sockets; made if it is missing.
+pub(super) fn folder() -> io::Result<PathBuf> {
+    let user = rustix::process::geteuid().as_raw();
+    let parent = std::env::var_os("XDG_RUNTIME_DIR").filter(|path| !path.is_empty());
+    let folder = parent.map_or_else(std::env::temp_dir, PathBuf::from).join(format!("tiderace-{user}"));
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(named)?;
+    let found = fs::symlink_metadata(&folder).map_err(named)?;
+    if found.uid() != user || found.mode() & 0o077 != 0 {
+        return Err(named(io::Error::other("other users have access to it")));
+    }
+    Ok(folder)
+}
+
+/// A job's end of it. The socket is removed with it.
+pub(crate) struct Socket {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+impl Socket {
+    pub fn open() -> io::Result<Self> {
+        let path = folder()?.join(format!("{}.{EXTENSION}", std::process::id()));
+        // A killed process may have had this number. If its socket stays, `bind` says so.
+        drop(fs::remove_file(&path));
+        let listener = UnixListener::bind(&path)?;
+        listener.set_nonblocking(true)?;
+        Ok(Self { listener, path })
+    }
+
+    /// Answers one connection, if one waits.
+    pub fn answer(&self, sample: impl FnOnce() -> Sample) {
+        let Ok((mut stream, _)) = self.listener.accept() else { return };
+        let _who_asked_has_gone =
+            stream.set_write_timeout(Some(WRITE_TIME_MAX)).and_then(|()| stream.write_all(&serde_json::to_vec(&sample())?));
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        // If it stays, the next `tiderace top` removes it.
+        drop(fs::remove_file(&self.path));
+    }
+}
+
+/// A sample of each job that answers, in the order of their processes.
+pub(super) fn ask_all(folder: &Path) -> io::Result<Vec<Sample>> {
+    let mut samples = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.extension().is_none_or(|extension| extension != EXTENSION) {
+            continue;
+        }
+        match ask(&path) {
+            Ok(sample) => samples.push(sample),
+            // Its process was killed.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && !has_process(&path) => drop(fs::remove_file(&path)),
+            // It begins or ends just now, or is suspended.
+            Err(_) => {}
+        }
+    }
+    samples.sort_by_key(|sample| sample.process);
+    Ok(samples)
+}
+
+fn has_process(socket: &Path) -> bool {
+    socket.file_stem().is_some_and(|process| Path::new("/proc").join(process).exists())
+}
+
+fn ask(path: &Path) -> io::Result<Sample> {
+    let stream = UnixStream::connect(path)?;
+    stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
+    let mut answer = Vec::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
+    Ok(serde_json::from_slice(&answer)?)
+}
