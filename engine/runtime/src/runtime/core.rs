@@ -39,6 +39,8 @@ const EPOCHS_MAX: u64 = 32;
 const PATIENCE_US: i64 = 200_000;
 /// The longest sleep, µs.
 const SLEEP_US_MAX: i64 = 100_000;
+/// Progress is published at marks, and after so long without one: a job that stands still must show where.
+const PUBLISH_US_MAX: i64 = 500_000;
 /// Beyond this share of the budget sources get a quarter of their room.
 const PRESSURE_PERCENT: usize = 80;
 
@@ -277,6 +279,7 @@ impl Core {
 
     fn run_turns(&mut self) -> Result<()> {
         let mut turn_us = self.env.now_us();
+        let mut published_us = turn_us;
         while !self.control.is_aborted() {
             self.turn += 1;
             let each = lane_bytes_max(self.state.shard.budget_bytes(), self.used_bytes(), self.exchange.lane_count());
@@ -289,7 +292,8 @@ impl Core {
             worked |= self.state.turn()?;
             worked |= self.exchange.release_idle(&mut self.inboxes)?;
             worked |= self.go_on_with_checkpoint()?;
-            if self.marks_completed {
+            if self.marks_completed || turn_us - published_us >= PUBLISH_US_MAX {
+                published_us = turn_us;
                 self.marks_completed = false;
                 self.control.clone().publish(self.id, |snapshot| self.fill(snapshot));
             }
