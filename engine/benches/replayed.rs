@@ -3,20 +3,21 @@
 //! Flink beside us is measured with a source that replays the same rows (`docs/bench/`), so the two are alike: 20 000 recorded events, their times
 //! moved on by 20 s a loop, given to a table with a computed event time and a watermark. Its `blackhole` adds nothing up; ours does with
 //! `digest`, which proves the rows, and doesn't with `plain`, which is the rate beside Flink. The events of all loops are made before the
-//! clock starts.
+//! clock starts, and their memory is not counted in the peak. For joins, ranks and sessions ids move on as times do, or a join's result would
+//! grow with the square of the loops. A query that is refused is reported, and the others go on.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N]`
+//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain]`
+
+mod measure;
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::Int64Type;
+use measure::Figures;
 use tiderace_engine::batch::DeltaBatch;
-use tiderace_engine::connect::blackhole;
 use tiderace_engine::connect::memory::{MemoryInput, MemoryOutput};
 use tiderace_engine::plan::{PlanOptions, plan};
 use tiderace_engine::runtime::{Job, JobOptions};
@@ -24,12 +25,13 @@ use tiderace_engine::runtime::{Job, JobOptions};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const QUERIES: &[&str] = &["q0", "q1", "q2", "q12", "q14", "q15", "q16", "q17", "q21", "q22"];
 const SCRIPT: &str = include_str!("replayed.sql");
 /// Rows of a batch, as sources of files make them.
 const BATCH_ROWS: usize = 4096;
-/// How far a loop's times are behind those of the one before it.
-const LOOP_MS: i64 = 20_000;
+/// The recorded events.
+const LOOP_EVENTS: usize = 20_000;
+/// How far a loop's times (ms) and ids are from those of the one before it.
+const LOOP_STEP: i64 = 20_000;
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
@@ -38,113 +40,102 @@ fn main() {
         return;
     }
     let value = |name: &str| args.iter().position(|a| a == name).and_then(|at| args.get(at + 1)).cloned();
-    let loops: usize = value("--loops").and_then(|v| v.parse().ok()).unwrap_or(500);
+    let loops: Option<usize> = value("--loops").and_then(|v| v.parse().ok());
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
-    let chosen: Vec<&str> = args.iter().map(String::as_str).filter(|a| a.starts_with('q')).collect();
-    println!(
-        "{:<5} {:<7} {:>5} {:>11} {:>12} {:>9} {:>12}  digest",
-        "query", "sink", "cores", "events", "M ev/s/core", "(least)", "result rows"
-    );
-    for query in QUERIES.iter().filter(|query| chosen.is_empty() || chosen.contains(*query)) {
+    let sinks: &[&str] = if args.iter().any(|a| a == "--plain") { &["plain"] } else { &["plain", "digest"] };
+    println!("query sink    cores      events  M ev/s/core   (least)  peak MiB state B/ev  result rows  digest");
+    let mut has_failed = false;
+    'queries: for query in measure::queries(&args) {
+        let loops = loops.unwrap_or(if matches!(query.as_str(), "q6" | "q10") { 100 } else { 500 });
+        let events = loops * LOOP_EVENTS;
         for cores in &cores {
-            for sink in ["plain", "digest"] {
-                let runs: Vec<Vec<String>> = (0..rounds).filter_map(|_| child(query, loops, *cores, sink)).collect();
-                let rate = |run: &Vec<String>| {
-                    run[0].parse::<f64>().unwrap_or(f64::NAN) / run[1].parse::<f64>().unwrap_or(f64::NAN) / *cores as f64 / 1e6
+            for sink in sinks {
+                let runs = (0..rounds).map(|_| measure::child(&[&query, &loops.to_string(), &cores.to_string(), sink]));
+                let runs: Vec<Figures> = match runs.collect() {
+                    Ok(runs) => runs,
+                    Err(missing) => {
+                        has_failed |= missing.report(&query);
+                        continue 'queries;
+                    }
                 };
+                let rate = |run: &Figures| events as f64 / run.seconds / *cores as f64 / 1e6;
                 let (most, least) = runs.iter().map(rate).fold((f64::MIN, f64::MAX), |(m, l), r| (m.max(r), l.min(r)));
-                let Some(first) = runs.first() else { continue };
+                let peak = runs.iter().map(|run| run.peak_bytes.saturating_sub(run.start_bytes)).max().unwrap_or(0) >> 20;
+                let state = runs.iter().map(|run| run.state_bytes).max().unwrap_or(0) as f64 / events as f64;
+                let Some(Figures { rows, digest, .. }) = runs.first() else { continue };
                 println!(
-                    "{query:<5} {sink:<7} {cores:>5} {:>11} {most:>12.2} {least:>9.2} {:>12}  {}",
-                    first[0], first[2], first[3]
+                    "{query:<5} {sink:<7} {cores:>5} {events:>11} {most:>12.2} {least:>9.2} {peak:>9} {state:>10.1} {rows:>12}  {digest}"
                 );
             }
         }
     }
-}
-
-fn child(query: &str, loops: usize, cores: usize, sink: &str) -> Option<Vec<String>> {
-    let program = std::env::current_exe().ok()?;
-    let output = Command::new(program).args(["--one", query, &loops.to_string(), &cores.to_string(), sink]).output().ok()?;
-    if !output.status.success() {
-        eprintln!("{query}: {}", String::from_utf8_lossy(&output.stderr));
-        return None;
+    if has_failed {
+        std::process::exit(1);
     }
-    let fields: Vec<String> = String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect();
-    (fields.len() == 4).then_some(fields)
 }
 
-/// One query in this process; prints `events seconds rows digest`.
+/// One query in this process.
 fn run_one(args: &[String]) {
     let [query, loops, cores, sink] = args else { panic!("--one QUERY LOOPS CORES plain|digest") };
     let loops: i64 = loops.parse().expect("a number of loops");
     let cores: usize = cores.parse().expect("a number of cores");
-    let recorded = recorded();
+    let (head, sql) = section(query);
+    let [_, tables, moving] = head[..] else { panic!("--- QUERY TABLES COLUMNS") };
+    let tables = section(tables).1;
+    let recorded = recorded(tables);
     let mut splits = vec![Vec::new(); cores];
     for round in 0..loops {
-        splits[round as usize % cores].extend(recorded.iter().map(|batch| moved(batch, round * LOOP_MS)));
+        splits[round as usize % cores].extend(recorded.iter().map(|batch| moved(batch, moving, round * LOOP_STEP)));
     }
-    let events = recorded.iter().map(RecordBatch::num_rows).sum::<usize>() as i64 * loops;
     let input = MemoryInput::with_splits(recorded[0].schema(), splits).expect("batches of one schema");
     let _registration = input.register("events").expect("a free name");
-    let digest = sink == "digest";
-    let job = planned(
-        &format!("{}\n{}", section("tables"), section(query)),
-        &[
-            ("source", "'connector' = 'memory', 'name' = 'events'"),
-            ("sink", &format!("'connector' = 'blackhole', 'digest' = '{digest}'")),
-        ],
-        cores,
-    );
-    let start = Instant::now();
-    // The sink's sums last as long as the job.
-    let running = Job::start(job.graph, JobOptions { cores, pin: true, ..JobOptions::default() });
-    running.wait().unwrap_or_else(|error| panic!("{query}: {error}"));
-    let seconds = start.elapsed().max(Duration::from_micros(1)).as_secs_f64();
-    let total = blackhole::total("sink").expect("the query's sink");
-    println!("{events} {seconds} {} {:032x}", total.rows, total.digest);
+    let folder = measure::folder();
+    let variables = [
+        ("source".to_owned(), "'connector' = 'memory', 'name' = 'events'".to_owned()),
+        ("sink".to_owned(), format!("'connector' = 'blackhole', 'digest' = '{}'", sink == "digest")),
+        ("folder".to_owned(), folder.path().display().to_string()),
+    ];
+    let options = PlanOptions { cores, variables: variables.into(), ..PlanOptions::default() };
+    measure::run(&format!("{tables}\n{sql}"), &options, "sink");
 }
 
-fn planned(sql: &str, variables: &[(&str, &str)], cores: usize) -> tiderace_engine::plan::JobPlan {
-    let mut options = PlanOptions { cores, ..PlanOptions::default() };
-    options.variables.extend(variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
-    plan(sql, &options).unwrap_or_else(|errors| panic!("{errors}"))
-}
-
-fn section(name: &str) -> &'static str {
-    let head = format!("--- {name}\n");
-    let from = SCRIPT.find(&head).unwrap_or_else(|| panic!("replayed.sql has no section {name}")) + head.len();
-    SCRIPT[from..].split("\n--- ").next().unwrap_or_default()
+/// The words of a section's first line, and its text.
+fn section(name: &str) -> (Vec<&'static str>, &'static str) {
+    let sections = SCRIPT.split("\n--- ").filter_map(|section| section.split_once('\n'));
+    let found = sections.map(|(head, text)| (head.split(' ').collect::<Vec<_>>(), text)).find(|(head, _)| head[0] == name);
+    found.unwrap_or_else(|| panic!("replayed.sql has no section {name}"))
 }
 
 /// The recorded events, by the columns of the table.
-fn recorded() -> Vec<RecordBatch> {
+fn recorded(tables: &str) -> Vec<RecordBatch> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/golden/events.jsonl.gz");
     let output = MemoryOutput::new(1 << 20);
     let _registration = output.register("recorded").expect("a free name");
-    let columns =
-        "t INT, auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, `dateTime` BIGINT, extra STRING";
-    let job = planned(
+    let (columns, _) = tables.split_once('(').and_then(|(_, rest)| rest.split_once(",\n  ts AS")).expect("the events' table");
+    let job = plan(
         &format!(
             "CREATE TABLE file ({columns}) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json');
              CREATE TABLE recorded ({columns}) WITH ('connector' = 'memory', 'name' = 'recorded');
              INSERT INTO recorded SELECT * FROM file;",
             file.display()
         ),
-        &[],
-        1,
-    );
+        &PlanOptions::default(),
+    )
+    .unwrap_or_else(|errors| panic!("{errors}"));
     Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().expect("the recorded events");
     let batches: Vec<RecordBatch> = output.take().into_iter().map(|part| part.changes.rows).collect();
     let all = concat_batches(&batches[0].schema(), &batches).expect("batches of one schema");
+    assert_eq!(all.num_rows(), LOOP_EVENTS);
     (0..all.num_rows()).step_by(BATCH_ROWS).map(|from| all.slice(from, BATCH_ROWS.min(all.num_rows() - from))).collect()
 }
 
-/// The same events, later.
-fn moved(batch: &RecordBatch, by_ms: i64) -> DeltaBatch {
-    let at = batch.schema().index_of("dateTime").expect("a column of the table");
+/// The same events with `by` added to the columns `moving`.
+fn moved(batch: &RecordBatch, moving: &str, by: i64) -> DeltaBatch {
     let mut columns = batch.columns().to_vec();
-    columns[at] = Arc::new(columns[at].as_primitive::<Int64Type>().unary::<_, Int64Type>(|ms| ms + by_ms)) as ArrayRef;
+    for name in moving.split(',') {
+        let at = batch.schema().index_of(name).expect("a column of the table");
+        columns[at] = Arc::new(columns[at].as_primitive::<Int64Type>().unary::<_, Int64Type>(|value| value + by)) as ArrayRef;
+    }
     DeltaBatch::append(RecordBatch::try_new(batch.schema(), columns).expect("the same columns"))
 }

@@ -1,0 +1,109 @@
+//! What both Nexmark benchmarks share: one run of one query, in a process of its own.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+use tiderace_engine::connect::blackhole;
+use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::runtime::{Job, JobOptions};
+
+/// The bound on state: joins keep every bid.
+const MEMORY_BYTES: usize = 12 << 30;
+/// How often it looks at the size of the state, and whether the job has ended.
+const LOOK: Duration = Duration::from_millis(2);
+
+/// One run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Figures {
+    pub seconds: f64,
+    pub cpu_seconds: f64,
+    /// Resident memory before the job, and the most ever.
+    pub start_bytes: u64,
+    pub peak_bytes: u64,
+    /// The most state that was seen at the end of an epoch.
+    pub state_bytes: u64,
+    pub rows: i64,
+    pub digest: String,
+}
+
+/// Why a run has no figures.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Missing {
+    Refused(String),
+    Failed(String),
+}
+
+impl Missing {
+    /// Prints it in the place of the query's figures; whether it is a failure.
+    pub fn report(&self, query: &str) -> bool {
+        match self {
+            Self::Refused(why) => println!("{query:<5} refused: {}", why.lines().next().unwrap_or_default()),
+            Self::Failed(why) => println!("{query:<5} FAILED: {}", why.trim()),
+        }
+        matches!(self, Self::Failed(_))
+    }
+}
+
+/// The queries that `args` name; q0 to q22 if they name none.
+pub fn queries(args: &[String]) -> Vec<String> {
+    let wants_all = !args.iter().any(|arg| arg.starts_with('q'));
+    (0..=22).map(|number| format!("q{number}")).filter(|query| wants_all || args.contains(query)).collect()
+}
+
+/// Starts this program with `--one` and `args`, and reads what its [`run`] prints.
+pub fn child(args: &[&str]) -> Result<Figures, Missing> {
+    let program = std::env::current_exe().expect("this program's path");
+    let output = Command::new(program).arg("--one").args(args).output().expect("a process");
+    let failed = |_| Missing::Failed(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr)));
+    serde_json::from_slice(&output.stdout).map_err(failed)?
+}
+
+/// A folder for the files of q10, with the side table of q13.
+pub fn folder() -> TempDir {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let side: String = (0..10_000).map(|key| format!("{key},value-{key}\n")).collect();
+    std::fs::write(folder.path().join("side_input.txt"), side).expect("a temporary file");
+    folder
+}
+
+/// Runs a job that writes to the table `sink`, and prints how it went.
+pub fn run(sql: &str, options: &PlanOptions, sink: &str) {
+    println!("{}", serde_json::to_string(&measured(sql, options, sink)).expect("numbers and texts"));
+}
+
+fn measured(sql: &str, options: &PlanOptions, sink: &str) -> Result<Figures, Missing> {
+    let graph = plan(sql, options).map_err(|errors| Missing::Refused(errors.to_string()))?.graph;
+    let (start_bytes, cpu, start) = (memory_bytes("VmRSS:"), cpu_time(), Instant::now());
+    let job = Job::start(graph, JobOptions { cores: options.cores, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
+    let mut state_bytes = 0;
+    let mut look = || state_bytes = job.progress().cores.iter().map(|core| core.state_bytes).sum::<u64>().max(state_bytes);
+    while !job.is_finished() {
+        look();
+        std::thread::sleep(LOOK);
+    }
+    let report = job.wait().map_err(|error| Missing::Failed(error.to_string()))?;
+    let seconds = start.elapsed().as_secs_f64();
+    look();
+    let (rows, digest) = match blackhole::total(sink) {
+        Some(total) => (total.rows, format!("{:032x}", total.digest)),
+        None => (report.progress.sinks().map(|sink| sink.rows_out as i64).sum(), "(files)".to_owned()),
+    };
+    let cpu_seconds = (cpu_time() - cpu).as_secs_f64();
+    Ok(Figures { seconds, cpu_seconds, start_bytes, peak_bytes: memory_bytes("VmHWM:"), state_bytes, rows, digest })
+}
+
+/// User and system time of this process so far, in steps of 10 ms.
+fn cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: u64 = fields.skip(11).take(2).filter_map(|f| f.parse::<u64>().ok()).sum();
+    Duration::from_millis(ticks * 10)
+}
+
+fn memory_bytes(label: &str) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = status.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next()?.parse::<u64>().ok());
+    kib.unwrap_or(0) * 1024
+}
