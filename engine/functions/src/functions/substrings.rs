@@ -55,6 +55,10 @@ impl<'a> Substrings<'a> {
                 if part.len() > INLINE_BYTES_MAX {
                     let (block, offset) = place(column.views()[row]);
                     self.add(make_view(part.as_bytes(), block, offset + start as u32));
+                } else if let Some(bytes) = column.value(row).as_bytes()[start..].first_chunk() {
+                    // `make_view` branches on the length, which is seldom the same from row to row.
+                    let inline = u128::from_le_bytes(*bytes) & ((1 << (8 * part.len())) - 1);
+                    self.add((inline << 32) | part.len() as u128);
                 } else {
                     self.add(make_view(part.as_bytes(), 0, 0));
                 }
@@ -112,7 +116,7 @@ impl<'a> Substrings<'a> {
             let checked = StringViewArray::try_new(views, self.buffers, nulls);
             return Arc::new(checked.expect("views lie inside their buffers and cut UTF-8 at its borders"));
         }
-        // SAFETY: every view was made above by `make_view` from a `&str`, so it is UTF-8 with the right length and prefix. One of more than 12
+        // SAFETY: every view was made above, as `make_view` does, from a `&str`, so it is UTF-8 with the right length and prefix. One of more than 12
         // bytes points either into `fresh`, where those bytes were just copied (its block is the number of buffers before it, and a full `fresh`
         // is pushed before the next one is begun), or into the source's buffers at the place of the row's own view plus the part's start, which
         // is inside it because the part is a slice of that row's text. The source's buffers come first, with their own numbers.

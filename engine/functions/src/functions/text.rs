@@ -156,42 +156,45 @@ fn equal_bytes(word: u64, spread: u64) -> u64 {
     !((differs & LOW_BITS).wrapping_add(LOW_BITS) | differs | LOW_BITS)
 }
 
-/// Part `index` of `text` between bytes `separator`: eight bytes at a time, as parts are short and a search anew for each costs more.
+/// The bytes of a text whose separators are found at once.
+const BLOCK_BYTES: usize = 48;
+
+/// A bit for each byte of `block` that equals the one in `spread`.
+#[inline]
+fn separators(block: &[u8; BLOCK_BYTES], spread: u64) -> u64 {
+    block.as_chunks::<8>().0.iter().enumerate().fold(0, |bits, (number, word)| {
+        // The product gathers the eight high bits in its top byte.
+        let found = equal_bytes(u64::from_le_bytes(*word), spread).wrapping_mul(0x0002_0408_1020_4081) >> 56;
+        bits | (found << (8 * number))
+    })
+}
+
+/// Part `index` of `text` between bytes `separator`. Within a block no branch depends on where they stand: parts are short, and a
+/// mispredicted branch costs as much as the block.
 #[inline]
 fn part_between(text: &[u8], separator: u8, index: usize) -> Option<std::ops::Range<usize>> {
     let spread = u64::from(separator) * 0x0101_0101_0101_0101;
     // The number of separators to pass before the part begins.
-    let (mut missing, mut start) = (index, (index == 0).then_some(0));
-    let (words, rest) = text.as_chunks::<8>();
-    // The bytes behind the last whole word; what stands above them in `last` is not looked at.
-    let last = match text.last_chunk::<8>() {
-        Some(last) => u64::from_le_bytes(*last).checked_shr(8 * (8 - rest.len()) as u32).unwrap_or(0),
-        None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
-    };
-    let valid = (1_u64 << (8 * rest.len())) - 1;
-    let words = words.iter().map(|word| (u64::from_le_bytes(*word), u64::MAX)).chain(std::iter::once((last, valid)));
-    for (number, (word, valid)) in words.enumerate() {
-        let mut found = equal_bytes(word, spread) & valid;
-        let count = found.count_ones() as usize;
-        if start.is_none() && count < missing {
-            missing -= count;
-            continue;
-        }
-        while found != 0 {
-            let at = number * 8 + (found.trailing_zeros() / 8) as usize;
-            match start {
-                Some(start) => return Some(start..at),
-                None => {
-                    missing -= 1;
-                    if missing == 0 {
-                        start = Some(at + 1);
-                    }
-                }
+    let (mut missing, mut start) = (index, 0);
+    for (number, block) in text.chunks(BLOCK_BYTES).enumerate() {
+        let mut found = match block.first_chunk() {
+            Some(whole) => separators(whole, spread),
+            None => {
+                let mut filled = [!separator; BLOCK_BYTES];
+                filled[..block.len()].copy_from_slice(block);
+                separators(&filled, spread)
             }
+        };
+        while found != 0 {
+            let at = number * BLOCK_BYTES + found.trailing_zeros() as usize;
+            if missing == 0 {
+                return Some(start..at);
+            }
+            (missing, start) = (missing - 1, at + 1);
             found &= found - 1;
         }
     }
-    start.map(|start| start..text.len())
+    (missing == 0).then_some(start..text.len())
 }
 
 fn one_text(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
@@ -245,7 +248,7 @@ mod tests {
         let random = tiderace_connect::connect::random::RandomStream::new(3, 1);
         for n in 0..20_000 {
             let mut word = random.word(n);
-            let len = word as usize % 40;
+            let len = word as usize % 120;
             let text: String = (0..len)
                 .map(|_| {
                     word = word.rotate_left(7).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -37,8 +37,7 @@ macro_rules! part {
             eval: |call| {
                 let times = call.column(0)?;
                 let times: &TimestampMicrosecondArray = times.as_primitive();
-                let part: fn(i64) -> i64 = $part;
-                Ok(Arc::new(times.unary::<_, Int64Type>(part)))
+                Ok(Arc::new(times.unary::<_, Int64Type>($part)))
             },
         }
     };
@@ -411,6 +410,21 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
         return Ok(times(out.finish(), call.return_type));
     };
     let precision = if call.arity() == 2 { call.integer(1)? } else { super::call::Integer::Constant(Some(3)) };
+    // The event time of many tables: one pass without a branch.
+    if let (super::call::Integer::Column(numbers), super::call::Integer::Constant(Some(digits @ (0 | 3 | 6)))) =
+        (number, precision)
+    {
+        let (unit_us, mut overflows) = (10_i64.pow(6 - digits as u32), false);
+        let micros = numbers.values().iter().map(|number| {
+            let (micros, is_over) = number.overflowing_mul(unit_us);
+            overflows |= is_over;
+            micros
+        });
+        let micros: Vec<i64> = micros.collect();
+        if !overflows {
+            return Ok(times(TimestampMicrosecondArray::new(micros.into(), numbers.nulls().cloned()), call.return_type));
+        }
+    }
     for row in 0..call.rows {
         let (Some(number), Some(precision)) = (number.get(row), precision.get(row)) else {
             out.append_null();
