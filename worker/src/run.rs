@@ -97,6 +97,18 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
             return exit;
         }
     }
+    for analysis in &plan.analyses {
+        let exit = match analysis.run(job_options(&file, arguments, &demand, &plan)) {
+            Ok(text) => console.rows(&format!("{}\n", text.trim_end())),
+            Err(error) => {
+                console.refuse_alone(error);
+                Exit::Failed
+            }
+        };
+        if exit != Exit::Success {
+            return exit;
+        }
+    }
     if plan.graph.nodes.is_empty() {
         return Exit::Success;
     }
@@ -165,6 +177,19 @@ fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQuery]) -> Exi
     Exit::Success
 }
 
+fn job_options(file: &JobFile, arguments: &RunArgs, demand: &Demand, plan: &JobPlan) -> JobOptions {
+    JobOptions {
+        name: file.name.clone(),
+        cores: demand.cores,
+        memory_bytes: memory_bytes(arguments, plan, file),
+        state_directory: arguments.state_dir.clone().or_else(|| plan.settings.state_directory.clone()),
+        io_uring: plan.settings.io_uring,
+        interval_ms: plan.settings.tick.as_millis() as u64,
+        max_parallelism: file.max_parallelism,
+        ..JobOptions::default()
+    }
+}
+
 /// Runs `plan` and shows its progress. Returns the final counts, a warning if most rows were left out, and how it ended.
 fn drive(
     console: &Console,
@@ -174,17 +199,7 @@ fn drive(
     plan: &Arc<JobPlan>,
     checkpoints: Option<CheckpointOptions>,
 ) -> (Summary, Option<LeftOut>, Outcome) {
-    let options = JobOptions {
-        name: file.name.clone(),
-        cores: demand.cores,
-        memory_bytes: memory_bytes(arguments, plan, file),
-        state_directory: arguments.state_dir.clone().or_else(|| plan.settings.state_directory.clone()),
-        checkpoints,
-        io_uring: plan.settings.io_uring,
-        interval_ms: plan.settings.tick.as_millis() as u64,
-        max_parallelism: file.max_parallelism,
-        ..JobOptions::default()
-    };
+    let options = JobOptions { checkpoints, ..job_options(file, arguments, demand, plan) };
     let totals = Totals::of(&plan.graph);
     let signals = listen();
     let pipeline = Pipeline::run(plan.clone(), options);

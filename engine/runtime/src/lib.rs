@@ -6,4 +6,4 @@ pub mod runtime;
 
 use tiderace_base::{batch, error, ids, key, time};
 use tiderace_connect::connect;
-use tiderace_operators::operators;
+use tiderace_operators::{operators, state};

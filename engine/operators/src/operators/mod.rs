@@ -14,6 +14,7 @@
 pub mod aggregate;
 pub mod chain;
 pub mod emit;
+pub mod known_rows;
 pub mod materialize;
 mod row_weights;
 mod touched;

@@ -17,6 +17,7 @@ use super::checked_negative::CheckedNegative;
 use super::concat_limit::ConcatLimit;
 use super::decimal_range::DecimalRange;
 use super::diagnose::external;
+use super::scaled_column::ScaledColumn;
 use super::sharing::share;
 use crate::error::{Code, Diagnostic};
 use crate::functions::CheckedCall;
@@ -103,6 +104,9 @@ pub(super) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn Physica
         }
         if let Some(checked) = CheckedCall::around(&part) {
             return Ok(Transformed::yes(checked));
+        }
+        if let Some(scaled) = ScaledColumn::instead_of(&part, schema.as_arrow()) {
+            return Ok(Transformed::yes(scaled));
         }
         let Some(binary) = part.downcast_ref::<BinaryExpr>() else { return Ok(Transformed::no(part)) };
         if *binary.op() == Operator::StringConcat {

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use arrow::datatypes::Schema;
 use serde::Serialize;
 
+use super::analysis::Measured;
 use super::stream::{ChangeKind, StateBound};
 use crate::operators::chain::PLACE_COLUMNS;
 use crate::runtime::graph::{Graph, Route};
@@ -36,6 +37,7 @@ pub(super) struct NodeInfo {
     pub state: Option<String>,
     pub bound: StateBound,
     pub shown: Vec<String>,
+    pub measured: Option<Measured>,
 }
 
 impl NodeInfo {
@@ -50,6 +52,7 @@ impl NodeInfo {
             state: None,
             bound: StateBound::None,
             shown: Vec::new(),
+            measured: None,
         }
     }
 
@@ -123,6 +126,8 @@ struct JsonNode<'a> {
     bound: String,
     details: &'a [String],
     columns: Vec<JsonColumn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    measured: Option<&'a Measured>,
 }
 
 #[derive(Serialize)]
@@ -215,6 +220,9 @@ fn tree(graph: &Graph, infos: &[NodeInfo], at: usize, depth: usize, arrived: &st
     if let Some(state) = &info.state {
         line("state: ", &format!("{state}; {}", info.bound_text()));
     }
+    for measured in info.measured.iter().flat_map(|measured| measured.lines(graph.nodes[at].inputs.len())) {
+        line("", &measured);
+    }
     for (i, input) in graph.nodes[at].inputs.iter().enumerate() {
         let how = match &input.route {
             Route::Local => port(input.port).to_owned(),
@@ -247,6 +255,7 @@ fn json(graph: &Graph, infos: &[NodeInfo]) -> String {
             bounded: info.state.as_ref().map(|_| !matches!(info.bound, StateBound::Keys(_))),
             bound: info.bound_text(),
             details: &info.details,
+            measured: info.measured.as_ref(),
             columns: node
                 .schema
                 .fields()
@@ -273,7 +282,8 @@ fn dot(graph: &Graph, infos: &[NodeInfo]) -> String {
         let keys = (!info.keys.is_empty()).then(|| labelled("keys", &info.keys.join(", ")));
         let time = info.time.as_ref().map(|time| labelled("time", time));
         let state = info.state.as_ref().map(|state| labelled("state", &format!("{state}; {}", info.bound_text())));
-        for detail in info.details.iter().cloned().chain(keys).chain(time).chain(state) {
+        let measured = info.measured.iter().flat_map(|measured| measured.lines(node.inputs.len()));
+        for detail in info.details.iter().cloned().chain(keys).chain(time).chain(state).chain(measured) {
             let short: String = detail.chars().take(DOT_CHARACTERS_MAX).collect();
             let more = if short.len() < detail.len() { "…" } else { "" };
             let _ = write!(label, "\\n{}{more}", quote(&short));

@@ -35,6 +35,7 @@ pub(super) fn aggregate(
     let key_names: Vec<String> = keys.iter().map(|key| spell(key, input.names())).collect();
     let is_of_fixed_size = calls.are_of_fixed_size(kind == ChangeKind::Append);
     let placed = builder.columns(input, exprs, &names)?;
+    let placed = super::known_rows::checked(builder, placed)?;
     let columns = with_names(placed.base.as_arrow(), &key_names);
     let roles: Vec<TimeRole> = placed.roles[..keys.len()].to_vec();
     let plan = GroupPlan {

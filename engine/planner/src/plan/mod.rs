@@ -7,6 +7,7 @@
 //! Everything is planned before anything is opened: a job that can't be run as written is refused here, with all its errors.
 //! A new operator is one file beside these (`group.rs`, `window.rs`, …) and one arm in [`build`]'s table.
 
+mod analysis;
 pub mod batch;
 mod build;
 mod checked_negative;
@@ -33,14 +34,17 @@ mod flink_notes;
 mod group;
 mod grouping_sets;
 mod kept_names;
+mod known_rows;
 mod names;
 mod not_null;
 mod number_types;
 mod optimizer;
 mod planner_messages;
 mod program;
+mod scaled_column;
 mod session;
 mod settings;
+mod shared_views;
 mod sharing;
 mod sink;
 mod source;
@@ -75,12 +79,14 @@ use crate::runtime::graph::Graph;
 use crate::runtime::panicked;
 use crate::time::Zone;
 
+pub use analysis::Analysis;
 pub use definition::{definition, definition_in};
 pub use edition::Edition;
 pub use explain::ExplainFormat;
 #[doc(hidden)]
 pub use program::Program;
 pub use settings::{AggregatePhases, LengthPolicy, OnError, SETTINGS, Settings};
+pub use shared_views::ViewSharing;
 pub use view_query::ViewQuery;
 
 /// What a job is planned with, beside its SQL.
@@ -111,6 +117,8 @@ pub struct JobPlan {
     pub results: Vec<QueryResult>,
     /// What SHOW, DESCRIBE and EXPLAIN say, in order.
     pub texts: Vec<String>,
+    /// Its `EXPLAIN ANALYZE` statements, in order.
+    pub analyses: Vec<Analysis>,
     /// What is no error, and the user should know.
     pub notes: Vec<Diagnostic>,
     /// The tables that it creates, in the order of their statements.

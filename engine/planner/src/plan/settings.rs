@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::shared_views::ViewSharing;
 use crate::connect::{OptionSpec, OptionType, parse_bytes, parse_duration};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::operators::RowPolicy;
@@ -53,6 +54,20 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("auto"),
         required: false,
         doc: "Whether rows of a GROUP BY are summed up on the core where they arrive first: auto does so on several cores where it pays.",
+    },
+    OptionSpec {
+        key: "engine.share-views",
+        kind: OptionType::Choice(&["auto", "always", "never"]),
+        default: Some("auto"),
+        required: false,
+        doc: "Whether a view that aggregates or joins runs once for all its readers, not fitted to each one's columns and filters. auto: in jobs with a join, an OVER window or a Top-N.",
+    },
+    OptionSpec {
+        key: "explain.duration",
+        kind: OptionType::Duration,
+        default: Some("10 s"),
+        required: false,
+        doc: "How long EXPLAIN ANALYZE reads input that doesn't end before.",
     },
     OptionSpec {
         key: "source.project",
@@ -140,6 +155,10 @@ pub struct Settings {
     pub checkpoint_interval: Duration,
     /// `engine.aggregate-phases`.
     pub phases: AggregatePhases,
+    /// `engine.share-views`.
+    pub view_sharing: ViewSharing,
+    /// `explain.duration`.
+    pub explain_duration: Duration,
     /// `source.project`.
     pub projects_sources: bool,
     /// `state.require_bound`.
@@ -176,6 +195,8 @@ impl Default for Settings {
             checkpoint_directory: None,
             checkpoint_interval: Duration::from_secs(10),
             phases: AggregatePhases::Auto,
+            view_sharing: ViewSharing::Auto,
+            explain_duration: Duration::from_secs(10),
             projects_sources: true,
             require_bound: false,
             max_future_us: None,
@@ -293,6 +314,17 @@ impl Settings {
                 let bytes = parse_bytes(value).filter(|b| *b >= 1 << 20).ok_or_else(|| wrong("a size of at least 1 MiB"))?;
                 self.memory_bytes = Some(bytes as usize);
             }
+            "engine.share-views" => {
+                self.view_sharing = match value.to_ascii_lowercase().as_str() {
+                    "auto" => ViewSharing::Auto,
+                    "always" => ViewSharing::Always,
+                    "never" => ViewSharing::Never,
+                    _ => return Err(wrong("auto, always or never")),
+                }
+            }
+            "explain.duration" => {
+                self.explain_duration = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?
+            }
             "engine.aggregate-phases" => {
                 self.phases = match value.to_ascii_lowercase().as_str() {
                     "auto" => AggregatePhases::Auto,
@@ -361,6 +393,8 @@ mod tests {
             "20 ms",
             "64 MiB",
             "two",
+            "always",
+            "1 s",
             "false",
             "/tmp/state",
             "false",

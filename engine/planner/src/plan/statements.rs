@@ -9,6 +9,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::planner::SqlToRel;
 use sqlparser::ast::Query;
 
+use super::analysis::Analysis;
 use super::build::Builder;
 use super::deep_syntax;
 use super::diagnose::{diagnose, external, has_place};
@@ -22,6 +23,7 @@ use super::optimizer::optimize;
 use super::program::Program;
 use super::session::{Leaf, LeafKind, Relation, Session};
 use super::settings::{LengthPolicy, OnError, Settings};
+use super::shared_views::{SharedView, SharedViews};
 use super::sink::{self, Target};
 use super::source::{PlannedTable, Tables};
 use super::star_names;
@@ -62,6 +64,8 @@ enum Destination {
 #[derive(Clone)]
 struct Output {
     plan: LogicalPlan,
+    /// The same before its views were put in and it was optimized.
+    analyzed: LogicalPlan,
     emit: Emit,
     destination: Destination,
     /// The session's zone when the statement was read.
@@ -88,7 +92,8 @@ struct Planner<'o> {
     tables: HashMap<String, PlannedTable>,
     sinks_of_own_columns: HashMap<String, (Options, Vec<usize>, Span)>,
     outputs: Vec<Output>,
-    explains: Vec<(Vec<Output>, ExplainFormat)>,
+    /// With each, whether it is to be run.
+    explains: Vec<(Vec<Output>, ExplainFormat, bool)>,
     texts: Vec<String>,
     flink_notes: FlinkNotes,
     errors: Vec<Diagnostic>,
@@ -319,7 +324,7 @@ impl Planner<'_> {
         if let Some((view, _)) = self.session.views().filter(|(_, plan)| usage::reads(plan, name)).min_by_key(|(view, _)| *view) {
             return Some(format!("the view `{view}`"));
         }
-        let explained = self.explains.iter().flat_map(|(outputs, _)| outputs);
+        let explained = self.explains.iter().flat_map(|(outputs, ..)| outputs);
         self.outputs.iter().chain(explained).find_map(|output| {
             let late = output.emit.late_data_to.as_ref().and_then(|late| self.catalog.key(&late.value).ok().flatten());
             let is_written = match &output.destination {
@@ -445,9 +450,16 @@ impl Planner<'_> {
 
     fn query(&self, query: &StreamQuery, destination: Destination) -> Result<Output> {
         let planned = self.plan_query(&query.query, query.span)?;
-        let plan = self.optimize(planned.analyzed, query.emit.late_data_to.is_some(), query.span)?;
+        let plan = self.optimize(planned.analyzed.clone(), query.emit.late_data_to.is_some(), query.span)?;
         Emission::from_clause(&query.emit)?;
-        Ok(Output { plan, emit: query.emit.clone(), destination, zone: self.session.zone(), span: query.span })
+        Ok(Output {
+            plan,
+            analyzed: planned.analyzed,
+            emit: query.emit.clone(),
+            destination,
+            zone: self.session.zone(),
+            span: query.span,
+        })
     }
 
     fn insert(&self, insert: &Insert) -> Result<Output> {
@@ -518,20 +530,24 @@ impl Planner<'_> {
                 self.views.push(view);
             }
             ViewKind::Stream | ViewKind::Materialized => {
-                let plan = self.optimize(analyzed, create.query.emit.late_data_to.is_some(), span)?;
+                let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span)?;
                 Emission::from_clause(&create.query.emit)?;
                 let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema };
                 self.session.define(&name, Relation::Leaf(Arc::new(leaf)));
                 let is_materialized = create.kind == ViewKind::Materialized;
                 let destination = Destination::Shared { name, is_materialized };
                 let zone = self.session.zone();
-                self.outputs.push(Output { plan, emit: create.query.emit.clone(), destination, zone, span });
+                self.outputs.push(Output { plan, analyzed, emit: create.query.emit.clone(), destination, zone, span });
             }
         }
         Ok(())
     }
 
     fn explain(&mut self, explain: &Explain) -> Result<()> {
+        if explain.analyze && self.program.is_some() {
+            return Err(Diagnostic::new(Code::Unsupported, "EXPLAIN ANALYZE can't be run in a pipeline")
+                .hint("use `tiderace run`; Pipeline::progress tells the rows and the state of each node"));
+        }
         let format = match explain.format {
             crate::sql::ast::ExplainFormat::Text => ExplainFormat::Text,
             crate::sql::ast::ExplainFormat::Json => ExplainFormat::Json,
@@ -541,13 +557,13 @@ impl Planner<'_> {
         let before = self.outputs.len();
         self.statement(&explain.statement)?;
         let shown = self.outputs.split_off(before);
-        self.explains.push((shown, format));
+        self.explains.push((shown, format, explain.analyze));
         Ok(())
     }
 
     fn finish(mut self, whole: Span) -> Result<JobPlan, Diagnostics> {
         // Those that others read come first, and are proven with them.
-        for view in std::mem::take(&mut self.views).iter().rev() {
+        for view in self.views.clone().iter().rev() {
             // What is too large would only be told of once more.
             if self.errors.iter().any(|error| error.code == Code::QueryTooLarge) {
                 break;
@@ -557,25 +573,30 @@ impl Planner<'_> {
             }
         }
         let explains = std::mem::take(&mut self.explains);
-        for (outputs, format) in explains {
+        let mut analyses = Vec::new();
+        for (outputs, format, runs) in explains {
             // What an explained statement reads of streams and views is planned with it.
             let mut all: Vec<Output> =
                 self.outputs.iter().filter(|o| matches!(o.destination, Destination::Shared { .. })).cloned().collect();
             all.extend(outputs);
-            match self.assemble(&all, whole) {
+            match self.assemble_shared(&all, whole) {
+                Ok(Assembled { graph, infos, .. }) if runs => {
+                    let (duration, secrets) = (self.settings.explain_duration, self.options.secrets.clone());
+                    analyses.push(Analysis { graph, infos, format, duration, secrets });
+                }
                 Ok(done) => self.texts.push(render(&done.graph, &done.infos, format)),
                 Err(errors) => errors.into_iter().for_each(|error| self.reject(error)),
             }
         }
         let outputs = std::mem::take(&mut self.outputs);
-        let done = match self.assemble(&outputs, whole) {
+        let done = match self.assemble_shared(&outputs, whole) {
             Ok(done) => Some(done),
             Err(errors) => {
                 errors.into_iter().for_each(|error| self.reject(error));
                 None
             }
         };
-        if outputs.is_empty() && self.texts.is_empty() && self.errors.is_empty() {
+        if outputs.is_empty() && self.texts.is_empty() && analyses.is_empty() && self.errors.is_empty() {
             self.errors.push(
                 Diagnostic::new(Code::NothingToRun, "the job has no statement that produces rows")
                     .hint("add INSERT INTO sink SELECT …, or a bare SELECT"),
@@ -588,6 +609,7 @@ impl Planner<'_> {
                 views: done.views,
                 results: done.results,
                 texts: self.texts,
+                analyses,
                 notes: if self.tables.is_empty() { Vec::new() } else { self.flink_notes.told() },
                 infos: done.infos,
                 tables: told(self.tables),
@@ -603,6 +625,38 @@ impl Planner<'_> {
                 Err(Diagnostics(errors))
             }
         }
+    }
+
+    /// The graph with shared views. A view that can only be run as a part of its readers leaves all views so.
+    fn assemble_shared(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
+        let shared = self.with_shared_views(outputs).and_then(|outputs| self.assemble(&outputs, whole).ok());
+        shared.map_or_else(|| self.assemble(outputs, whole), Ok)
+    }
+
+    /// `outputs`, and a stream for each shared view before its first reader; `None` if there is none.
+    fn with_shared_views(&self, outputs: &[Output]) -> Option<Vec<Output>> {
+        if !self.settings.view_sharing.applies_to(outputs.iter().map(|output| &output.plan)) {
+            return None;
+        }
+        let zone = self.session.zone();
+        // An EMIT clause reaches into the views of its query.
+        let shares =
+            |output: &Output| output.zone == zone && Emission::from_clause(&output.emit).is_ok_and(|e| e == Emission::default());
+        let mut views = SharedViews::choose(&self.views, outputs.iter().filter(|o| shares(o)).map(|o| &o.analyzed), zone)?;
+        let mut all = Vec::new();
+        for output in outputs {
+            let (mut output, mut first) = (output.clone(), Vec::new());
+            if shares(&output) {
+                output.plan = self.optimize(views.cut_out(output.analyzed.clone(), &mut first).ok()?, false, output.span).ok()?;
+            }
+            for SharedView { name, analyzed, span } in first {
+                let plan = self.optimize(analyzed.clone(), false, span).ok()?;
+                let destination = Destination::Shared { name, is_materialized: false };
+                all.push(Output { plan, analyzed, destination, span, ..output.clone() });
+            }
+            all.push(output);
+        }
+        Some(all)
     }
 
     fn assemble(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
@@ -646,7 +700,7 @@ impl Planner<'_> {
                     errors.push(
                         Diagnostic::new(Code::UnboundedState, format!("the state of {} has no bound: {how}", info.name))
                             .at(whole)
-                            .hint("group by a window, or SET 'state.require_bound' = 'false'"),
+                            .hint("bound it by a window, an interval or a time to live, or SET 'state.require_bound' = 'false'"),
                     );
                 }
             }
@@ -749,6 +803,7 @@ impl Planner<'_> {
                 let placed = builder.materialize(stream)?;
                 builder.shared.insert(name.clone(), placed.clone());
                 if *is_materialized {
+                    let placed = super::known_rows::checked(builder, placed)?;
                     let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
                     let handle = ViewHandle::new(name.clone(), schema.clone());
                     handle.start(builder.cores);

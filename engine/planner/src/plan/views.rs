@@ -55,6 +55,11 @@ impl View {
         &self.plan
     }
 
+    /// With types and times settled for its own zone.
+    pub(super) fn analyzed(&self) -> &LogicalPlan {
+        &self.analyzed
+    }
+
     /// Whether a plan that holds it was found to be right.
     pub(super) fn is_proven(&self) -> bool {
         self.is_proven.load(Ordering::Relaxed)

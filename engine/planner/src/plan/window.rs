@@ -262,6 +262,7 @@ pub(super) fn aggregate(
         }
     };
 
+    let placed = super::known_rows::checked(builder, placed)?;
     // Late rows keep the names of the input's columns, which would stand there twice.
     let names: &[String] = if emission.wants_late { &[] } else { &key_names };
     let columns = with_names(placed.base.as_arrow(), names);

@@ -351,7 +351,7 @@ pub enum ExplainFormat {
     Dot,
 }
 
-/// `EXPLAIN [CHANGELOG] [STATE] [JSON | DOT] [PLAN FOR] statement`; also `EXPLAIN (FORMAT JSON, STATE) …`.
+/// `EXPLAIN [ANALYZE] [CHANGELOG] [STATE] [JSON | DOT] [PLAN FOR] statement`; also `EXPLAIN (FORMAT JSON, STATE) …`.
 #[derive(Clone, Debug)]
 pub struct Explain {
     /// The form.
@@ -360,6 +360,8 @@ pub struct Explain {
     pub changelog: bool,
     /// Show what each node keeps.
     pub state: bool,
+    /// Run it for a while, and show what each node did.
+    pub analyze: bool,
     /// What is explained: a query, an INSERT, a statement set, a CREATE of a view or sink.
     pub statement: Box<Statement>,
 }

@@ -112,12 +112,19 @@ pub(super) struct ExplainOptions {
     format: ExplainFormat,
     changelog: bool,
     state: bool,
+    analyze: bool,
 }
 
 impl ExplainOptions {
     /// The EXPLAIN of that statement.
     pub(super) fn of(self, statement: Statement) -> Explain {
-        Explain { format: self.format, changelog: self.changelog, state: self.state, statement: Box::new(statement) }
+        Explain {
+            format: self.format,
+            changelog: self.changelog,
+            state: self.state,
+            analyze: self.analyze,
+            statement: Box::new(statement),
+        }
     }
 }
 
@@ -190,12 +197,7 @@ fn explain_option(parser: &mut Parser<'_>, options: &mut ExplainOptions, in_pare
                 _ => parser.expected("TEXT, JSON or DOT", token)?,
             };
         }
-        "ANALYZE" => {
-            return Err(Diagnostic::new(Code::Unsupported, "EXPLAIN ANALYZE can't be run yet")
-                .at(span)
-                .hint("run the job: it shows rates and lag; EXPLAIN without ANALYZE shows the plan")
-                .into());
-        }
+        "ANALYZE" => options.analyze = true,
         "ESTIMATED_COST" | "PLAN_ADVICE" => {
             return Err(Diagnostic::new(Code::Unsupported, format!("EXPLAIN {word} has no meaning here"))
                 .at(span)

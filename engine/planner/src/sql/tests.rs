@@ -309,7 +309,6 @@ fn what_can_not_be_run_is_refused_with_its_code() {
         ("CREATE TABLE t (a INT, WATERMARK FOR a AS a, WATERMARK FOR a AS a)", Code::Syntax, "WATERMARK FOR a AS a"),
         ("SELECT a FROM t /*+ OPTIONS('a'='b') */", Code::UnknownHint, "/*+ OPTIONS('a'='b') */"),
         ("ALTER TABLE t ADD c INT", Code::Unsupported, "ALTER"),
-        ("EXPLAIN ANALYZE SELECT 1", Code::Unsupported, "ANALYZE"),
         ("SHOW JOBS", Code::Unsupported, "JOBS"),
         ("SELECT INTERVAL x DAY", Code::InvalidArgument, "x"),
         ("EXECUTE STATEMENT SET BEGIN SELECT 1; END", Code::Syntax, "SELECT 1"),

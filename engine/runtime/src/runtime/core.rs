@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use arrow::array::{Int64Array, RecordBatch, StringArray};
 
-use super::checkpoint::{Coordinator, CoreCheckpoints, CoreNote, NodeNote, SharedPosition};
+use super::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreNote, NodeNote, SharedPosition};
 use super::control::{Control, at_node};
 use super::env::Env;
 use super::exchange::{Exchange, Links, lane_bytes_max};
 use super::graph::{Graph, Role};
 use super::inbox::{Inbox, LaneMark};
 use super::options::JobOptions;
+use super::profile::{Profile, Profiler};
 use super::progress::{CoreProgress, CoreSnapshot, NodeKind, NodeProgress, SilentSource};
 use super::sink::SinkStage;
 use super::source::{Polled, Reading, Resume, SourceStage};
@@ -29,6 +30,7 @@ use crate::key;
 use crate::operators::{
     OpCx, Operator, Output, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, RowPolicy, Watermark, rejected_schema,
 };
+use crate::state::Tables;
 use crate::time::{DriftGroups, TickSchedule};
 
 /// Most batches and slices in a turn, before rings, sources and the clock are looked at again.
@@ -122,6 +124,8 @@ pub struct CorePlan {
     pub control: Arc<Control>,
     /// The job's checkpoints, and how many epochs there are from one to the next.
     pub checkpoints: Option<(Arc<Coordinator>, u64)>,
+    /// Where measurements go, if the job is asked for them.
+    pub profile: Option<Arc<Profile>>,
 }
 
 /// One core of a job.
@@ -133,6 +137,8 @@ pub struct Core {
     inboxes: Vec<Inbox>,
     exchange: Exchange,
     state: CoreState,
+    catalog: Catalog,
+    profiler: Option<Profiler>,
     checkpoints: Option<CoreCheckpoints>,
     out: Output,
     /// The node that is being called, for the message when it panics.
@@ -163,13 +169,9 @@ impl Core {
             let (opened, states) = CoreCheckpoints::open(coordinator, &plan.control, id, &mut state.shard, *every)?;
             (checkpoints, found) = (Some(opened), states);
         }
+        let (mut operators, catalog) = make_operators(graph, id)?;
+        let found = found.map(|saved| catalog.restore(graph, saved, &mut state.shard)).transpose()?;
         let states = found.as_deref();
-        if let Some(states) = states
-            && !states.iter().map(|state| &state.name).eq(graph.nodes.iter().map(|node| &node.name))
-        {
-            return Err(Diagnostic::new(Code::CheckpointMismatch, "the checkpoint is of a job with another plan")
-                .hint("another build of Tiderace may have made it: go on with that one, or begin anew with another directory"));
-        }
         let start_us = plan.schedule.time_us(Epoch(0));
         let mut nodes = Vec::with_capacity(graph.nodes.len());
         let mut drift_index = 0;
@@ -192,7 +194,7 @@ impl Core {
                     let reading = Reading { poll_rows: options.poll_rows, resume };
                     SourceStage::open(node, spec, init, drift, plan.schedule, &plan.control, reading).map(Stage::Source)
                 }
-                Role::Operator(factory) => factory(id).and_then(|mut operator| {
+                Role::Operator(factory) => operators[at].take().map_or_else(|| factory(id), Ok).and_then(|mut operator| {
                     let vnodes = options.max_parallelism;
                     operator.place(&|hash| key::owner(key::vnode(hash, vnodes), vnodes, options.cores) == id);
                     if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
@@ -245,6 +247,8 @@ impl Core {
             inboxes,
             exchange,
             state,
+            catalog,
+            profiler: plan.profile.clone().map(|shared| Profiler::new(graph.clone(), shared)),
             checkpoints,
             out: Output::default(),
             current: 0,
@@ -274,7 +278,7 @@ impl Core {
     pub fn run(&mut self) -> Result<()> {
         let ran = self.run_turns();
         self.control.clone().publish_last(self.id, |snapshot| self.fill(snapshot));
-        ran
+        ran.and(self.profiler.take().map_or(Ok(()), Profiler::finish))
     }
 
     fn run_turns(&mut self) -> Result<()> {
@@ -370,13 +374,13 @@ impl Core {
             })
         };
         let last = is_last.then(has_finished);
-        let notes = self.nodes.iter().zip(&self.inboxes).map(|(node, inbox)| {
+        let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
             let (watermark, numbers, position) = match &node.stage {
                 Stage::Source(source) => (source.watermark(), Vec::new(), source.position()),
                 Stage::Operator(operator) => (inbox.watermark(), operator.save(), SharedPosition::default()),
                 Stage::Union | Stage::Sink(_) => (inbox.watermark(), Vec::new(), SharedPosition::default()),
             };
-            NodeNote { name: node.name.clone(), watermark_us: watermark.0, numbers, position }
+            NodeNote { name: node.name.clone(), watermark_us: watermark.0, numbers, position, catalog: self.catalog.entry(at) }
         });
         let note = CoreNote { records: self.state.shard.records(), nodes: notes.collect() };
         let times = self.nodes.iter().zip(&self.inboxes).map(|(node, inbox)| match &node.stage {
@@ -436,6 +440,9 @@ impl Core {
         let start = if lanes > 1 { self.env.choose(lanes) } else { 0 };
         let Some((lane, port, batch, bytes)) = self.inboxes[at].pop(start) else { return Ok(stepped) };
         self.exchange.took(at, lane, bytes);
+        if let Some(profiler) = &mut self.profiler {
+            profiler.count_keys(at, port, &batch.rows)?;
+        }
         let node = &mut self.nodes[at];
         node.rows_in += batch.num_rows() as u64;
         node.bytes_in += bytes as u64;
@@ -519,10 +526,16 @@ impl Core {
             may_wait,
             rows: &mut node.accounts,
         };
+        if let Some(profiler) = &mut self.profiler {
+            profiler.begin();
+        }
         let progress = work(&mut node.stage, &mut cx, &mut self.out)
             .map_err(|failure| at_node(failure, stage_name(&node.stage), &node.name))?;
         let change = (self.state.shard.used_bytes() + node.stage.netted_bytes()) as i64 - used as i64;
         node.state_bytes += change;
+        if let Some(profiler) = &mut self.profiler {
+            profiler.end(at, node.state_bytes);
+        }
         if matches!(node.stage, Stage::Sink(_)) {
             self.netted_bytes = self.netted_bytes.saturating_add_signed(change as isize);
         }
@@ -617,10 +630,16 @@ impl Core {
             self.current = at;
             let node = &mut self.nodes[at];
             let Stage::Source(source) = &mut node.stage else { continue };
+            if let Some(profiler) = &mut self.profiler {
+                profiler.begin();
+            }
             let polled = source
                 .poll(now_us, (self.poll_rows / share).max(1), &mut node.accounts, &mut self.out)
                 .map_err(|failure| at_node(failure, "source", &node.name))?;
             if polled == Polled::Some {
+                if let Some(profiler) = &mut self.profiler {
+                    profiler.end(at, 0);
+                }
                 worked = true;
                 (node.rows_in, node.bytes_in) = source.read();
                 self.deliver(at)?;
@@ -758,6 +777,19 @@ impl Core {
             }
         }
     }
+}
+
+/// A core's instance of each node that is an operator, and the catalog of their tables.
+fn make_operators(graph: &Graph, core: CoreId) -> Result<(Vec<Option<Box<dyn Operator>>>, Catalog)> {
+    let (mut operators, mut tables) = (Vec::new(), Vec::new());
+    for node in &graph.nodes {
+        let named = |failure| at_node(failure, "operator", &node.name);
+        let operator = if let Role::Operator(factory) = &node.role { Some(factory(core).map_err(named)?) } else { None };
+        let declared = operator.as_deref().and_then(Operator::tables).map(Tables::specs).transpose().map_err(named)?;
+        tables.push(declared.unwrap_or_default().to_vec());
+        operators.push(operator);
+    }
+    Ok((operators, Catalog::new(graph, &tables)))
 }
 
 fn micros(us: i64) -> std::time::Duration {

@@ -14,6 +14,7 @@ use super::env::{Ahead, Env, SystemEnv};
 use super::exchange::Links;
 use super::graph::{Graph, Role};
 use super::options::JobOptions;
+use super::profile::Profile;
 use super::progress::{
     JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources,
 };
@@ -49,6 +50,17 @@ impl Job {
     /// Starts the threads of a job. Errors, even immediate ones, are returned by [`Self::wait`].
     #[must_use]
     pub fn start(graph: Graph, options: JobOptions) -> Self {
+        Self::launch(graph, options, None)
+    }
+
+    /// Like [`Self::start`], for a job that times its nodes and counts their keys, which makes it slower.
+    #[must_use]
+    pub fn start_profiled(graph: Graph, options: JobOptions) -> (Self, Arc<Profile>) {
+        let profile = Arc::<Profile>::default();
+        (Self::launch(graph, options, Some(profile.clone())), profile)
+    }
+
+    fn launch(graph: Graph, options: JobOptions, profile: Option<Arc<Profile>>) -> Self {
         let cores = options.cores.clamp(1, JobOptions::CORES_MAX);
         let wakes: Arc<[Wake]> = (0..cores).map(|_| Wake::default()).collect();
         let control = Arc::new(Control::new(&options.name, wakes.clone()));
@@ -63,14 +75,14 @@ impl Job {
             started: Instant::now(),
             ended: Mutex::new(None),
         };
-        match job.spawn(options, wakes) {
+        match job.spawn(options, wakes, profile) {
             Ok(threads) => *job.cores.lock().unwrap_or_else(PoisonError::into_inner) = threads,
             Err(failure) => control.fail(failure),
         }
         job
     }
 
-    fn spawn(&self, options: JobOptions, wakes: Arc<[Wake]>) -> Result<Vec<JoinHandle<()>>> {
+    fn spawn(&self, options: JobOptions, wakes: Arc<[Wake]>, profile: Option<Arc<Profile>>) -> Result<Vec<JoinHandle<()>>> {
         check(&options)?;
         let checkpoints = self.open_checkpoints(&options)?;
         let reopens = options.checkpoints.as_ref().is_some_and(|of| of.reopens_finished);
@@ -107,6 +119,7 @@ impl Job {
             control: self.control.clone(),
             options: options.clone(),
             checkpoints,
+            profile,
         });
         let mut threads = Vec::with_capacity(options.cores);
         for links in links {

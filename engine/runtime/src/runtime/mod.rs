@@ -19,6 +19,7 @@ mod inbox;
 mod job;
 mod netting;
 mod options;
+mod profile;
 mod progress;
 mod pulse;
 pub mod scatter;
@@ -36,6 +37,7 @@ pub use checkpoint::{CheckpointOptions, Found, REVISIONS_KEPT, find_checkpoint, 
 pub use control::panicked;
 pub use job::Job;
 pub use options::JobOptions;
+pub use profile::{HotKey, NodeProfile, Profile};
 pub use progress::{CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo};
 #[doc(hidden)]
 pub use pulse::Pulse;

@@ -11,6 +11,7 @@ use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 use super::call::AggregateCall;
 use super::evaluate::{Evaluated, Evaluation};
 use super::exact::{EXACT_BYTES, Exact, Numeric, far_handle, is_rounded};
+use super::numbers::in_group;
 use super::numeric::array;
 use super::sets::{DistinctSet, Multiset, SketchSet};
 use super::state::{HANDLE_BYTES, Locals, Part, StateKind, WeightSlice};
@@ -517,12 +518,11 @@ impl Aggregates {
     fn number_groups(&mut self, table: &mut PointTable) {
         self.group_ids.clear();
         for record in &self.groups {
-            let slot = table.value_mut(*record);
-            let mut id = u64::from_le_bytes(array(slot, ID_AT));
+            let mut id = u64::from_le_bytes(array(table.value(*record), ID_AT));
             if id == 0 {
-                id = self.next_id;
+                id = in_group(table.hash(*record), self.next_id);
                 self.next_id += 1;
-                slot[ID_AT..ID_AT + 8].copy_from_slice(&id.to_le_bytes());
+                table.value_mut(*record)[ID_AT..ID_AT + 8].copy_from_slice(&id.to_le_bytes());
             }
             self.group_ids.push(id);
         }
@@ -585,13 +585,15 @@ impl Aggregates {
         let mut handles: Vec<Handle> = Vec::with_capacity(records.len());
         let table = shard.point(groups, record_width);
         handles.extend(records.iter().map(|r| array::<HANDLE_BYTES>(table.value(*r), at)));
+        let hashes: Vec<u64> = records.iter().map(|record| table.hash(*record)).collect();
         let table = shard.point(values.table, 0);
-        for (handle, row) in handles.iter_mut().zip(rows) {
+        for ((handle, row), hash) in handles.iter_mut().zip(rows).zip(hashes) {
             let Some(row) = row.checked_sub(1) else { continue };
             let candidate = keys.key(row as usize);
             let have = Values::bytes(table, handle);
             if have.is_empty() || if *last { candidate > have } else { candidate < have } {
                 values.retire(table, handle);
+                values.group_hash = Some(hash);
                 *handle = values.store(table, candidate);
             }
         }
@@ -620,6 +622,7 @@ impl Aggregates {
             let State { kind, at, locals, .. } = &self.states[i];
             let Some(of) = kind.exact_of() else { continue };
             let mut state: [u8; EXACT_BYTES] = array(shard.point(groups, record_width).value(self.groups[local]), *at);
+            self.values.group_hash = Some(shard.point(groups, record_width).hash(self.groups[local]));
             locals.merge_far(local, &mut state, of, &mut self.values, shard.point(values, 0));
             shard.point(groups, record_width).value_mut(self.groups[local])[*at..*at + EXACT_BYTES].copy_from_slice(&state);
         }
@@ -693,6 +696,7 @@ impl Aggregates {
             }
         }
         for (state, record) in rounded {
+            self.values.group_hash = Some(shard.point(groups, self.width + self.extra).hash(record));
             let mut sum: [u8; EXACT_BYTES] = array(shard.point(groups, self.width + self.extra).value(record), state.at);
             let table = shard.point(self.values.table, 0);
             let values = &mut self.values;
@@ -709,7 +713,9 @@ impl Aggregates {
             match state.kind {
                 StateKind::SetValue { set, part } => {
                     for record in records {
-                        let slot = shard.point(groups, self.width + self.extra).value(*record);
+                        let table = shard.point(groups, self.width + self.extra);
+                        self.values.group_hash = Some(table.hash(*record));
+                        let slot = table.value(*record);
                         let (id, old) = (u64::from_le_bytes(array(slot, ID_AT)), array::<HANDLE_BYTES>(slot, at));
                         made.clear();
                         match part {
@@ -767,8 +773,14 @@ impl Aggregates {
     /// Adds slot `from[i]` to slot `into[i]`, both among concatenated slots as of [`gather`](Self::gather); see
     /// [`can_merge`](Self::can_merge). The result owns its values: write it back to a record that is [forgotten](Self::forget) one day.
     pub fn merge_slots(&mut self, shard: &mut Shard, from: &[u8], into: &mut [u8]) {
+        self.merge_groups(shard, from, into, &[]);
+    }
+
+    /// The same for groups with these hashes, one a slot, so that their long values lie in their vnodes.
+    pub fn merge_groups(&mut self, shard: &mut Shard, from: &[u8], into: &mut [u8], hashes: &[u64]) {
         let values = shard.point(self.values.table, 0);
-        for (from, into) in from.chunks_exact(self.width).zip(into.chunks_exact_mut(self.width)) {
+        for (group, (from, into)) in from.chunks_exact(self.width).zip(into.chunks_exact_mut(self.width)).enumerate() {
+            self.values.group_hash = hashes.get(group).copied();
             for state in &self.states {
                 let StateKind::Best { last, .. } = state.kind else {
                     state.kind.merge_slot(from, into, state.at, &mut self.values, values);

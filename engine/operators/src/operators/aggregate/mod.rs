@@ -15,6 +15,7 @@ pub mod evaluate;
 pub mod exact;
 pub mod group;
 pub mod local_distinct;
+mod numbers;
 #[doc(hidden)]
 pub mod numeric;
 pub mod phases;

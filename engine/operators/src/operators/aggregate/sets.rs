@@ -8,6 +8,7 @@ use arrow::compute::SortOptions;
 use foldhash::{HashSet, HashSetExt};
 use tiderace_storage::{Entry, PointTable, Shard, TableId};
 
+use super::numbers::{placed, record_hash};
 use super::numeric::array;
 use super::recent::RecentValues;
 use super::sketch;
@@ -79,7 +80,7 @@ impl DistinctSet {
 
     /// The keys of the entries of all rows, to load them beforehand.
     pub(crate) fn keys_of(&self, column: &ArrayRef, ids: &[u64], keys: &mut Keys) -> Result<()> {
-        self.codec.clone().encode(std::slice::from_ref(column), column.len(), Some(ids), keys)
+        entry_keys(&self.codec, column, ids, keys)
     }
 
     fn value_width(&self) -> usize {
@@ -92,13 +93,13 @@ impl DistinctSet {
         self.activate(filters, column.len());
         self.leave_out_known(column, ids)?;
         if self.selected.len() == column.len() {
-            return self.codec.encode(std::slice::from_ref(column), column.len(), Some(ids), &mut self.keys);
+            return entry_keys(&self.codec, column, ids, &mut self.keys);
         }
         let indices = arrow::array::UInt32Array::from(self.selected.clone());
         let values = arrow::compute::take(column, &indices, None)
             .map_err(|e| Diagnostic::new(Code::Internal, format!("values can't be selected: {e}")))?;
         let ids: Vec<u64> = self.selected.iter().map(|row| ids[*row as usize]).collect();
-        self.codec.encode(&[values], ids.len(), Some(&ids), &mut self.keys)
+        entry_keys(&self.codec, &values, &ids, &mut self.keys)
     }
 
     /// The rows that may bring a new value, ascending, judged by recent values alone.
@@ -252,6 +253,13 @@ impl DistinctSet {
         let table = shard.point(self.table, self.value_width());
         self.sweep.step(table);
     }
+}
+
+/// The keys of the entries for `values` in the groups `ids`.
+fn entry_keys(codec: &RowCodec, values: &ArrayRef, ids: &[u64], keys: &mut Keys) -> Result<()> {
+    codec.encode(std::slice::from_ref(values), values.len(), Some(ids), keys)?;
+    keys.hashes.iter_mut().zip(ids).for_each(|(hash, id)| *hash = placed(*id, *hash));
+    Ok(())
 }
 
 #[derive(Debug, Default)]
@@ -413,21 +421,21 @@ impl SketchSet {
     }
 
     pub(crate) fn estimate(&self, shard: &mut Shard, id: u64) -> i64 {
-        let id = id.to_be_bytes();
-        shard.point(self.table, sketch::REGISTERS).get(crate::key::hash(&id), &id).map_or(0, sketch::estimate)
+        let key = id.to_be_bytes();
+        shard.point(self.table, sketch::REGISTERS).get(record_hash(id, &key), &key).map_or(0, sketch::estimate)
     }
 
     pub(crate) fn forget(&self, shard: &mut Shard, id: u64) {
-        let id = id.to_be_bytes();
-        shard.point(self.table, sketch::REGISTERS).remove(crate::key::hash(&id), &id);
+        let key = id.to_be_bytes();
+        shard.point(self.table, sketch::REGISTERS).remove(record_hash(id, &key), &key);
     }
 }
 
 fn id_keys(ids: &[u64]) -> Keys {
     let mut keys = Keys::default();
     for id in ids {
-        let id = id.to_be_bytes();
-        keys.push(&id, crate::key::hash(&id));
+        let key = id.to_be_bytes();
+        keys.push(&key, record_hash(*id, &key));
     }
     keys
 }

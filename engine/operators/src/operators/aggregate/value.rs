@@ -9,30 +9,36 @@
 
 use tiderace_storage::{PointTable, TableId};
 
+use super::numbers::{counter, in_group, record_hash};
 use super::numeric::array;
 use super::state::HANDLE_BYTES;
 use crate::ids::CoreId;
-use crate::key::hash;
 
 /// A handle; zeros mean "no value".
 pub(crate) type Handle = [u8; HANDLE_BYTES];
 
 const INLINE_MAX: usize = 12;
 
+fn hash(number: &[u8; 8]) -> u64 {
+    record_hash(u64::from_le_bytes(*number), number)
+}
+
 /// Assigns numbers to values, and frees them in time.
 #[derive(Debug)]
 pub(crate) struct Values {
     pub(crate) table: TableId,
     next: u64,
+    /// The hash of the group whose values are stored next.
+    pub(super) group_hash: Option<u64>,
     epoch_begin: u64,
     retired: Vec<u64>,
 }
 
 impl Values {
-    /// Numbers are never given out twice in a job: the core is in their top bits.
+    /// See [`super::numbers`].
     pub(crate) fn new(table: TableId, core: CoreId) -> Self {
         let next = u64::from(core.0) << 48 | 1;
-        Self { table, next, epoch_begin: next, retired: Vec::new() }
+        Self { table, next, epoch_begin: next, retired: Vec::new(), group_hash: None }
     }
 
     /// The number that is given out next, between two epochs.
@@ -62,7 +68,7 @@ impl Values {
             handle[4..4 + value.len()].copy_from_slice(value);
             return handle;
         }
-        let number = self.next.to_le_bytes();
+        let number = self.group_hash.map_or(self.next, |group| in_group(group, self.next)).to_le_bytes();
         self.next += 1;
         handle[8..].copy_from_slice(&number);
         table.put(hash(&number), &number, value);
@@ -76,7 +82,7 @@ impl Values {
         }
         let number: [u8; 8] = array(handle, 8);
         let value = u64::from_le_bytes(number);
-        if value >= self.epoch_begin && value < self.next {
+        if (counter(self.epoch_begin)..counter(self.next)).contains(&counter(value)) {
             table.remove(hash(&number), &number);
         } else {
             self.retired.push(value);

@@ -342,7 +342,7 @@ impl WindowAggregate {
         shard.point(into, width).entries(&keys.as_batch(), &mut entries);
         let targets: Vec<RecordRef> = entries.iter().map(|e| e.record).collect();
         self.aggregates.gather(shard, into, &targets, &mut sums);
-        self.aggregates.merge_slots(shard, &parts, &mut sums);
+        self.aggregates.merge_groups(shard, &parts, &mut sums, &keys.hashes);
         let slot_width = self.aggregates.slot_width();
         let target = shard.point(into, width);
         for (record, slot) in targets.iter().zip(sums.chunks_exact(slot_width)) {

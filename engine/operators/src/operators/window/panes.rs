@@ -1,5 +1,6 @@
 //! The state tables of an operator: one a window, or one a slice, ordered by their ends. The list is stored, so that a restored operator
-//! finds them.
+//! finds them: the window is a table's name, its number only counts within the operator. Numbers are used again, as each dropped number
+//! costs the next checkpoint a mark in every vnode.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -38,6 +39,7 @@ type ByEnd = BTreeMap<(i64, i64), Pane>;
 pub(super) struct Panes {
     directory: TableId,
     tables_base: u64,
+    tables_count: u64,
     next: u64,
     free: Vec<TableId>,
     pub(super) panes: ByEnd,
@@ -49,7 +51,15 @@ const CLOSED_KEY: &[u8] = &[0];
 impl Panes {
     /// `directory` is an ordered table of the operator's own.
     pub(super) fn new(ids: Range<u64>, directory: TableId) -> Self {
-        Self { directory, tables_base: ids.start, next: 0, free: Vec::new(), panes: ByEnd::new(), prefixes: ByEnd::new() }
+        Self {
+            directory,
+            tables_base: ids.start,
+            tables_count: ids.end - ids.start,
+            next: 0,
+            free: Vec::new(),
+            panes: ByEnd::new(),
+            prefixes: ByEnd::new(),
+        }
     }
 
     /// Finds the restored tables, and the watermark up to which windows were closed.
@@ -62,7 +72,8 @@ impl Panes {
                 closed_us = ordered_to_time(word(value, 0));
                 continue;
             }
-            let table = TableId(word(value, 0));
+            // The operator may have had another place in the plan.
+            let table = TableId(self.tables_base + word(value, 0) % self.tables_count);
             let keep_until_us = ordered_to_time(word(value, 8));
             let pane = Pane { table, fired: value[16] == 1, keep_until_us, touched: none.take() };
             let place = (ordered_to_time(word(key, 1)), ordered_to_time(word(key, 9)));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tiderace_storage::{CaptureKind, CapturedBlock, CheckpointError, Checkpoints, Device, DeviceError, Shard, open_device};
 
+use super::catalog::CatalogEntry;
 use super::directory::{damaged, unusable};
 use super::manifest::CoreNote;
 use super::{Coordinator, KEPT};
@@ -34,6 +35,7 @@ pub(in crate::runtime) struct NodeState {
     pub(in crate::runtime) watermark_us: Option<i64>,
     pub(in crate::runtime) numbers: Vec<u64>,
     pub(in crate::runtime) position: Position,
+    pub(super) catalog: Option<CatalogEntry>,
 }
 
 /// The state at a cut.
@@ -120,6 +122,7 @@ impl CoreCheckpoints {
                     watermark_us: Some(node.watermark_us),
                     numbers: node.numbers,
                     position: node.position.into(),
+                    catalog: node.catalog,
                 };
                 Some(note.nodes.into_iter().map(state).collect())
             }

@@ -284,7 +284,13 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
     let Some((version, file)) = manifest else { return Ok(None) };
     let bytes = block_on(store.read(file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
     let manifest: Manifest = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
-    if manifest.format != FORMAT || manifest.version != version {
+    if manifest.format > FORMAT {
+        let message =
+            format!("the checkpoint in {} is of format {}, and this build reads up to {FORMAT}", path.display(), manifest.format);
+        return Err(Diagnostic::new(Code::CheckpointMismatch, message)
+            .hint("go on with the build of Tiderace that made it, or a later one"));
+    }
+    if manifest.format == 0 || manifest.version != version {
         return Err(damaged(
             path,
             file.as_str(),
@@ -359,7 +365,7 @@ mod tests {
     fn node(name: &str, files: usize) -> NodeNote {
         let position = (0..files as u64).map(|file| (file, serde_json::json!({ "path": format!("/in/{file}.json") })));
         let position = position.collect::<crate::connect::Position>().into();
-        NodeNote { name: name.to_owned(), watermark_us: 0, numbers: Vec::new(), position }
+        NodeNote { name: name.to_owned(), watermark_us: 0, numbers: Vec::new(), position, catalog: None }
     }
 
     #[test]

@@ -4,10 +4,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use super::catalog::CatalogEntry;
 use super::shared_position::SharedPosition;
 
-/// The format. Raised when older builds could not read it.
-pub(super) const FORMAT: u32 = 1;
+/// The format. Raised when older builds could not read it. 2 has the catalog, and what hangs on a group in the group's vnode.
+pub(super) const FORMAT: u32 = 2;
 
 /// The commit point of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -54,6 +55,9 @@ pub(in crate::runtime) struct NodeNote {
     /// The position of a source's reader ([`crate::connect::SourceReader::position`]).
     #[serde(default, skip_serializing_if = "SharedPosition::is_empty")]
     pub position: SharedPosition,
+    /// Its uid and its tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog: Option<CatalogEntry>,
 }
 
 /// The checkpoint from which a job would go on.

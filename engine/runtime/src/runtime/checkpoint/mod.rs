@@ -21,11 +21,12 @@
 //! DIRECTORY/.lock                 held by the process that uses it
 //!           job.json              the job's name among all jobs: sinks know their unfinished files by it
 //!           core-0/ …             a core's tables (storage's checkpoints)
-//!           v<version>-core-0.json   what the core knew besides: positions, watermarks, numbers
+//!           v<version>-core-0.json   what the core knew besides: positions, watermarks, numbers, the catalog of tables
 //!           v<version>.json       the manifest
 //!           v<version>-shown.json    sinks have shown what is in it: whoever takes that away may
 //! ```
 
+mod catalog;
 mod coordinator;
 mod core;
 mod directory;
@@ -37,6 +38,7 @@ use std::io;
 use std::path::PathBuf;
 
 pub(super) use self::core::{CoreCheckpoints, NodeState};
+pub(super) use catalog::Catalog;
 pub(super) use coordinator::{Coordinator, SinkShare};
 pub(super) use directory::Directory;
 pub use directory::find_checkpoint;

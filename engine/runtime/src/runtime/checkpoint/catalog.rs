@@ -1,0 +1,201 @@
+//! The catalog: which operator keeps which tables. It stands in each core's note, and finds state again by (uid, role), wherever this
+//! build's plan has put the node and whatever numbers it has given its tables.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::{Bound, Range};
+
+use serde::{Deserialize, Serialize};
+use tiderace_storage::{Shard, TableId};
+
+use super::NodeState;
+use super::manifest::fingerprint;
+use crate::error::{Code, Diagnostic, Result};
+use crate::operators::SLICE_ROWS;
+use crate::runtime::graph::{Graph, Role};
+use crate::state::{RowFormat, TableSpec};
+
+/// Numbers from here on are no node's: tables rest there while others still have their new numbers.
+const SPARE_IDS: u64 = 1 << 62;
+
+/// What the catalog knows of a source, a sink, or an operator that declares tables.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::runtime) struct CatalogEntry {
+    /// Made of the node's kind, its columns, and the uids of what it reads, through nodes that keep nothing.
+    uid: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tables: Vec<TableEntry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TableEntry {
+    role: String,
+    kind: String,
+    layout: u16,
+    row_format: u16,
+    width: usize,
+    ids: Range<u64>,
+}
+
+impl TableEntry {
+    fn new(spec: &TableSpec) -> Self {
+        Self {
+            role: spec.role.clone(),
+            kind: spec.kind.name().to_owned(),
+            layout: spec.layout,
+            row_format: RowFormat::VERSION,
+            width: spec.width,
+            ids: spec.ids.clone(),
+        }
+    }
+
+    /// All that must be equal for its records to be read.
+    fn form(&self) -> String {
+        format!("layout {} ({}, width {}, row format {})", self.layout, self.kind, self.width, self.row_format)
+    }
+}
+
+/// The catalog of a running job, in the order of the graph.
+#[derive(Debug)]
+pub(in crate::runtime) struct Catalog {
+    entries: Vec<Option<CatalogEntry>>,
+}
+
+impl Catalog {
+    /// `tables[i]`: what node `i` declares.
+    pub(in crate::runtime) fn new(graph: &Graph, tables: &[Vec<TableSpec>]) -> Self {
+        // Of each node: what it is to its readers.
+        let mut lineages: Vec<String> = Vec::with_capacity(graph.nodes.len());
+        let mut entries = Vec::with_capacity(graph.nodes.len());
+        for (node, tables) in graph.nodes.iter().zip(tables) {
+            let inputs: Vec<&str> = node.inputs.iter().map(|input| lineages[input.from.0 as usize].as_str()).collect();
+            let lineage = if let [one] = inputs[..] { one.to_owned() } else { fingerprint(&inputs.join(",")) };
+            let uid = match node.role {
+                // Positions and unfinished files go by these names.
+                Role::Source(_) => Some(format!("source {}", node.name)),
+                Role::Sink(_) => Some(format!("sink {}", node.name)),
+                Role::Operator(_) | Role::Union => (!tables.is_empty()).then(|| {
+                    let kind = node.name.split('#').next().unwrap_or_default();
+                    let columns: Vec<_> =
+                        node.schema.fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
+                    format!("{kind} {}", fingerprint(&format!("{lineage}\n{}", columns.join(","))))
+                }),
+            };
+            lineages.push(uid.clone().unwrap_or(lineage));
+            entries.push(uid.map(|uid| CatalogEntry { uid, tables: tables.iter().map(TableEntry::new).collect() }));
+        }
+        Self { entries }
+    }
+
+    /// The entry of node `at`.
+    pub(in crate::runtime) fn entry(&self, at: usize) -> Option<CatalogEntry> {
+        self.entries[at].clone()
+    }
+
+    /// Gives the restored tables of `shard` today's numbers, and returns `saved` in the order of `graph`. Refuses state that nobody takes,
+    /// an operator whose state is missing, and a layout that this build doesn't declare.
+    pub(in crate::runtime) fn restore(&self, graph: &Graph, saved: Vec<NodeState>, shard: &mut Shard) -> Result<Vec<NodeState>> {
+        let present: BTreeSet<u64> = shard.table_bytes().map(|(table, _)| table.0).collect();
+        let is_same_plan = saved.iter().map(|state| &state.name).eq(graph.nodes.iter().map(|node| &node.name));
+        let saved = if is_same_plan && !self.has_moved(&saved) { saved } else { self.by_uid(graph, saved, &present)? };
+        let mut moves = Vec::new();
+        for (state, entry) in saved.iter().zip(&self.entries) {
+            // Format 1 has no catalog: its operators declare the numbers that they had then.
+            let Some(stored) = &state.catalog else { continue };
+            let declared = entry.as_ref().map_or(&[][..], |entry| &entry.tables);
+            let refuse = |role: &str, how: &str| Err(mismatch(&format!("the table '{role}' of `{}` {how}", state.name)));
+            for old in &stored.tables {
+                let Some(new) = declared.iter().find(|new| new.role == old.role) else {
+                    return refuse(&old.role, "is unknown to this build");
+                };
+                if old.form() != new.form() {
+                    return refuse(&old.role, &format!("has {}, and this build reads {}", old.form(), new.form()));
+                }
+                if old.ids.start != new.ids.start {
+                    moves.extend(within(&present, &old.ids).map(|id| (TableId(id), TableId(id - old.ids.start + new.ids.start))));
+                }
+            }
+            if let Some(new) = declared.iter().find(|new| stored.tables.iter().all(|old| old.role != new.role)) {
+                return refuse(&new.role, "is not in the checkpoint");
+            }
+        }
+        for (spare, (from, _)) in (SPARE_IDS..).zip(&moves) {
+            move_table(shard, *from, TableId(spare));
+        }
+        for (spare, (_, to)) in (SPARE_IDS..).zip(&moves) {
+            move_table(shard, TableId(spare), *to);
+        }
+        Ok(saved)
+    }
+
+    /// Whether a saved node's uid is that of a node in another place today.
+    fn has_moved(&self, saved: &[NodeState]) -> bool {
+        saved.iter().zip(&self.entries).any(|(state, entry)| match (&state.catalog, entry) {
+            (Some(old), Some(new)) => old.uid != new.uid && self.entries.iter().flatten().any(|other| other.uid == old.uid),
+            _ => false,
+        })
+    }
+
+    /// Pairs the nodes of another plan with today's.
+    fn by_uid(&self, graph: &Graph, saved: Vec<NodeState>, present: &BTreeSet<u64>) -> Result<Vec<NodeState>> {
+        let other = |because: &str| mismatch(&format!("the checkpoint is of a job with another plan: {because}"));
+        let tables = saved.iter().filter_map(|state| state.catalog.as_ref()).flat_map(|entry| &entry.tables);
+        let declared: usize = tables.map(|table| within(present, &table.ids).count()).sum();
+        if declared < present.len() || saved.iter().any(|state| state.catalog.is_none() && !state.numbers.is_empty()) {
+            return Err(other("it has state that is known by its place alone"));
+        }
+        let mut by_uid = HashMap::new();
+        for state in saved {
+            if let Some(uid) = state.catalog.as_ref().map(|entry| entry.uid.clone())
+                && let Some(twin) = by_uid.insert(uid, state)
+            {
+                return Err(other(&format!("its `{}` can't be told from another node", twin.name)));
+            }
+        }
+        let mut paired: Vec<NodeState> = Vec::with_capacity(graph.nodes.len());
+        for (node, entry) in graph.nodes.iter().zip(&self.entries) {
+            paired.push(match entry {
+                Some(entry) => by_uid.remove(&entry.uid).ok_or_else(|| other(&format!("it has nothing for `{}`", node.name)))?,
+                // Its watermark comes with the first mark.
+                None => NodeState::default(),
+            });
+        }
+        match by_uid.values().map(|state| &state.name).min() {
+            Some(name) => Err(other(&format!("nothing takes the place of its `{name}`"))),
+            None => Ok(paired),
+        }
+    }
+}
+
+fn within(present: &BTreeSet<u64>, ids: &Range<u64>) -> impl Iterator<Item = u64> {
+    present.range(ids.start..).copied().take_while(|id| *id < ids.end)
+}
+
+fn mismatch(message: &str) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointMismatch, message)
+        .hint("another build of Tiderace may have made it: go on with that one, or begin anew with another directory")
+}
+
+/// Copies a table and drops it, so that the next checkpoint sees both as changes. Takes the table's memory once more meanwhile.
+fn move_table(shard: &mut Shard, from: TableId, to: TableId) {
+    let mut cursor = Some(0);
+    while let Some(at) = cursor {
+        let (table, mut records) = (shard.point(from, 0), Vec::new());
+        cursor = table.scan(at, SLICE_ROWS, &mut records);
+        let width = table.value_width();
+        let copies: Vec<_> = records.iter().map(|r| (table.hash(*r), table.key(*r).to_vec(), table.value(*r).to_vec())).collect();
+        for (hash, key, value) in copies {
+            shard.point(to, width).put(hash, &key, &value);
+        }
+    }
+    let first = |shard: &mut Shard| {
+        shard.ordered(from).range(Bound::Unbounded, Bound::Unbounded).next().map(|(key, value)| (key.to_vec(), value.to_vec()))
+    };
+    while let Some((key, value)) = first(shard) {
+        shard.ordered(from).remove(&key);
+        shard.ordered(to).put(&key, &value);
+    }
+    shard.drop_table(from);
+    while shard.reclaim(SLICE_ROWS) {}
+}

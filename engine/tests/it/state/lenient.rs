@@ -1,0 +1,61 @@
+//! Under `consistency = lenient` results are those of the input without its deletes of rows that never were.
+
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use tiderace_engine::error::Code;
+use tiderace_engine::{InputBatch, Pipeline, PipelineBuilder};
+
+use super::{lines, pairs};
+
+const SQL: &str = "SET 'engine.tick' = '5 ms';
+    CREATE TABLE t (k BIGINT, v BIGINT, ts AS TO_TIMESTAMP_LTZ(v, 0), WATERMARK FOR ts AS ts - INTERVAL '1' DAY) WITH ('connector' = 'memory');
+    CREATE MATERIALIZED VIEW plain AS SELECT k, v FROM t;
+    CREATE MATERIALIZED VIEW sums AS SELECT k, sum(v) AS s, max(v) AS m FROM t GROUP BY k;
+    CREATE MATERIALIZED VIEW hours AS SELECT k, sum(v) AS s, max(v) AS m FROM TUMBLE(t, ts, INTERVAL '1' HOUR) GROUP BY window_start, k EMIT CHANGES;";
+
+fn job(sql: &str, consistency: &str) -> PipelineBuilder {
+    Pipeline::builder(sql).changelog("t").setting("consistency", consistency)
+}
+
+#[test]
+fn a_count_below_zero_fails_unless_the_job_is_lenient() {
+    let sql = "CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); CREATE MATERIALIZED VIEW n AS SELECT count(*) AS n FROM t";
+    for (consistency, expected) in [("strict", Err(Code::NegativeWeight)), ("lenient", Ok(vec!["0".to_owned()]))] {
+        let job = job(sql, consistency).cores(2).start().unwrap();
+        job.input("t").unwrap().push(InputBatch::new(pairs([(1, 1)])).weights(vec![-1])).unwrap();
+        assert_eq!(job.finish().map(|_| lines(&job.rows("n").unwrap())).map_err(|error| error.code), expected);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 4, max_shrink_iters: 4, ..ProptestConfig::default() })]
+
+    #[test]
+    fn such_deletes_are_counted_and_have_no_effect(
+        cores in 1_usize..4,
+        runs in vec(vec(((0_i64..4, 0_i64..5), prop_oneof![-2_i64..0, 1_i64..3]), 1..40), 3),
+    ) {
+        let (folder, mut model) = (tempfile::tempdir().unwrap(), BTreeMap::<(i64, i64), i64>::new());
+        for (run, changes) in runs.into_iter().enumerate() {
+            let job = job(SQL, "lenient").cores(cores).checkpoints(folder.path()).start().unwrap();
+            changes.iter().for_each(|(row, weight)| *model.entry(*row).or_default() += weight);
+            let missing: i64 = model.values().map(|weight| (-weight).max(0)).sum();
+            model.retain(|_, weight| *weight > 0);
+            let (rows, weights): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
+            job.input("t").unwrap().push(InputBatch::new(pairs(rows)).weights(weights).at(run)).unwrap();
+            job.flush().unwrap();
+            let nodes = job.stop().unwrap().progress.nodes;
+            let counted: u64 = nodes.iter().flat_map(|node| &node.rejected).map(|(_, rows)| rows).sum();
+            prop_assert_eq!(counted, 3 * missing as u64, "once for each view");
+            let rows: Vec<_> = model.iter().flat_map(|(row, weight)| vec![*row; *weight as usize]).collect();
+            let sums = rows.chunk_by(|a, b| a.0 == b.0).map(|group| {
+                format!("{} {} {}", group[0].0, group.iter().map(|row| row.1).sum::<i64>(), group[group.len() - 1].1)
+            });
+            let sums: Vec<String> = sums.collect();
+            let shown = ["plain", "sums", "hours"].map(|view| lines(&job.rows(view).unwrap()));
+            prop_assert_eq!(shown, [lines(&pairs(rows)), sums.clone(), sums]);
+        }
+    }
+}

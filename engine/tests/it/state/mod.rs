@@ -1,0 +1,37 @@
+//! What operators keep, how checkpoints find it again, and what plans tell of it.
+
+mod analysis;
+mod catalog;
+mod lenient;
+mod records;
+mod views;
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::util::display::array_value_to_string;
+use tiderace_engine::plan::{JobPlan, PlanOptions, plan};
+use tiderace_engine::runtime::JobOptions;
+
+/// The rows as sorted lines.
+pub fn lines(rows: &RecordBatch) -> Vec<String> {
+    let line = |row| rows.columns().iter().map(|c| array_value_to_string(c, row).unwrap()).collect::<Vec<_>>().join(" ");
+    let mut lines: Vec<String> = (0..rows.num_rows()).map(line).collect();
+    lines.sort();
+    lines
+}
+
+/// Rows of `(k BIGINT, v BIGINT)`.
+fn pairs(rows: impl IntoIterator<Item = (i64, i64)>) -> RecordBatch {
+    let (k, v): (Vec<i64>, Vec<i64>) = rows.into_iter().unzip();
+    let column = |values| Arc::new(Int64Array::from(values)) as ArrayRef;
+    RecordBatch::try_from_iter_with_nullable([("k", column(k), true), ("v", column(v), true)]).unwrap()
+}
+
+fn planned(sql: &str, cores: usize) -> JobPlan {
+    plan(sql, &PlanOptions { cores, collect_results: true, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{sql}: {e}"))
+}
+
+fn on(cores: usize) -> JobOptions {
+    JobOptions { cores, pin: false, interval_ms: 5, ..JobOptions::default() }
+}
