@@ -15,7 +15,7 @@ export RUST_BACKTRACE ?= 0
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: help run test compat mistakes soak miri e2e bench bench-storage bench-operator demo-k8s demo-k8s-down package doc setup update
+.PHONY: help run test compat mistakes soak miri e2e bench bench-query bench-storage bench-operator demo-k8s demo-k8s-down package doc setup update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -57,7 +57,7 @@ demo-k8s-down: ## Remove it, without a trace but the build cache
 	@examples/kubernetes/demo down
 
 mistakes: ## Storage with mistakes made on purpose: each must make its tests fail (MISTAKES=all runs all tests with each)
-	TIDERACE_MISTAKES=$(MISTAKES) cargo test --locked --quiet -p tiderace-storage --features bugs --test crash_points -- mistakes:: --nocapture
+	TIDERACE_MISTAKES=$(MISTAKES) cargo test --locked --quiet --workspace --features tiderace-storage/bugs --test crash_points -- mistakes:: --nocapture
 
 soak: setup ## Storage for hours: millions of crash points, kills and interleavings (SEED=1 ROUNDS=5000)
 	TIDERACE_CRASH_SEED=$(or $(SEED),1) TIDERACE_CRASH_ROUNDS=$(or $(ROUNDS),5000) TIDERACE_KILL_ROUNDS=300 TIDERACE_INTERLEAVINGS=20000 \
@@ -77,7 +77,13 @@ bench: setup ## Nexmark: events per second and core, CPU per event, memory, dige
 	cargo bench --locked --bench nexmark -- $(BENCH)
 	$(if $(BENCH),,cargo bench --locked --bench replayed)
 	$(if $(BENCH),,cargo bench --locked --bench ycsb -- $(YCSB))
-	$(if $(BENCH),,$(MAKE) --no-print-directory bench-operator)
+	$(if $(BENCH),,$(MAKE) --no-print-directory bench-query bench-operator)
+
+DUCKDB ?= $(CACHE)/duckdb/duckdb_cli/duckdb
+bench-query: setup ## Questions about files beside DuckDB's shell, which pip fetches (DUCKDB=path takes yours)
+	cargo build --release --locked --bin tiderace
+	[ -x $(DUCKDB) ] || python3 -m pip install --quiet --target $(CACHE)/duckdb duckdb-cli==2.0.1
+	worker/benches/beside-duckdb $(TIDERACE) $(DUCKDB)
 
 bench-storage: setup ## The concurrent store under YCSB beside a plain hash map, appends to the log (YCSB="--keys 250000 --threads 1")
 	cargo bench --locked -p tiderace-storage --bench ycsb -- $(YCSB)
@@ -85,7 +91,7 @@ bench-storage: setup ## The concurrent store under YCSB beside a plain hash map,
 
 JOBS ?= 1000
 bench-operator: ## One operator with 1000 jobs on a real API server, pods faked: memory, CPU, writes, reaction (JOBS=100)
-	cargo build --release --locked -p tiderace-operator -p tiderace-e2e
+	cargo build --release --locked --bin tiderace-operator --bin tiderace-e2e
 	$(CARGO_TARGET_DIR)/release/tiderace-e2e bench --jobs $(JOBS)
 
 package: setup ## A Debian package and a tarball of the release build, tried in an empty root
