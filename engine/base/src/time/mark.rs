@@ -11,6 +11,12 @@ impl Watermark {
     pub const MIN: Self = Self(i64::MIN);
     /// The input ended: every window closes.
     pub const MAX: Self = Self(i64::MAX);
+
+    /// So many µs earlier; [`Self::MIN`] and [`Self::MAX`] stay what they are.
+    #[must_use]
+    pub fn held_back(self, us: i64) -> Self {
+        if self == Self::MIN || self == Self::MAX { self } else { Self(self.0.saturating_sub(us)) }
+    }
 }
 
 /// The end of an epoch. All rows of the epoch are before it on every lane.

@@ -12,6 +12,7 @@
 pub mod blackhole;
 pub mod datagen;
 pub mod filesystem;
+pub mod lookup;
 pub mod memory;
 pub mod nexmark;
 mod options;
@@ -85,6 +86,15 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     /// files), so call it once, outside of the cores. Compare with [`SourceReader::bytes_read`].
     fn bytes_hint(&self) -> Option<u64> {
         None
+    }
+    /// The table that a lookup join asks for rows by the columns `key` (indexes into [`Self::schema`], at least one), if it can be asked.
+    /// Does no I/O.
+    fn lookup(&self, _key: &[usize]) -> Result<Option<lookup::LookupRef>> {
+        Ok(None)
+    }
+    /// A bounded source as it is now, if it can tell cheaply whether it has changed; for lookup joins that hold all its rows. May do I/O.
+    fn snapshot(&self) -> Result<Option<lookup::Snapshot>> {
+        Ok(None)
     }
     /// The most digits of a second that its times have; `None`: any number.
     fn time_digits(&self) -> Option<u8> {

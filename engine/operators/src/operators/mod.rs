@@ -89,6 +89,11 @@ pub trait Operator: Send {
         false
     }
 
+    /// The watermark that goes out on a mark that it is done with: lower than `input` if it may still emit older rows. Must never go back.
+    fn output_watermark(&self, input: Watermark) -> Watermark {
+        input
+    }
+
     /// Requests the state that [`on_delta`](Self::on_delta) of this batch needs; `false`: it is being loaded, ask again. Called before
     /// `on_delta` if the shard has a device. An operator that requests nothing works, too, but blocks when it uses evicted state.
     fn prepare(&mut self, _port: Port, _batch: &DeltaBatch, _cx: &mut OpCx<'_>) -> Result<bool> {

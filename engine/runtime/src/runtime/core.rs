@@ -500,7 +500,11 @@ impl Core {
                 node.firing = None;
                 node.done = mark.mark.last;
                 self.inboxes[at].complete(mark);
-                self.exchange.mark(at, *mark, &mut self.inboxes)?;
+                let mut passed = *mark;
+                if let Stage::Operator(operator) = &node.stage {
+                    passed.mark.watermark = operator.output_watermark(mark.mark.watermark);
+                }
+                self.exchange.mark(at, passed, &mut self.inboxes)?;
                 self.marks_completed = true;
             }
         }

@@ -4,6 +4,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +24,7 @@ use super::parquet;
 use super::partition;
 use super::place::{LeftOut, Places, Traits};
 use crate::batch::Weights;
+use crate::connect::lookup::Snapshot;
 use crate::connect::{
     CoreInit, Position, Rejected, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef, TableSpec,
 };
@@ -69,7 +71,7 @@ pub struct FileSource {
 }
 
 /// What all readers know.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Shared {
     table: String,
     pattern: Pattern,
@@ -253,6 +255,15 @@ impl Source for FileSource {
 
     fn bytes_hint(&self) -> Option<u64> {
         self.shared.splits().ok().map(|splits| splits.iter().map(|s| s.bytes).sum())
+    }
+
+    fn snapshot(&self) -> Result<Option<Snapshot>> {
+        let mut version = DefaultHasher::new();
+        for file in self.shared.pattern.list()? {
+            (file.path, file.size, file.modified_us, file.changed_us, file.identity).hash(&mut version);
+        }
+        let shared = Arc::new(Shared { splits: OnceLock::new(), ..Shared::clone(&self.shared) });
+        Ok(Some(Snapshot { version: version.finish(), source: Arc::new(Self { shared }) }))
     }
 
     fn is_resumable(&self) -> bool {

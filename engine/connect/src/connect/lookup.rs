@@ -1,0 +1,172 @@
+//! Tables that a lookup join asks: by key ([`LookupTable`]) or as a whole ([`Snapshot`]), and their `lookup.*` options.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+
+use super::{OptionSpec, OptionType, Options, SourceRef};
+use crate::error::Result;
+
+/// The most keys of one question.
+pub const KEYS_MAX: usize = 1024;
+/// The most bytes of one answer.
+pub const ANSWER_BYTES_MAX: usize = 256 << 20;
+
+/// A table that finds rows by some of their columns; see [`Source::lookup`](super::Source::lookup).
+pub trait LookupTable: std::fmt::Debug + Send + Sync {
+    /// Opens a connection. Called on an I/O thread, once a core and again after each error that may pass.
+    fn connect(&self) -> Result<Box<dyn LookupClient>>;
+}
+
+/// A connection to a [`LookupTable`]. It may block, for a bounded time.
+pub trait LookupClient: Send {
+    /// All rows that have one of `keys`, in any order, in the source's schema. There are 1 to [`KEYS_MAX`] keys, all different and
+    /// without NULL. After an error of [`Class::Retryable`](crate::error::Class::Retryable) a new connection gets the same question.
+    fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch>;
+}
+
+/// A lookup table, shared by the plan and all cores.
+pub type LookupRef = Arc<dyn LookupTable>;
+
+/// A bounded source as it is at a moment.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    /// Differs when the rows may differ.
+    pub version: u64,
+    /// Reads the rows.
+    pub source: SourceRef,
+}
+
+const CACHE: &str = "lookup.cache";
+const RETRIES: &str = "lookup.max-retries";
+const ROWS: &str = "lookup.partial-cache.max-rows";
+const AFTER_WRITE: &str = "lookup.partial-cache.expire-after-write";
+const AFTER_ACCESS: &str = "lookup.partial-cache.expire-after-access";
+const MISSING: &str = "lookup.partial-cache.cache-missing-key";
+const STRATEGY: &str = "lookup.full-cache.reload-strategy";
+const RELOAD: &str = "lookup.full-cache.periodic-reload.interval";
+const OLD_ROWS: &str = "lookup.cache.max-rows";
+const OLD_AFTER_WRITE: &str = "lookup.cache.ttl";
+/// The option that bounds the memory of a cache.
+pub const CACHE_SIZE: &str = "lookup.cache.max-size";
+
+const CACHES: &[&str] = &["NONE", "PARTIAL", "FULL"];
+const STRATEGIES: &[&str] = &["PERIODIC"];
+
+const fn option(key: &'static str, kind: OptionType, default: Option<&'static str>, doc: &'static str) -> OptionSpec {
+    OptionSpec { key, kind, default, required: false, doc }
+}
+
+/// The options of every table that a lookup join asks.
+pub const LOOKUP_OPTIONS: &[OptionSpec] = &[
+    option(
+        CACHE,
+        OptionType::Choice(CACHES),
+        None,
+        "What is kept in memory: nothing, recent answers, or the whole table. Left out: `NONE` for a database, else `FULL`.",
+    ),
+    option(CACHE_SIZE, OptionType::Bytes, Some("256 MiB"), "The memory of the cache, over all cores."),
+    option(
+        RETRIES,
+        OptionType::Integer,
+        Some("10"),
+        "How often a table that doesn't answer is asked again before the job fails.",
+    ),
+    option(ROWS, OptionType::Integer, None, "The most rows in a core's `PARTIAL` cache."),
+    option(AFTER_WRITE, OptionType::Duration, None, "An answer of this age is asked for again."),
+    option(AFTER_ACCESS, OptionType::Duration, None, "An answer that wasn't used for this long is asked for again."),
+    option(MISSING, OptionType::Bool, Some("true"), "Whether it is cached that a key has no rows."),
+    option(STRATEGY, OptionType::Choice(STRATEGIES), Some("PERIODIC"), "When a `FULL` cache is filled again."),
+    option(
+        RELOAD,
+        OptionType::Duration,
+        None,
+        "How often a `FULL` cache is filled again; from files only if they changed. Left out: each second for files, else never.",
+    ),
+    option(OLD_ROWS, OptionType::Integer, None, "Flink's older name of `lookup.partial-cache.max-rows`."),
+    option(OLD_AFTER_WRITE, OptionType::Duration, None, "Flink's older name of `lookup.partial-cache.expire-after-write`."),
+];
+
+/// What a table's `lookup.*` options say.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct LookupOptions {
+    /// What is cached.
+    pub cache: Caching,
+    /// The memory of the cache, over all cores.
+    pub bytes_max: usize,
+    /// How often a failed question is repeated.
+    pub retries_max: u64,
+}
+
+/// What is kept of a lookup table.
+#[derive(Clone, Copy, Debug)]
+pub enum Caching {
+    /// Nothing.
+    None,
+    /// Recent answers.
+    Partial(CacheLimits),
+    /// All rows, read again at this interval.
+    Full(Option<Duration>),
+}
+
+/// When answers leave a partial cache.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheLimits {
+    /// The most rows; a key without rows counts as one.
+    pub rows_max: usize,
+    /// The greatest age.
+    pub after_write: Option<Duration>,
+    /// The longest time without use.
+    pub after_access: Option<Duration>,
+    /// Whether keys without rows are kept.
+    pub keeps_missing: bool,
+}
+
+impl LookupOptions {
+    /// Reads those that have an effect on a table that can, or can't, be asked by key.
+    pub fn read(options: &Options, is_asked_by_key: bool) -> Result<Self> {
+        let duration = |key| match options.duration(key)? {
+            Some(duration) if duration < Duration::from_millis(1) => Err(options.invalid(key, "must be at least 1 ms")),
+            duration => Ok(duration),
+        };
+        let has_old_names = options.iter().any(|(key, _)| [OLD_ROWS, OLD_AFTER_WRITE].contains(&key));
+        let default = match (is_asked_by_key, has_old_names) {
+            (false, _) => "FULL",
+            (true, true) => "PARTIAL",
+            (true, false) => "NONE",
+        };
+        let cache = match options.choice(CACHE, CACHES)?.unwrap_or(default) {
+            "FULL" => {
+                options.choice(STRATEGY, STRATEGIES)?;
+                Caching::Full(duration(RELOAD)?)
+            }
+            _ if !is_asked_by_key => return Err(options.invalid(CACHE, "must be FULL: the table can't be asked for this key")),
+            "NONE" => Caching::None,
+            _ => {
+                let rows = options.integer(ROWS).transpose().or_else(|| options.integer(OLD_ROWS).transpose()).transpose()?;
+                Caching::Partial(CacheLimits {
+                    rows_max: rows.map_or(usize::MAX, |rows| rows as usize),
+                    after_write: duration(AFTER_WRITE)
+                        .transpose()
+                        .or_else(|| duration(OLD_AFTER_WRITE).transpose())
+                        .transpose()?,
+                    after_access: duration(AFTER_ACCESS)?,
+                    keeps_missing: options.bool(MISSING)?.unwrap_or(true),
+                })
+            }
+        };
+        Self::with_cache(options, cache)
+    }
+
+    /// The same where the query, not the table, says what is cached.
+    pub fn with_cache(options: &Options, cache: Caching) -> Result<Self> {
+        let bytes = if matches!(cache, Caching::None) { None } else { options.bytes(CACHE_SIZE)? };
+        // Rows and their keys are addressed with 32 bits.
+        if bytes.is_some_and(|bytes| bytes > 2 << 30) {
+            return Err(options.invalid(CACHE_SIZE, "must be at most 2 GiB"));
+        }
+        Ok(Self { cache, bytes_max: bytes.unwrap_or(256 << 20) as usize, retries_max: options.integer(RETRIES)?.unwrap_or(10) })
+    }
+}
