@@ -1,6 +1,7 @@
 //! `tiderace connectors` and `tiderace functions`: the tables that the code itself uses, for people, machines and the reference.
 
 use serde_json::{Value, json};
+use tiderace_engine::connect::lookup::LOOKUP_OPTIONS;
 use tiderace_engine::connect::table_options::{TABLE_OPTIONS, WATERMARK_OPTIONS, all_options};
 use tiderace_engine::connect::{ConnectorSpec, OptionSpec, OptionType, connector, connectors};
 use tiderace_engine::format::{self, FormatSpec, formats};
@@ -88,9 +89,10 @@ fn format_markdown(spec: &FormatSpec) -> String {
 #[must_use]
 pub fn everything_markdown() -> String {
     let every = format!(
-        "## Every table\n\nThese options go with any connector.\n{}\nThese go with any connector that is a source, for a table with a WATERMARK.\n{}",
+        "## Every table\n\nThese options go with any connector.\n{}\nThese go with any connector that is a source, for a table with a WATERMARK.\n{}\nThese go with a table that a lookup join asks.\n{}",
         options_markdown(TABLE_OPTIONS),
-        options_markdown(WATERMARK_OPTIONS)
+        options_markdown(WATERMARK_OPTIONS),
+        options_markdown(LOOKUP_OPTIONS)
     );
     let sections = connectors().iter().map(spec_markdown).chain(formats().iter().map(format_markdown));
     std::iter::once(every).chain(sections).collect::<Vec<_>>().join("\n")
@@ -214,6 +216,7 @@ fn spec_text(spec: &ConnectorSpec) -> String {
     out += &format!("\nOf every table:\n{}", options_text(TABLE_OPTIONS));
     if spec.source.is_some() {
         out += &format!("\nOf every table with a WATERMARK:\n{}", options_text(WATERMARK_OPTIONS));
+        out += &format!("\nOf every table that a lookup join asks:\n{}", options_text(LOOKUP_OPTIONS));
     }
     if spec.takes_partitions {
         out += "\nIts tables may be PARTITIONED BY columns.\n";

@@ -26,4 +26,5 @@ mod runtime;
 mod silent;
 mod slt;
 mod state;
+mod time_joins;
 mod watched_folder;

@@ -67,6 +67,7 @@ metrics! {
     NODE_ROWS_IN = Counter "tiderace_node_rows_in_total" ["node", "kind"] "Rows that came into a node of the plan.";
     NODE_ROWS_OUT = Counter "tiderace_node_rows_out_total" ["node", "kind"] "Rows that went out of a node of the plan on its main output.";
     NODE_STATE = Gauge "tiderace_node_state_bytes" ["node", "kind"] "State that a node keeps; for a sink, what it holds back for the running epoch.";
+    LOOKUPS = Counter "tiderace_lookups_total" ["node", "result"] "Rows that a lookup join answered from memory (`hit`) or asked its table for (`miss`).";
     NODE_QUEUED = Gauge "tiderace_node_queued_bytes" ["node", "kind"] "What waits in front of a node.";
     NODE_OUTBOUND = Gauge "tiderace_node_outbound_bytes" ["node", "kind"] "What waits behind a node to cross to other cores.";
     EPOCHS = Counter "tiderace_epochs_total" [] "Epochs that every node has completed on every core.";
@@ -246,6 +247,10 @@ fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prom
         page.set(NODE_OUTBOUND, &labels, node.outbound_bytes as f64)?;
         if let Some(us) = watermark_us(node.watermark.0) {
             page.set(WATERMARK, &labels, us as f64 / 1e6)?;
+        }
+        if let Some(lookups) = node.lookups {
+            page.set(LOOKUPS, &[name, "hit"], lookups.hits as f64)?;
+            page.set(LOOKUPS, &[name, "miss"], lookups.misses as f64)?;
         }
         if let Some(us) = node.lag_us {
             page.set(LAG, &labels, us as f64 / 1e6)?;

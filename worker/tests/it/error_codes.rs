@@ -107,6 +107,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::UnsupportedJavaClass, Plan("CREATE FUNCTION f AS 'com.example.F'")),
     (Code::UnknownHint, Plan("SELECT /*+ BROADCASD(t) */ id FROM t")),
     (Code::OtherInFlink, Elsewhere("worker/src/plan_check.rs", "what_means_something_else_in_flink_is_a_warning")),
+    (Code::InvalidTimeJoin, Plan("SELECT a.id FROM t a ASOF JOIN t b ON a.k = b.k")),
     (
         Code::QueryTooLarge,
         Plan(concat!(
@@ -155,6 +156,7 @@ const CASES: &[(Code, Reach)] = &[
         Code::ValueTooLong,
         Run("CREATE TABLE o (a VARCHAR(2)) WITH ('connector' = 'print'); INSERT INTO o SELECT a FROM (VALUES ('long')) AS v (a)"),
     ),
+    (Code::LookupTooLarge, Elsewhere("engine/tests/it/time_joins/lookup.rs", "a_table_that_cannot_be_held_ends_the_job")),
     (Code::UnknownConnector, Plan("CREATE TABLE n (a INT) WITH ('connector' = 'kafkaa')")),
     (
         Code::UnknownFormat,

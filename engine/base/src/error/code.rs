@@ -78,6 +78,7 @@ codes! {
     NoRetraction = 1520, User, "A function can't retract rows";
     OtherInFlink = 1521, User, "An expression means something else in Flink";
     QueryTooLarge = 1525, User, "A query is too large to be planned";
+    InvalidTimeJoin = 1540, User, "An ASOF, temporal or lookup join can't be run in this form";
     // --- rows at run time
     RowExpression = 2000, User, "An expression failed on a row";
     Overflow = 2001, User, "A number is out of the range of its type";
@@ -90,6 +91,7 @@ codes! {
     DuplicateKey = 2008, User, "Two rows have the same declared key";
     MemoryExceeded = 2009, Fatal, "State is larger than the memory it may use";
     ValueTooLong = 2010, User, "A value is longer than its column allows";
+    LookupTooLarge = 2030, User, "A lookup table is larger than the memory it may use";
     // --- connectors and formats
     UnknownConnector = 3000, User, "No such connector";
     UnknownFormat = 3001, User, "No such format";

@@ -1,5 +1,6 @@
 //! Options that a table may have whatever its connector is, and all options of one table together: what is listed is what is checked.
 
+use super::lookup::LOOKUP_OPTIONS;
 use super::{ConnectorSpec, OptionSpec, OptionType, Options, connector};
 use crate::error::{Code, Diagnostic};
 use crate::format::{self, FormatSpec};
@@ -79,6 +80,7 @@ pub fn all_options(connector: &ConnectorSpec, format: Option<&FormatSpec>) -> im
         .chain(of_format)
         .chain(common)
         .chain(of_time)
+        .chain(if connector.source.is_some() { LOOKUP_OPTIONS } else { &[] })
         .copied()
 }
 
@@ -177,7 +179,8 @@ mod tests {
                     let sequence = [("fields.n.kind", "sequence"), ("fields.n.start", "1"), ("fields.n.end", "9")];
                     read.extend(keys_read(connector, format, &sequence));
                 }
-                let of_all: Vec<&str> = TABLE_OPTIONS.iter().chain(WATERMARK_OPTIONS).map(|option| option.key).collect();
+                let of_all: Vec<&str> =
+                    TABLE_OPTIONS.iter().chain(WATERMARK_OPTIONS).chain(LOOKUP_OPTIONS).map(|option| option.key).collect();
                 let listed: Vec<OptionSpec> = all_options(connector, format).collect();
                 let what = format!("{} {}", connector.name, format.map_or("", |f| f.name));
                 for option in listed.iter().filter(|option| !of_all.contains(&option.key)) {

@@ -15,8 +15,10 @@ pub mod aggregate;
 pub mod chain;
 pub mod emit;
 pub mod known_rows;
+pub mod lookup;
 pub mod materialize;
 mod row_weights;
+pub mod time_join;
 mod touched;
 pub mod unnest;
 pub mod window;
@@ -92,6 +94,16 @@ pub trait Operator: Send {
     /// The watermark that goes out on a mark that it is done with: lower than `input` if it may still emit older rows. Must never go back.
     fn output_watermark(&self, input: Watermark) -> Watermark {
         input
+    }
+
+    /// Whether its [`Progress::Waiting`] is for a thread of its own, which unparks the core's: the core may then sleep.
+    fn is_woken(&self) -> bool {
+        false
+    }
+
+    /// What it has looked up, if it is a lookup join.
+    fn lookups(&self) -> Option<lookup::LookupCounts> {
+        None
     }
 
     /// Requests the state that [`on_delta`](Self::on_delta) of this batch needs; `false`: it is being loaded, ask again. Called before

@@ -135,6 +135,14 @@ impl<'t> Builder<'t> {
     }
 
     fn build_node(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
+        if let Some(join) = super::time_join::TimeJoin::of(plan) {
+            return super::time_join::plan_node(self, join, emission);
+        }
+        if let LogicalPlan::Join(join) = plan
+            && let Some(stream) = super::time_join::plan(self, join, emission)?
+        {
+            return Ok(stream);
+        }
         match plan {
             LogicalPlan::TableScan(scan) => {
                 let leaf = scan
@@ -268,6 +276,14 @@ impl<'t> Builder<'t> {
         let stream = super::source::build(self, name)?;
         self.tables.built.insert(name.to_owned(), stream.clone());
         Ok(stream)
+    }
+
+    /// Takes back the last node, a source that nobody reads.
+    pub(super) fn remove_last_source(&mut self) {
+        let removed = self.graph.nodes.pop().map(|node| node.id);
+        self.infos.pop();
+        self.tables.built.retain(|_, stream| Some(stream.node) != removed);
+        self.memo.retain(|_, stream| Some(stream.node) != removed);
     }
 
     fn values(&mut self, rows: &[&[Expr]], schema: &DFSchemaRef) -> Result<Stream> {

@@ -54,6 +54,7 @@ mod statements;
 mod stepwise;
 mod stream;
 mod table_check;
+mod time_join;
 mod time_rules;
 mod usage;
 mod view_deviation;

@@ -50,6 +50,7 @@ pub(super) fn analyze(plan: LogicalPlan, config: &ConfigOptions, zone: Zone) -> 
 ///
 /// `keeps_columns`: columns that the query does not use stay, for late rows are shown with all of them.
 pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_columns: bool) -> Result<LogicalPlan> {
+    let plan = super::time_join::lift(plan)?;
     let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
         Arc::new(RewriteSetComparison::new()),
         Arc::new(OptimizeUnions::new()),
@@ -203,6 +204,9 @@ impl OptimizerRule for PushDownColumnFilter {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         if let LogicalPlan::Filter(filter) = &plan {
+            if let Some(join) = super::time_join::TimeJoin::of(&filter.input) {
+                return join.push_down(filter);
+            }
             let stays = match filter.input.as_ref() {
                 LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty(),
                 LogicalPlan::Projection(projection) => grows(&filter.predicate, projection),

@@ -211,7 +211,7 @@ impl ContextProvider for Session {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        self.state.scalar_functions().get(&self.function_name(name)).cloned()
+        self.state.scalar_functions().get(&self.function_name(name)).cloned().or_else(|| super::time_join::marker(name))
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {

@@ -743,7 +743,7 @@ impl Planner<'_> {
         let windowed = builder.infos.iter().any(|i| i.kind == "WindowAggregate");
         let needs_window = matches!(emission.mode, super::emission::EmissionMode::OnWindowClose)
             || emission.lateness_us > 0
-            || emission.wants_late;
+            || (emission.wants_late && builder.late_outputs.is_empty());
         if needs_window && !reaches_window(&output.plan) {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
@@ -931,7 +931,8 @@ fn reaches_window(plan: &LogicalPlan) -> bool {
 }
 
 fn has_window(plan: &LogicalPlan) -> bool {
-    matches!(plan, LogicalPlan::Extension(_)) || plan.inputs().into_iter().any(has_window)
+    matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<super::window_node::WindowTvf>())
+        || plan.inputs().into_iter().any(has_window)
 }
 
 fn rename(plan: LogicalPlan, create: &CreateView) -> Result<LogicalPlan, datafusion::common::DataFusionError> {

@@ -9,8 +9,8 @@ use crate::error::{Code, Diagnostic};
 
 /// Hints of this language and of Flink, and why there is nothing for them to do.
 const KNOWN: &[(&str, &str)] = &[
-    ("BROADCAST", "it is about joins, which can't be run yet"),
-    ("LOOKUP", "it is about lookup joins, which can't be run yet"),
+    ("BROADCAST", "it names no table"),
+    ("LOOKUP", "lookups are always asynchronous and in order, and a key without rows isn't asked for again"),
     ("MULTI_JOIN", "it is about joins, which can't be run yet"),
     ("NEST_LOOP", "it is about joins, which can't be run yet"),
     ("SHUFFLE_HASH", "it is about joins, which can't be run yet"),

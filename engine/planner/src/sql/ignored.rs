@@ -142,7 +142,7 @@ fn relation(relation: &TableFactor, errors: &mut Vec<Diagnostic>) {
                 );
             }
             if version.is_some() {
-                refuse("FOR SYSTEM_TIME AS OF can't be run yet", "temporal joins come later; leave the clause out");
+                refuse(super::time_join::MISPLACED_VERSION, super::time_join::TEMPORAL_FORM);
             }
             if sample.is_some() {
                 refuse("TABLESAMPLE can't be run", "write WHERE random() < 0.1");

@@ -31,6 +31,7 @@ mod statement;
 mod syntax_error;
 mod table;
 mod text;
+pub(crate) mod time_join;
 mod tokens;
 pub mod types;
 mod typography;

@@ -65,6 +65,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         balance::branches(query);
+        self.errors.extend(super::time_join::rewrite(query).err());
         ControlFlow::Continue(())
     }
 

@@ -114,7 +114,10 @@ fn finish(tokens: &mut Vec<TokenWithSpan>, statements: &mut Vec<StatementTokens>
     let Some(first) = words.next() else { return };
     let span = words.fold(first, Span::to);
     check_hints(&tokens, errors);
-    statements.push(StatementTokens { tokens: adapt(tokens), span });
+    match super::time_join::adapt(tokens) {
+        Ok(tokens) => statements.push(StatementTokens { tokens: adapt(tokens), span }),
+        Err(error) => errors.push(error),
+    }
 }
 
 /// Hints are kept behind SELECT only; anywhere else the parser would skip them as comments.

@@ -62,6 +62,10 @@ impl Stage {
         }
     }
 
+    fn is_woken(&self) -> bool {
+        matches!(self, Self::Operator(operator) if operator.is_woken())
+    }
+
     fn kind(&self) -> NodeKind {
         match self {
             Self::Source(_) => NodeKind::Source,
@@ -301,7 +305,7 @@ impl Core {
                 self.marks_completed = false;
                 self.control.clone().publish(self.id, |snapshot| self.fill(snapshot));
             }
-            if self.nodes.iter().any(|node| node.waits_since_us.is_some()) {
+            if self.nodes.iter().any(|node| node.waits_since_us.is_some() && !node.stage.is_woken()) {
                 self.state.bring(!worked);
             } else if !worked {
                 if self.is_done() && self.checkpoints.as_ref().is_none_or(CoreCheckpoints::is_over) {
@@ -766,6 +770,9 @@ impl Core {
                     inbox.time_us()
                 }
             };
+            if let Stage::Operator(operator) = &node.stage {
+                to.lookups = operator.lookups();
+            }
             if let Stage::Sink(sink) = &node.stage {
                 (to.rows_out, to.bytes_out) = sink.written();
                 to.state_bytes = sink.held_bytes() as u64;

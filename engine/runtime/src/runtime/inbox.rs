@@ -174,6 +174,9 @@ impl Inbox {
             return None;
         }
         let least = self.lanes.iter().filter(|lane| !lane.idle).map(|lane| lane.watermark).min();
+        // The end of one input doesn't end event time for another that is only idle: all its later rows would be late.
+        let goes_on = || self.lanes.iter().any(|lane| lane.watermark < Watermark::MAX);
+        let least = least.filter(|least| *least < Watermark::MAX || !goes_on());
         let mark = EpochMark {
             epoch: self.epoch,
             time_us: self.mark_time_us,

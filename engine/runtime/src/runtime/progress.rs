@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::error::Code;
 use crate::ids::{CoreId, Epoch, NodeId};
+use crate::operators::lookup::LookupCounts;
 use crate::operators::{LastRejected, Watermark};
 
 /// A source that has had no rows for some seconds, and holds windows and other results open by that: a node behind it waits for event time.
@@ -101,6 +102,8 @@ pub struct NodeProgress {
     pub lag_us: Option<i64>,
     /// Late rows, dropped or sent to `LATE DATA TO`.
     pub late_rows: u64,
+    /// Of a lookup join: how often it had to ask its table.
+    pub lookups: Option<LookupCounts>,
     /// Rows refused, by code.
     pub rejected: Vec<(Code, u64)>,
     /// The last row refused for each of these codes; over all cores, one of theirs.
@@ -260,6 +263,7 @@ impl NodeProgress {
             watermark: Watermark::MIN,
             lag_us: None,
             late_rows: 0,
+            lookups: None,
             rejected: Vec::new(),
             last_rejected: Vec::new(),
             state_bytes: 0,
@@ -283,6 +287,9 @@ impl NodeProgress {
         self.watermark = self.watermark.min(other.watermark);
         self.lag_us = self.lag_us.max(other.lag_us);
         self.late_rows += other.late_rows;
+        if let Some(lookups) = other.lookups {
+            *self.lookups.get_or_insert_default() += lookups;
+        }
         for (code, n) in &other.rejected {
             match self.rejected.iter_mut().find(|(mine, _)| mine == code) {
                 Some((_, sum)) => *sum += n,

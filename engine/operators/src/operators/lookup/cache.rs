@@ -1,0 +1,81 @@
+//! Recent answers of a lookup table, bounded in rows, bytes and age. Answers leave by CLOCK: the oldest, unless it was used meanwhile.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hashbrown::HashMap;
+
+use crate::connect::lookup::CacheLimits;
+use crate::state::Rows;
+
+/// About what an answer takes beside its key and rows, and a row beside its columns.
+const ANSWER_BYTES: usize = 192;
+const ROW_BYTES: usize = 8;
+
+struct Answer {
+    rows: Rows,
+    written: Instant,
+    used: Instant,
+    is_spared: bool,
+}
+
+/// See the module.
+pub(super) struct Cache {
+    limits: CacheLimits,
+    bytes_max: usize,
+    answers: HashMap<Arc<[u8]>, Answer>,
+    /// Each key of `answers` once.
+    order: VecDeque<Arc<[u8]>>,
+    rows: usize,
+    bytes: usize,
+}
+
+/// In rows and bytes.
+fn size(key: &[u8], rows: &Rows) -> (usize, usize) {
+    (rows.len().max(1), ANSWER_BYTES + key.len() + rows.byte_len() + rows.len() * ROW_BYTES)
+}
+
+impl Cache {
+    pub(super) fn new(limits: CacheLimits, bytes_max: usize) -> Self {
+        Self { limits, bytes_max, answers: HashMap::new(), order: VecDeque::new(), rows: 0, bytes: 0 }
+    }
+
+    pub(super) fn get(&mut self, key: &[u8], now: Instant) -> Option<&Rows> {
+        let answer = self.answers.get_mut(key)?;
+        let is_over = |since: Instant, limit: Option<Duration>| limit.is_some_and(|limit| now - since >= limit);
+        if is_over(answer.written, self.limits.after_write) || is_over(answer.used, self.limits.after_access) {
+            return None;
+        }
+        (answer.used, answer.is_spared) = (now, true);
+        Some(&answer.rows)
+    }
+
+    /// Keeps the answer to a key that [`Self::get`] didn't have.
+    pub(super) fn put(&mut self, key: &[u8], rows: Rows, now: Instant) {
+        let (count, bytes) = size(key, &rows);
+        if (rows.is_empty() && !self.limits.keeps_missing) || count > self.limits.rows_max || bytes > self.bytes_max {
+            return;
+        }
+        (self.rows, self.bytes) = (self.rows + count, self.bytes + bytes);
+        let shared: Arc<[u8]> = key.into();
+        match self.answers.insert(shared.clone(), Answer { rows, written: now, used: now, is_spared: false }) {
+            Some(expired) => self.release(key, &expired),
+            None => self.order.push_back(shared),
+        }
+        while (self.rows > self.limits.rows_max || self.bytes > self.bytes_max)
+            && let Some(oldest) = self.order.pop_front()
+        {
+            if self.answers.get_mut(&oldest).is_some_and(|answer| std::mem::take(&mut answer.is_spared)) {
+                self.order.push_back(oldest);
+            } else if let Some(answer) = self.answers.remove(&oldest) {
+                self.release(&oldest, &answer);
+            }
+        }
+    }
+
+    fn release(&mut self, key: &[u8], answer: &Answer) {
+        let (count, bytes) = size(key, &answer.rows);
+        (self.rows, self.bytes) = (self.rows - count, self.bytes - bytes);
+    }
+}

@@ -1,0 +1,92 @@
+//! Rows of a lookup table in memory, by key.
+
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+
+use crate::batch::DeltaBatch;
+use crate::connect::Rejected;
+use crate::error::Result;
+use crate::key::{KeyCodec, Keys};
+use crate::operators::chain::{ChainCx, FusedChain};
+use crate::operators::time_join::{JoinInput, assemble, internal};
+use crate::operators::{RowAccounts, RowPolicy, Watermark};
+
+/// No further row.
+const END: u32 = u32::MAX;
+
+/// Rows that never change; those of one key are chained in their order.
+#[derive(Debug)]
+pub(super) struct Index {
+    pub rows: RecordBatch,
+    keys: Keys,
+    first: HashTable<u32>,
+    next: Vec<u32>,
+}
+
+impl Index {
+    /// About what a row takes here beside its columns.
+    pub(super) const ROW_BYTES: usize = 32;
+
+    /// Rows whose key has a NULL are never found.
+    pub(super) fn new(rows: RecordBatch, input: &JoinInput) -> Result<Self> {
+        let mut keys = Keys::default();
+        KeyCodec::new(&input.schema, &input.keys)?.encode(&rows, &mut keys)?;
+        let (count, can_match) = (rows.num_rows(), input.can_match(&rows));
+        let (mut first, mut next) = (HashTable::with_capacity(count), vec![END; count]);
+        for row in (0..count).rev().filter(|row| can_match.as_ref().is_none_or(|valid| valid.is_valid(*row))) {
+            let is_same = |other: &u32| keys.key(*other as usize) == keys.key(row);
+            match first.entry(keys.hashes[row], is_same, |other| keys.hashes[*other as usize]) {
+                Entry::Occupied(mut later) => next[row] = std::mem::replace(later.get_mut(), row as u32),
+                Entry::Vacant(place) => _ = place.insert(row as u32),
+            }
+        }
+        Ok(Self { rows, keys, first, next })
+    }
+
+    /// The first row that has key `at` of `keys`.
+    #[inline]
+    pub(super) fn first(&self, keys: &Keys, at: usize) -> Option<u32> {
+        self.first.find(keys.hashes[at], |row| self.keys.key(*row as usize) == keys.key(at)).copied()
+    }
+
+    /// The next row with the same key.
+    #[inline]
+    pub(super) fn next(&self, row: u32) -> Option<u32> {
+        Some(self.next[row as usize]).filter(|next| *next != END)
+    }
+}
+
+/// How the rows of a connector become the right side of a join.
+#[derive(Clone, Debug)]
+pub struct TableRows {
+    /// The table's name, for messages.
+    pub name: String,
+    /// Computed columns, filters and keys, one after the other. None of them uses the time.
+    pub chains: Vec<FusedChain>,
+    /// What comes out of them.
+    pub input: JoinInput,
+}
+
+impl TableRows {
+    /// Rows on which an expression fails are added to `rejected`.
+    pub(super) fn compute(&self, rows: RecordBatch, rejected: &mut Vec<Rejected>) -> Result<Vec<RecordBatch>> {
+        let mut accounts = RowAccounts { policy: RowPolicy::DeadLetter, node: self.name.clone(), ..RowAccounts::default() };
+        let mut parts = vec![DeltaBatch::append(rows)];
+        for chain in &self.chains {
+            let mut cx = ChainCx { time_us: 0, watermark: Watermark::MIN, rows: &mut accounts };
+            let done = parts.into_iter().filter(|part| part.num_rows() > 0).map(|part| chain.apply(part, &mut cx));
+            parts = done.collect::<Result<Vec<_>>>()?.concat();
+        }
+        // Messages of dead letters quote values, which must not reach a log if the row ends the job.
+        let without_values = |bad: Rejected| Rejected { message: bad.code.title().to_lowercase(), ..bad };
+        rejected.extend(accounts.dead_letters.into_iter().map(without_values));
+        parts.into_iter().map(|part| assemble(&self.input.schema, part.rows.columns().to_vec(), part.num_rows())).collect()
+    }
+
+    /// The index of what [`Self::compute`] gave.
+    pub(super) fn index(&self, parts: &[RecordBatch]) -> Result<Index> {
+        Index::new(concat_batches(&self.input.schema, parts).map_err(internal)?, &self.input)
+    }
+}

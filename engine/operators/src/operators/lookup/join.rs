@@ -1,0 +1,274 @@
+//! The lookup join on a core: batches wait in their order for an index, and probe it a slice at a time.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use arrow::array::UInt32Builder;
+use arrow::datatypes::SchemaRef;
+
+use super::asker::{Asker, BATCHES_MAX};
+use super::index::{Index, TableRows};
+use super::loader::{Loader, WholeTable};
+use crate::batch::DeltaBatch;
+use crate::connect::Rejected;
+use crate::connect::lookup::{LookupOptions, LookupRef};
+use crate::error::{Code, Diagnostic, Result};
+use crate::key::{KeyCodec, Keys};
+use crate::operators::time_join::{Condition, JoinInput, assemble, internal, taken};
+use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowPolicy, SLICE_ROWS};
+
+/// A core takes no further batch while so many of its rows wait for answers.
+const WAITING_ROWS_MAX: usize = 2 * SLICE_ROWS;
+
+/// How a table's rows are found.
+#[derive(Clone, Debug)]
+pub enum Access {
+    /// All are in memory.
+    Whole(WholeTable),
+    /// The table is asked.
+    ByKey {
+        /// Who is asked.
+        table: LookupRef,
+        /// The columns of its answers, and those that it is asked by.
+        found: JoinInput,
+        /// The columns of the left input that hold the values for these.
+        asked: Vec<usize>,
+    },
+}
+
+/// What a [`LookupJoin`] does.
+#[derive(Clone, Debug)]
+pub struct LookupPlan {
+    /// The operator's one input.
+    pub left: JoinInput,
+    /// Whether that retracts rows. The table must then be fixed, and stay the same from run to run.
+    pub retracts: bool,
+    /// The table's side.
+    pub right: TableRows,
+    /// How its rows are found.
+    pub access: Access,
+    /// Its options; the size of a partial cache is that of one core.
+    pub options: LookupOptions,
+    /// Its own `on_error`, if it has one.
+    pub policy: Option<RowPolicy>,
+    /// What else a pair must meet.
+    pub condition: Option<Condition>,
+    /// Whether a left row without a partner comes out.
+    pub is_outer: bool,
+    /// The own columns of both sides.
+    pub output: SchemaRef,
+}
+
+/// Rows that a lookup join has looked up since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LookupCounts {
+    /// Those that were answered from memory.
+    pub hits: u64,
+    /// Those for which the table was asked.
+    pub misses: u64,
+}
+
+impl std::ops::AddAssign for LookupCounts {
+    fn add_assign(&mut self, other: Self) {
+        (self.hits, self.misses) = (self.hits + other.hits, self.misses + other.misses);
+    }
+}
+
+enum Supplier {
+    Loader(Arc<Loader>),
+    /// With the columns that it is asked by.
+    Asker(Asker, Vec<usize>),
+}
+
+/// How far the oldest batch is joined.
+#[derive(Default)]
+struct Cursor {
+    row: usize,
+    /// The next candidate of `row`, if a slice ended inside it.
+    candidate: Option<u32>,
+    has_partner: bool,
+}
+
+/// See the [module](super). Rows keep their order and their weights.
+pub struct LookupJoin {
+    plan: LookupPlan,
+    supplier: Supplier,
+    codec: KeyCodec,
+    waiting: VecDeque<DeltaBatch>,
+    /// With the number of batches, from the oldest, that it answers.
+    index: Option<(Arc<Index>, usize)>,
+    /// Of the oldest batch; empty before its first slice.
+    keys: Keys,
+    cursor: Cursor,
+    /// Of the table that rows were joined with, if they may be retracted.
+    digest: Option<u64>,
+    counts: LookupCounts,
+}
+
+impl LookupJoin {
+    /// One core's instance, to be made on that core's thread. Begins to read a table that is held whole.
+    pub fn new(plan: &LookupPlan) -> Result<Self> {
+        let supplier = match &plan.access {
+            Access::Whole(table) => Supplier::Loader(table.loader(&plan.right, plan.options)?),
+            Access::ByKey { table, found, asked } => {
+                Supplier::Asker(Asker::start(table, found, &plan.right, plan.options)?, asked.clone())
+            }
+        };
+        Ok(Self {
+            codec: KeyCodec::new(&plan.left.schema, &plan.left.keys)?,
+            plan: plan.clone(),
+            supplier,
+            waiting: VecDeque::new(),
+            index: None,
+            keys: Keys::default(),
+            cursor: Cursor::default(),
+            digest: None,
+            counts: LookupCounts::default(),
+        })
+    }
+
+    /// Takes the supplier's newest table or next answer, if there is one.
+    fn receive(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
+        let name = &self.plan.right.name;
+        let of_table = |error: Diagnostic| Diagnostic { message: format!("lookup table `{name}`: {}", error.message), ..error };
+        let rejected: Vec<Rejected> = match &self.supplier {
+            Supplier::Loader(loader) => {
+                let Some((loaded, rejected)) = loader.newest().map_err(of_table)? else { return Ok(()) };
+                if self.plan.retracts && *self.digest.get_or_insert(loaded.digest) != loaded.digest {
+                    let message = "it has changed since the checkpoint, so rows that were joined with it can't be retracted";
+                    return Err(of_table(
+                        Diagnostic::new(Code::CheckpointMismatch, message).hint("put back the rows that it had"),
+                    ));
+                }
+                self.index = Some((loaded.index, usize::MAX));
+                rejected
+            }
+            Supplier::Asker(asker, _) => {
+                let Some(answer) = asker.answer().map_err(of_table)? else { return Ok(()) };
+                self.index = Some((answer.index, answer.batches));
+                self.counts += answer.counts;
+                answer.rejected
+            }
+        };
+        let own = cx.rows.policy;
+        cx.rows.policy = self.plan.policy.unwrap_or(own);
+        rejected.into_iter().try_for_each(|bad| cx.rows.reject(bad))?;
+        cx.rows.policy = own;
+        Ok(())
+    }
+
+    /// Joins a slice of the oldest batch; `Done` when no batch is left.
+    fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let Some(batch) = self.waiting.front().cloned() else { return Ok(Progress::Done) };
+        if self.index.is_none() {
+            self.receive(cx)?;
+        }
+        let Some((index, mut batches)) = self.index.take() else { return Ok(Progress::Waiting) };
+        if self.keys.hashes.is_empty() {
+            self.codec.encode(&batch.rows, &mut self.keys)?;
+        }
+        self.probe(&batch, &index, cx, out)?;
+        if self.cursor.row == batch.num_rows() {
+            self.waiting.pop_front();
+            self.keys.clear();
+            self.cursor = Cursor::default();
+            batches -= 1;
+        }
+        self.index = (batches > 0).then_some((index, batches));
+        Ok(if self.waiting.is_empty() { Progress::Done } else { Progress::More })
+    }
+
+    fn probe(&mut self, batch: &DeltaBatch, index: &Index, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let (cursor, count) = (&mut self.cursor, batch.num_rows());
+        let (first, mut lefts, mut rights) = (cursor.row, Vec::with_capacity(count), Vec::with_capacity(count));
+        while cursor.row < count && lefts.len() < SLICE_ROWS {
+            if let Some(right) = cursor.candidate.or_else(|| index.first(&self.keys, cursor.row)) {
+                lefts.push(cursor.row as u32);
+                rights.push(right);
+                cursor.candidate = index.next(right);
+            }
+            cursor.row += usize::from(cursor.candidate.is_none());
+        }
+        let (left, right) = (self.plan.left.own(&batch.rows), self.plan.right.input.own(&index.rows));
+        if let Some(condition) = &self.plan.condition {
+            let pairs = [taken(left, &lefts.clone().into())?, taken(right, &rights.clone().into())?].concat();
+            let passing = condition.passing(pairs, lefts.len(), cx)?;
+            (lefts, rights) = passing.iter().map(|at| (lefts[*at as usize], rights[*at as usize])).unzip();
+        }
+        let rights = if self.plan.is_outer {
+            let mut padded = UInt32Builder::with_capacity(rights.len());
+            let mut pairs = std::mem::take(&mut lefts).into_iter().zip(rights).peekable();
+            for row in first..=cursor.row {
+                while let Some((left, right)) = pairs.next_if(|(left, _)| *left as usize == row) {
+                    lefts.push(left);
+                    padded.append_value(right);
+                    cursor.has_partner = true;
+                }
+                if row < cursor.row && !std::mem::take(&mut cursor.has_partner) {
+                    lefts.push(row as u32);
+                    padded.append_null();
+                }
+            }
+            padded.finish()
+        } else {
+            rights.into()
+        };
+        let weights = batch.weights.take(&lefts);
+        // Most often each row has one partner, and its columns need no copy.
+        let mut columns = if lefts.iter().copied().eq(0..count as u32) { left.to_vec() } else { taken(left, &lefts.into())? };
+        columns.extend(taken(right, &rights)?);
+        out.emit(PORT_MAIN, DeltaBatch::new(assemble(&self.plan.output, columns, weights.len())?, weights));
+        Ok(())
+    }
+}
+
+impl Operator for LookupJoin {
+    fn save(&self) -> Vec<u64> {
+        self.digest.into_iter().collect()
+    }
+
+    fn restore(&mut self, saved: &[u64]) -> Result<()> {
+        self.digest = saved.first().copied();
+        Ok(())
+    }
+
+    fn is_woken(&self) -> bool {
+        true
+    }
+
+    fn lookups(&self) -> Option<LookupCounts> {
+        Some(self.counts)
+    }
+
+    fn on_delta(&mut self, _port: Port, _batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
+        Err(internal("a lookup takes rows by on_part, as it may have to wait"))
+    }
+
+    fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let has_room =
+            self.waiting.len() < BATCHES_MAX && self.waiting.iter().map(DeltaBatch::num_rows).sum::<usize>() < WAITING_ROWS_MAX;
+        if has_room && rest.num_rows() > 0 {
+            let batch = rest.take_front(rest.num_rows().min(SLICE_ROWS));
+            match &self.supplier {
+                Supplier::Asker(asker, columns) => asker.ask(columns.iter().map(|at| batch.rows.column(*at).clone()).collect()),
+                Supplier::Loader(_) => self.counts.hits += batch.num_rows() as u64,
+            }
+            self.waiting.push_back(batch);
+        }
+        Ok(match self.advance(cx, out)? {
+            // Rows that wait go on with the next batch or the mark.
+            Progress::Done | Progress::Waiting if rest.num_rows() == 0 => Progress::Done,
+            Progress::Waiting if !has_room => Progress::Waiting,
+            _ => Progress::More,
+        })
+    }
+
+    fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let progress = self.advance(cx, out)?;
+        if progress == Progress::Done && matches!(self.supplier, Supplier::Loader(_)) {
+            self.receive(cx)?;
+        }
+        Ok(progress)
+    }
+}

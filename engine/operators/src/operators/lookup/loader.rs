@@ -1,0 +1,188 @@
+//! A table that is held whole: one copy for all cores, which a thread reads, and reads again when it changes.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread::Thread;
+use std::time::Duration;
+
+use super::index::{Index, TableRows};
+use super::retry::{Owner, Retry};
+use crate::batch::values_bytes;
+use crate::connect::lookup::{CACHE_SIZE, Caching, LookupOptions};
+use crate::connect::{CoreInit, Rejected, SourceEvent, SourcePoll, SourceRef};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::CoreId;
+use crate::key;
+use crate::operators::SLICE_ROWS;
+use crate::state::{RowFormat, Rows};
+
+/// How often a table is looked at that can tell whether it has changed, unless its options say otherwise.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a poll without rows.
+const IDLE_PAUSE: Duration = Duration::from_millis(1);
+
+/// A bounded, append-only source that a join holds in memory. Its clones share the rows while any core uses them.
+#[derive(Clone, Debug)]
+pub struct WholeTable {
+    source: SourceRef,
+    /// It is read once a run.
+    is_fixed: bool,
+    running: Arc<Mutex<Weak<Loader>>>,
+}
+
+/// The table as it was read.
+#[derive(Clone, Debug)]
+pub(super) struct Loaded {
+    pub index: Arc<Index>,
+    /// Of the rows of a fixed table, in any order.
+    pub digest: u64,
+}
+
+/// What the thread leaves for the cores.
+#[derive(Debug, Default)]
+struct Mailbox {
+    newest: Option<Result<Loaded>>,
+    /// Bad records of `newest`, for the first core that takes it.
+    rejected: Vec<Rejected>,
+    cores: Vec<Thread>,
+}
+
+/// The cores' end of the thread.
+#[derive(Debug)]
+pub(super) struct Loader {
+    mailbox: Arc<Mutex<Mailbox>>,
+    _owner: Owner,
+}
+
+impl Loader {
+    /// The newest rows, and bad records that no core has taken. Never waits: `None` also while another thread is at the mailbox.
+    pub(super) fn newest(&self) -> Result<Option<(Loaded, Vec<Rejected>)>> {
+        let Ok(mut mailbox) = self.mailbox.try_lock() else {
+            // So that the core doesn't sleep before it has looked again.
+            std::thread::current().unpark();
+            return Ok(None);
+        };
+        Ok(mailbox.newest.clone().transpose()?.map(|loaded| (loaded, std::mem::take(&mut mailbox.rejected))))
+    }
+}
+
+impl WholeTable {
+    /// One that `is_fixed` is read once a run; any other again as its options say.
+    #[must_use]
+    pub fn new(source: SourceRef, is_fixed: bool) -> Self {
+        Self { source, is_fixed, running: Arc::default() }
+    }
+
+    /// The loader, started if no other core has. It wakes the calling thread when there are rows.
+    pub(super) fn loader(&self, rows: &TableRows, options: LookupOptions) -> Result<Arc<Loader>> {
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let loader = match running.upgrade() {
+            Some(loader) => loader,
+            None => {
+                let mailbox = Arc::<Mutex<Mailbox>>::default();
+                let reader = Reader { table: self.clone(), rows: rows.clone(), options, mailbox: mailbox.clone() };
+                let owner = Retry::spawn(options.retries_max, move |retry| {
+                    if let Err(error) = reader.follow(retry) {
+                        reader.post(Err(error), Vec::new());
+                    }
+                })?;
+                Arc::new(Loader { mailbox, _owner: owner })
+            }
+        };
+        *running = Arc::downgrade(&loader);
+        loader.mailbox.lock().unwrap_or_else(PoisonError::into_inner).cores.push(std::thread::current());
+        Ok(loader)
+    }
+}
+
+struct Reader {
+    table: WholeTable,
+    rows: TableRows,
+    options: LookupOptions,
+    mailbox: Arc<Mutex<Mailbox>>,
+}
+
+impl Reader {
+    fn post(&self, newest: Result<Loaded>, rejected: Vec<Rejected>) {
+        let mut mailbox = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner);
+        (mailbox.newest, mailbox.rejected) = (Some(newest), rejected);
+        mailbox.cores.iter().for_each(Thread::unpark);
+    }
+
+    fn follow(&self, retry: &Retry) -> Result<()> {
+        let mut loaded = retry.run(|| self.load(retry))?;
+        let interval = match self.options.cache {
+            Caching::Full(interval) if !self.table.is_fixed => interval.or(loaded.map(|_| LOOK_INTERVAL)),
+            _ => None,
+        };
+        // A file that is being replaced may be gone for a moment.
+        let as_passing = |error: Diagnostic| match error.code {
+            Code::PathNotFound => Diagnostic::new(Code::SourceUnavailable, error.message),
+            _ => error,
+        };
+        let mut seen = loaded;
+        while interval.is_some_and(|interval| retry.pause(interval)) {
+            let version = retry.run(|| self.version().map_err(as_passing))?;
+            // Not while somebody is writing: it must be the same at two looks.
+            if version.is_none() || (version != loaded && version == seen) {
+                loaded = retry.run(|| self.load(retry).map_err(as_passing))?;
+            }
+            seen = version;
+        }
+        Ok(())
+    }
+
+    fn version(&self) -> Result<Option<u64>> {
+        Ok(self.table.source.snapshot()?.map(|snapshot| snapshot.version))
+    }
+
+    /// Reads and posts the table; its version, if it has any.
+    fn load(&self, retry: &Retry) -> Result<Option<u64>> {
+        let snapshot = self.table.source.snapshot()?;
+        let read = self.read(snapshot.as_ref().map_or(&self.table.source, |snapshot| &snapshot.source), retry);
+        let version = snapshot.map(|snapshot| snapshot.version);
+        if self.version()? != version {
+            return Err(Diagnostic::new(Code::SourceUnavailable, "it changed while it was read")
+                .hint("write a new file under a hidden name, then rename it"));
+        }
+        let (loaded, rejected) = read?;
+        self.post(Ok(loaded), rejected);
+        Ok(version)
+    }
+
+    fn read(&self, source: &SourceRef, retry: &Retry) -> Result<(Loaded, Vec<Rejected>)> {
+        let mut reader = source.open(CoreInit { core: CoreId(0), cores: 1 })?;
+        let (mut parts, mut rejected, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut bytes, mut polled) = (0, SourcePoll::More);
+        while polled != SourcePoll::Finished {
+            if polled == SourcePoll::Idle {
+                retry.pause(IDLE_PAUSE);
+            }
+            retry.check()?;
+            polled = reader.poll(SLICE_ROWS, &mut events)?;
+            for event in events.drain(..) {
+                let SourceEvent::Rows(mut batch) = event else { continue };
+                for part in self.rows.compute(batch.rows, &mut batch.rejected)? {
+                    let count = part.num_rows();
+                    bytes += count * Index::ROW_BYTES + part.columns().iter().map(|c| values_bytes(c, 0, count)).sum::<usize>();
+                    parts.push(part);
+                }
+                bytes += batch.rejected.iter().map(|bad| size_of_val(bad) + bad.raw.len() + bad.message.len()).sum::<usize>();
+                rejected.append(&mut batch.rejected);
+            }
+            if bytes > self.options.bytes_max {
+                let message = format!("it takes more than {} bytes of memory", self.options.bytes_max);
+                return Err(Diagnostic::new(Code::LookupTooLarge, message)
+                    .hint(format!("raise its option '{CACHE_SIZE}', or write a plain JOIN, whose state may be on disk")));
+            }
+        }
+        let mut digest = 0u64;
+        if self.table.is_fixed {
+            let (format, mut rows) = (RowFormat::new(&self.rows.input.schema)?, Rows::default());
+            for part in &parts {
+                format.encode(part, &mut rows)?;
+                digest = rows.iter().map(key::hash).fold(digest, u64::wrapping_add);
+            }
+        }
+        Ok((Loaded { index: Arc::new(self.rows.index(&parts)?), digest }, rejected))
+    }
+}

@@ -1,0 +1,18 @@
+//! Joins with a table outside of the job. A core only ever probes an index in memory; threads of Ring 1 make it.
+//!
+//! ```text
+//! whole table:  loader (one a join) ─ reads it, again when it changes ─▶ Index ─▶ all cores, at their next mark
+//! by key:       core ─ keys of a batch ─▶ asker (one a core) ─ cache, then the table ─▶ Index of the answers ─▶ core
+//! ```
+//! A mark waits until all rows before it are answered, so a checkpoint has nothing under way to keep.
+
+mod asker;
+mod cache;
+mod index;
+mod join;
+mod loader;
+mod retry;
+
+pub use index::TableRows;
+pub use join::{Access, LookupCounts, LookupJoin, LookupPlan};
+pub use loader::WholeTable;

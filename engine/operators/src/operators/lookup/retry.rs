@@ -1,0 +1,54 @@
+//! Asking a table again that is away.
+
+use std::convert::Infallible;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
+use std::time::Duration;
+
+use crate::error::{Class, Code, Diagnostic, Result};
+use crate::operators::time_join::internal;
+
+/// The pause before the first repetition; it doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Ends the pauses of a thread when it is dropped.
+pub(super) type Owner = SyncSender<Infallible>;
+
+/// The pauses of a thread that works for a join.
+pub(super) struct Retry {
+    owner: Receiver<Infallible>,
+    retries_max: u64,
+}
+
+impl Retry {
+    /// Starts a thread. Nobody joins it: a core must not wait for a connection's timeout.
+    pub(super) fn spawn(retries_max: u64, work: impl FnOnce(&Self) + Send + 'static) -> Result<Owner> {
+        let (sender, owner) = sync_channel(0);
+        std::thread::Builder::new().name("lookup".into()).spawn(move || work(&Self { owner, retries_max })).map_err(internal)?;
+        Ok(sender)
+    }
+
+    /// Sleeps; whether the join is still there.
+    pub(super) fn pause(&self, time: Duration) -> bool {
+        self.owner.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+    }
+
+    /// Fails when the join is gone.
+    pub(super) fn check(&self) -> Result<()> {
+        if self.owner.try_recv() == Err(TryRecvError::Empty) { Ok(()) } else { Err(internal("it has ended")) }
+    }
+
+    /// Repeats `attempt` after errors that may pass. A panic of a connector becomes an error, or the cores would wait for ever.
+    pub(super) fn run<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let (mut retries, mut pause) = (0, PAUSE);
+        loop {
+            let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut attempt));
+            match done.unwrap_or_else(|_| Err(Diagnostic::new(Code::Internal, "its connector panicked"))) {
+                Err(error) if error.class() == Class::Retryable && retries < self.retries_max && self.pause(pause) => {
+                    (retries, pause) = (retries + 1, PAUSE_MAX.min(pause * 2));
+                }
+                done => return done,
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Late rows of both sides of a join as one stream, for `LATE DATA TO`.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, StringViewArray, TimestampMicrosecondArray, new_null_array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+
+use super::assemble;
+use crate::batch::DeltaBatch;
+use crate::error::Result;
+use crate::operators::{OpCx, Output, PORT_LATE};
+
+/// The columns of late rows: `join_side`, `watermark`, then those of both sides. The sides share a column of one name and type; any other
+/// name that is taken gets a number.
+#[derive(Clone, Debug)]
+pub struct LateRows {
+    schema: SchemaRef,
+    /// For each side, where each of its columns goes.
+    places: [Vec<usize>; 2],
+}
+
+impl LateRows {
+    const OWN_COLUMNS: usize = 2;
+
+    /// For sides with these own columns, and a watermark of the type `time`.
+    #[must_use]
+    pub fn new(sides: [&Schema; 2], time: &DataType) -> Self {
+        let mut fields = vec![Field::new("join_side", DataType::Utf8View, false), Field::new("watermark", time.clone(), false)];
+        let places = sides.map(|side| {
+            let mut places = Vec::new();
+            for field in side.fields() {
+                let is_same = |at: usize| fields[at].name() == field.name() && fields[at].data_type() == field.data_type();
+                let shared = (Self::OWN_COLUMNS..fields.len()).find(|at| is_same(*at) && !places.contains(at));
+                places.push(shared.unwrap_or(fields.len()));
+                if shared.is_none() {
+                    let (mut name, mut number) = (field.name().clone(), 0);
+                    while fields.iter().any(|other| *other.name() == name) {
+                        number += 1;
+                        name = format!("{}_{number}", field.name());
+                    }
+                    fields.push(field.as_ref().clone().with_name(name).with_nullable(true));
+                }
+            }
+            places
+        });
+        Self { schema: Arc::new(Schema::new(fields)), places }
+    }
+
+    /// The columns.
+    #[must_use]
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+}
+
+/// Counts late rows of a side, and emits them if they are wanted.
+pub(super) fn report(
+    wanted: Option<&LateRows>,
+    side: usize,
+    rows: &RecordBatch,
+    cx: &mut OpCx<'_>,
+    out: &mut Output,
+) -> Result<()> {
+    let count = rows.num_rows();
+    cx.rows.late += count as u64;
+    let Some(LateRows { schema, places }) = wanted else { return Ok(()) };
+    let mut columns: Vec<ArrayRef> = schema.fields().iter().map(|field| new_null_array(field.data_type(), count)).collect();
+    columns[0] = Arc::new(StringViewArray::from_iter_values(std::iter::repeat_n(["left", "right"][side], count)));
+    columns[1] = Arc::new(
+        TimestampMicrosecondArray::from_value(cx.watermark.0, count).with_data_type(schema.field(1).data_type().clone()),
+    );
+    for (place, column) in places[side].iter().zip(rows.columns()) {
+        columns[*place] = column.clone();
+    }
+    out.emit(PORT_LATE, DeltaBatch::append(assemble(schema, columns, count)?));
+    Ok(())
+}

@@ -1,0 +1,193 @@
+//! What depends on the order of epochs, and on the size of state.
+
+use tiderace_engine::connect::memory::{MemoryOutput, Timeline};
+use tiderace_engine::error::Code;
+use tiderace_engine::runtime::JobOptions;
+
+use super::{Net, Row, batch, counted, give, late_rows, net, planned, play, tables};
+
+/// Each step has rows `(id, k, ms)` of a table; a negative id retracts.
+type Steps<'s> = &'s [(&'s str, &'s [(i64, i64, i64)])];
+
+fn timeline(steps: Steps<'_>) -> Timeline {
+    let mut timeline = Timeline::new(0);
+    for (table, given) in steps {
+        let rows: Vec<Row> = given.iter().map(|&(id, k, ms)| Row { id: id.abs(), k: Some(k), ms: Some(ms) }).collect();
+        give(&mut timeline, table, batch(&rows, 1), given.iter().map(|row| row.0.signum()).collect());
+        timeline.move_to(timeline.now_us() + 1_000_000);
+    }
+    timeline
+}
+
+/// What has come out after the steps, a second apart, while the input goes on.
+fn so_far(sql: &str, steps: Steps<'_>) -> Net {
+    let mut timeline = timeline(steps);
+    timeline.stay_open();
+    play(planned(&(tables() + sql), 2), &timeline, JobOptions { cores: 2, ..JobOptions::default() }).unwrap().0
+}
+
+const INTERVAL: &str = "SELECT a.id, b.id FROM a LEFT JOIN b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' SECOND";
+const TEMPORAL: &str = "SELECT a.id, c.id FROM a LEFT JOIN c FOR SYSTEM_TIME AS OF a.ts ON a.k = c.k";
+
+#[test]
+fn pairs_come_out_at_once_and_outer_rows_when_they_can_no_longer_match() {
+    let at = |ms| so_far(INTERVAL, &[("a", &[(1, 1, 0), (2, 2, 0), (3, 3, 9000)]), ("b", &[(4, 1, 5), (5, 9, ms)])]);
+    assert_eq!(at(1010), counted(["1|4"]));
+    assert_eq!(at(1011), counted(["1|4", "2|NULL"]));
+    assert_eq!(so_far(INTERVAL, &[("a", &[(1, 1, 0), (3, 3, 9000)])]), Net::new(), "b has no watermark yet");
+}
+
+#[test]
+fn the_nearest_row_is_known_when_no_nearer_one_can_come() {
+    let sql = "SELECT a.id, b.id FROM a ASOF JOIN b MATCH_CONDITION (NEAREST(a.ts, b.ts)) ON a.k = b.k";
+    let at = |ms| so_far(sql, &[("a", &[(1, 1, 100), (2, 2, 9000)]), ("b", &[(3, 1, 0), (4, 9, ms)])]);
+    assert_eq!((at(209), at(210)), (Net::new(), counted(["1|3"])));
+}
+
+#[test]
+fn a_changelog_gives_each_row_the_version_of_its_time() {
+    let steps: Steps<'_> = &[
+        // Key 1: updates in both orders. Key 2: a delete with a time of its own, and a new row. Key 3: a delete without one.
+        ("c", &[(11, 1, 100), (-11, 1, 100), (12, 1, 200), (13, 1, 300), (-12, 1, 200)]),
+        ("c", &[(21, 2, 100), (-21, 2, 200), (22, 2, 300), (31, 3, 100), (99, 9, 9000)]),
+        ("a", &[(1, 1, 99), (2, 1, 100), (3, 1, 299), (4, 1, 300), (5, 2, 199), (6, 2, 200), (7, 2, 300), (8, 3, 150)]),
+        // Behind the watermark.
+        ("c", &[(-31, 3, 100), (41, 4, 0)]),
+        ("a", &[(9, 3, 400), (10, 4, 400), (99, 9, 9000)]),
+    ];
+    let expected = ["1|NULL", "2|11", "3|12", "4|13", "5|21", "6|NULL", "7|22", "8|31", "9|NULL", "10|41"];
+    assert_eq!(so_far(TEMPORAL, steps), counted(expected));
+}
+
+#[test]
+fn a_delete_of_a_version_that_was_never_there_fails_unless_lenient() {
+    let steps: Steps<'_> = &[("c", &[(-1, 1, 0), (2, 1, 5)]), ("a", &[(3, 1, 9)])];
+    let run = |set: &str| play(planned(&(tables() + set + TEMPORAL), 1), &timeline(steps), JobOptions::default());
+    assert_eq!(run("").unwrap_err().code, Code::NegativeWeight);
+    assert_eq!(run("SET 'consistency' = 'lenient';").unwrap().0, counted(["3|2"]));
+}
+
+#[test]
+fn by_processing_time_a_row_gets_the_newest_version_and_windows_do_not_wait_for_the_table() {
+    let sql =
+        "CREATE VIEW j AS SELECT a.id, c.id AS version, a.ts FROM a LEFT JOIN c FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = c.k;
+               SELECT id, max(version) FROM TUMBLE(j, ts, INTERVAL '1' SECOND) GROUP BY window_start, window_end, id";
+    let steps: Steps<'_> = &[
+        ("a", &[(1, 1, 0)]),
+        ("c", &[(11, 1, 50)]),
+        ("a", &[(2, 1, 0)]),
+        ("c", &[(-11, 1, 50), (12, 1, 40)]),
+        ("a", &[(3, 1, 0)]),
+        ("c", &[(-12, 1, 40)]),
+        ("a", &[(4, 1, 0), (5, 1, 9000)]),
+    ];
+    assert_eq!(so_far(sql, steps), counted(["1|NULL", "2|11", "3|12", "4|NULL"]));
+    let counts = "CREATE VIEW n AS SELECT k, count(*) AS n FROM b GROUP BY k;
+                  SELECT id, n.n FROM a JOIN n FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = n.k";
+    let steps: Steps<'_> = &[("b", &[(7, 1, 0)]), ("a", &[(1, 1, 0)]), ("b", &[(8, 1, 0)]), ("a", &[(2, 1, 0)])];
+    assert_eq!(so_far(counts, steps), counted(["1|1", "2|2"]));
+}
+
+#[test]
+fn an_idle_stream_is_not_late_because_the_other_input_has_no_time_left() {
+    let tables = tables().replacen("WITH (", "WITH ('scan.watermark.idle-timeout' = '1 s', ", 1);
+    let sql = "CREATE VIEW j AS SELECT a.id, a.ts FROM a JOIN u FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = u.k;
+               SELECT count(*) FROM TUMBLE(j, ts, INTERVAL '1' SECOND) GROUP BY window_start, window_end";
+    let version: (_, &[_]) = ("u", &[(9, 1, 0)]);
+    let steps = timeline(&[version, ("a", &[(1, 1, 0)]), version, version, version, ("a", &[(2, 1, 5)])]);
+    assert_eq!(play(planned(&(tables + sql), 1), &steps, JobOptions::default()).unwrap().0, counted(["2"]));
+}
+
+#[test]
+fn an_interval_of_processing_time_goes_by_the_clock() {
+    let sql = "SELECT a.id, b.id FROM (SELECT *, PROCTIME() AS p FROM a) a LEFT JOIN (SELECT *, PROCTIME() AS p FROM b) b
+                 ON a.k = b.k AND b.p BETWEEN a.p AND a.p + INTERVAL '1' SECOND";
+    let steps: Steps<'_> = &[("a", &[(1, 1, 0), (2, 2, 0)]), ("b", &[(3, 1, 0)]), ("b", &[(4, 2, 0)])];
+    assert_eq!(so_far(sql, steps), counted(["1|3", "2|NULL"]));
+}
+
+#[test]
+fn late_rows_of_both_sides_can_be_kept() {
+    for query in [INTERVAL, "SELECT a.id, b.id FROM a ASOF JOIN b MATCH_CONDITION (a.ts >= b.ts) ON a.k = b.k"] {
+        let kept = MemoryOutput::default();
+        let _name = kept.register("late-at-joins").unwrap();
+        let sql = format!(
+            "{} CREATE TABLE kept (join_side STRING, id BIGINT, s STRING, watermark TIMESTAMP(3))
+                  WITH ('connector' = 'memory', 'name' = 'late-at-joins');
+             {query} LATE DATA TO kept",
+            tables()
+        );
+        let steps = timeline(&[("a", &[(1, 1, 1010)]), ("b", &[(2, 1, 1010)]), ("a", &[(3, 1, 999)]), ("b", &[(4, 1, 5)])]);
+        let (rows, report) = play(planned(&sql, 1), &steps, JobOptions::default()).unwrap();
+        assert_eq!((rows, late_rows(&report)), (counted(["1|2"]), 2));
+        assert_eq!(net(kept.net().unwrap()), counted(["left|3|s|1970-01-01T00:00:01", "right|4|s|1970-01-01T00:00:01"]));
+    }
+}
+
+/// Rows `ids` of a table, a millisecond apart.
+fn give_range(timeline: &mut Timeline, table: &str, ids: std::ops::Range<i64>, keys: i64, width: usize) {
+    let rows: Vec<Row> = ids.map(|id| Row { id, k: Some(id % keys), ms: Some(id) }).collect();
+    give(timeline, table, batch(&rows, width), vec![1; rows.len()]);
+}
+
+#[test]
+fn a_row_with_very_many_partners_finds_them_all() {
+    for join in
+        ["JOIN b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' HOUR", "ASOF JOIN b ON a.k = b.k AND a.ts <= b.ts"]
+    {
+        let mut timeline = Timeline::new(0);
+        give_range(&mut timeline, "a", 0..30_000, 1, 0);
+        give_range(&mut timeline, "b", 30_000..30_001, 1, 0);
+        let job = planned(&format!("{} SELECT count(*), sum(a.id) FROM a {join}", tables()), 1);
+        assert_eq!(play(job, &timeline, JobOptions::default()).unwrap().0, counted(["30000|449985000"]), "{join}");
+    }
+}
+
+#[test]
+fn keys_of_a_megabyte_and_rows_of_any_weight() {
+    for join in ["JOIN b ON a.s = b.s AND a.ts = b.ts", "ASOF JOIN b ON a.s = b.s AND a.ts >= b.ts"] {
+        let mut timeline = Timeline::new(0);
+        give(&mut timeline, "a", batch(&[Row { id: 7, k: None, ms: Some(1) }], 1 << 20), vec![2]);
+        give_range(&mut timeline, "b", 0..2, 1, 1 << 20);
+        let job = planned(&format!("{} SELECT a.id, b.id FROM a {join}", tables()), 1);
+        assert_eq!(play(job, &timeline, JobOptions::default()).unwrap().0, counted(["7|1", "7|1"]), "{join}");
+    }
+}
+
+/// 20 MB a side in 8 MiB: it fits if both sides move on together, and needs a directory if one comes after the other.
+#[test]
+fn state_is_cleaned_and_may_be_larger_than_memory() {
+    for join in [
+        "LEFT JOIN b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '0.1' SECOND",
+        "ASOF JOIN b ON a.k = b.k AND a.ts >= b.ts",
+    ] {
+        let sql = format!("{} SELECT count(*), count(*) FILTER (WHERE a.id = b.id AND a.s = b.s) FROM a {join}", tables());
+        let run = |in_step: bool, state_directory| {
+            let mut steps: Vec<_> = (0..100).flat_map(|step| [("a", step), ("b", step)]).collect();
+            if !in_step {
+                steps.sort_unstable();
+            }
+            let mut timeline = Timeline::new(0);
+            steps.into_iter().for_each(|(table, step)| give_range(&mut timeline, table, step * 100..(step + 1) * 100, 200, 2000));
+            play(planned(&sql, 1), &timeline, JobOptions { memory_bytes: 8 << 20, state_directory, ..JobOptions::default() })
+        };
+        let (expected, folder) = (counted(["10000|10000"]), tempfile::tempdir().unwrap());
+        assert_eq!(run(true, None).unwrap().0, expected, "{join}");
+        assert_eq!(run(false, None).unwrap_err().code, Code::MemoryExceeded, "{join}");
+        assert_eq!(run(false, Some(folder.path().to_owned())).unwrap().0, expected, "{join}");
+    }
+}
+
+#[test]
+fn explain_says_what_each_join_keeps() {
+    let queries = [
+        INTERVAL,
+        TEMPORAL,
+        "SELECT a.id, b.id FROM a ASOF JOIN b MATCH_CONDITION (a.ts < b.ts) ON a.k = b.k WHERE a.id > 0 AND b.id > 0",
+        "SELECT b.id, p.* FROM a TEMPORAL PROBE JOIN b ON a.k = b.k TIMESTAMPS (a.ts, b.ts) RANGE FROM -5s TO 30s STEP 5s AS p",
+        "SELECT a.id, name FROM a JOIN d FOR SYSTEM_TIME AS OF PROCTIME() ON a.k % 10 = d.k AND name <> a.s",
+    ];
+    let names = "CREATE TABLE d (k INT, name STRING) WITH ('connector' = 'filesystem', 'path' = 'unread', 'format' = 'csv');";
+    let sql = tables() + names + &queries.map(|query| format!("EXPLAIN {query};")).concat();
+    insta::assert_snapshot!("explain", planned(&sql, 1).texts.join("\n"));
+}
