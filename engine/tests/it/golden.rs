@@ -29,9 +29,9 @@ fn tables() -> String {
            t INT, id BIGINT, name STRING, emailAddress STRING, creditCard STRING, city STRING, state STRING,
            itemName STRING, description STRING, initialBid BIGINT, reserve BIGINT, expires BIGINT, seller BIGINT, category BIGINT,
            auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, `dateTime` BIGINT, extra STRING,
-           ts AS TO_TIMESTAMP_LTZ(`dateTime`, 3), WATERMARK FOR ts AS ts - INTERVAL '4' SECOND
+           ts AS CAST(TO_TIMESTAMP_LTZ(`dateTime`, 3) AS TIMESTAMP(3)), WATERMARK FOR ts AS ts - INTERVAL '4' SECOND
          ) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json');
-         CREATE VIEW bid AS SELECT auction, bidder, price, channel, url, CAST(ts AS TIMESTAMP(3)) AS `dateTime`, extra FROM events WHERE t = 2;\n",
+         CREATE VIEW bid AS SELECT auction, bidder, price, channel, url, ts AS `dateTime`, extra FROM events WHERE t = 2;\n",
         folder().join("events.jsonl.gz").display()
     )
 }
@@ -50,7 +50,7 @@ fn canonical(text: &str) -> String {
     if is_decimal { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text.to_owned() }
 }
 
-fn expected(query: &str) -> BTreeMap<String, i64> {
+pub fn expected(query: &str) -> BTreeMap<String, i64> {
     let mut net = BTreeMap::new();
     for line in unpacked(&format!("{query}.tsv.gz")).lines() {
         let row: Vec<String> = line.split('\t').map(canonical).collect();
@@ -59,7 +59,7 @@ fn expected(query: &str) -> BTreeMap<String, i64> {
     net
 }
 
-fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
+pub fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
     let name = format!("golden-{query}-{cores}");
     let output = MemoryOutput::default();
     let registration = output.register(&name).unwrap();

@@ -41,7 +41,7 @@ fn pages(report: &JobReport) -> (u64, u64) {
 }
 
 /// `sql` in batch SQL is `batch`, or itself.
-fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u64) {
+pub fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u64) {
     let tables = [table];
     let expected = batch_rows(&tables, batch.unwrap_or(sql)).unwrap();
     let directory = tempfile::tempdir().unwrap();

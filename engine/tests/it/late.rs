@@ -21,7 +21,7 @@ fn rows(seconds: &[i64]) -> DeltaBatch {
 
 /// Runs `insert` into `out` (and `late`) over batches that each are an epoch of their own, or nearly: the clock jumps by more than a tick
 /// between two of them.
-fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, String)>, Vec<String>, JobReport) {
+pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, String)>, Vec<String>, JobReport) {
     let batches: Vec<DeltaBatch> = batches.iter().map(|b| rows(b)).collect();
     let input = MemoryInput::new(batches[0].rows.schema(), batches).unwrap();
     let (out, late) = (MemoryOutput::default(), MemoryOutput::default());
@@ -81,7 +81,7 @@ const QUERY: &str =
 /// The row of second 3 comes after the watermark (20 − 2) has closed its window.
 const LATE: &[&[i64]] = &[&[1, 2], &[20], &[3], &[21]];
 
-fn late_total(report: &JobReport) -> u64 {
+pub fn late_total(report: &JobReport) -> u64 {
     report.progress.nodes.iter().map(|n| n.late_rows).sum()
 }
 

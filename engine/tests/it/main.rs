@@ -20,6 +20,7 @@ mod numbers;
 mod partitioned_bids;
 mod postgresql;
 mod random;
+mod ranks;
 mod recovery;
 mod refused;
 mod runtime;

@@ -84,12 +84,10 @@ const CASES: &[(Code, Reach)] = &[
     (Code::UnsupportedJoin, Plan("SELECT t.id FROM t JOIN plain ON t.id = plain.id")),
     (
         Code::UnsupportedSession,
-        Plan(
-            "SELECT k, count(*) FROM TABLE(SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '1' MINUTE)) GROUP BY k, window_start, window_end",
-        ),
+        Plan("SELECT count(*) FROM (SELECT k, max(ts) AS ts FROM t GROUP BY k) GROUP BY SESSION(ts, INTERVAL '1' MINUTE)"),
     ),
-    (Code::UnsupportedOver, Plan("SELECT id, row_number() OVER (PARTITION BY k ORDER BY ts) AS n FROM t")),
-    (Code::UnsupportedOrder, Plan("SELECT id FROM t ORDER BY id LIMIT 3")),
+    (Code::UnsupportedOver, Plan("SELECT count(*) OVER (ORDER BY ts RANGE INTERVAL '1' MONTH PRECEDING) FROM t")),
+    (Code::UnsupportedOrder, Plan("SELECT id FROM t ORDER BY id")),
     (
         Code::NoTimeAttribute,
         Plan("SELECT count(*) FROM TUMBLE(plain, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end"),

@@ -62,9 +62,9 @@ codes! {
     // --- SQL: refused features, streaming properties
     Unsupported = 1500, User, "This SQL can't be run yet";
     UnsupportedJoin = 1501, User, "Joins can't be run yet";
-    UnsupportedSession = 1502, User, "Session windows can't be run yet";
-    UnsupportedOver = 1503, User, "OVER windows and ROW_NUMBER can't be run yet";
-    UnsupportedOrder = 1504, User, "ORDER BY and LIMIT over a stream can't be run yet";
+    UnsupportedSession = 1502, User, "This session window can't be run";
+    UnsupportedOver = 1503, User, "This OVER window can't be run";
+    UnsupportedOrder = 1504, User, "This ORDER BY or LIMIT can't be run over a stream";
     NoTimeAttribute = 1510, User, "A window needs a time column with a watermark";
     InvalidWindow = 1511, User, "The sizes of a window do not fit";
     EmitMisplaced = 1512, User, "EMIT stands where it has no meaning";

@@ -70,6 +70,17 @@ impl Timers {
         shard.ordered(self.table).put(self.record(time, key_hash, key), value);
     }
 
+    /// Makes a key's only timer, which is at `set` if there is one, fire by `due`; its time. An earlier one stays.
+    pub fn bring_forward(&mut self, shard: &mut Shard, set: Option<i64>, due: i64, key_hash: u64, key: &[u8]) -> i64 {
+        match set {
+            Some(set) if set <= due => return set,
+            Some(set) => _ = self.cancel(shard, set, key_hash, key),
+            None => {}
+        }
+        self.set(shard, due, key_hash, key, &[]);
+        due
+    }
+
     /// The value of a timer.
     pub fn get<'s>(&mut self, shard: &'s mut Shard, time: i64, key_hash: u64, key: &[u8]) -> Option<&'s [u8]> {
         shard.ordered(self.table).get(self.record(time, key_hash, key))

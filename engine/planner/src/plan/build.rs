@@ -27,6 +27,7 @@ use crate::ids::NodeId;
 use crate::operators::aggregate::{AggregateCall, AggregateFunction};
 use crate::operators::chain::{ChainOperator, FusedChain, Step};
 use crate::operators::unnest::Unnest;
+use crate::operators::window::WindowKind;
 use crate::operators::{Operator, PORT_MAIN, PORT_REJECTED, RowPolicy};
 use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role, Route, SourceSpec};
 use crate::state::Consistency;
@@ -52,7 +53,8 @@ pub(super) struct Builder<'t> {
     pub lengths: LengthPolicy,
     /// The rules for zones and digits, for sinks that take times as another type.
     pub times: TimeRules,
-    next_window: u32,
+    pub next_window: u32,
+    pub top_ns: super::rank::Planned,
     /// Where late rows of the current statement go: set by window aggregations, read by the statement's planner.
     pub late_outputs: Vec<(NodeId, SchemaRef)>,
     /// The current statement, for errors without a place of their own.
@@ -77,6 +79,7 @@ impl<'t> Builder<'t> {
             lengths: LengthPolicy::default(),
             times: TimeRules { zone: Zone::UTC },
             next_window: 0,
+            top_ns: HashMap::new(),
             late_outputs: Vec::new(),
             statement: Span { start: 0, end: 0 },
         }
@@ -143,6 +146,12 @@ impl<'t> Builder<'t> {
         {
             return Ok(stream);
         }
+        if let Some(stream) = super::rank::bounded(self, plan, emission)? {
+            return Ok(stream);
+        }
+        if let Some(session) = super::session_node::as_session(plan) {
+            return super::session_window::assign(self, session, emission);
+        }
         match plan {
             LogicalPlan::TableScan(scan) => {
                 let leaf = scan
@@ -177,15 +186,7 @@ impl<'t> Builder<'t> {
             }
             LogicalPlan::Filter(filter) => {
                 let input = self.build(&filter.input, emission)?;
-                self.check_deterministic(&input, std::iter::once(&filter.predicate))?;
-                if compile::needs_time(&filter.predicate) {
-                    return Err(self.unsupported(
-                        Code::Unsupported,
-                        "a filter over the present time (a temporal filter) can't be run yet",
-                        "compare with a window's bounds, or filter by a column",
-                    ));
-                }
-                Ok(input.filter(&filter.predicate))
+                super::temporal_filter::filter(self, input, &filter.predicate)
             }
             LogicalPlan::SubqueryAlias(alias) => Ok(self.build(&alias.input, emission)?.rename(&alias.schema)),
             LogicalPlan::Union(union) => {
@@ -215,15 +216,9 @@ impl<'t> Builder<'t> {
                 "joins, and subqueries that become joins (IN, EXISTS, scalar), can't be run yet",
                 "write what can be said without a join; joins come next",
             )),
-            LogicalPlan::Window(_) => Err(self.over()),
-            LogicalPlan::Sort(_) | LogicalPlan::Limit(_) => Err(self.unsupported(
-                Code::UnsupportedOrder,
-                "ORDER BY and LIMIT over a stream can't be run yet",
-                "leave them out: a stream has no last row; sort what comes out",
-            )),
-            LogicalPlan::Distinct(_) => {
-                Err(self.unsupported(Code::Unsupported, "DISTINCT ON can't be run yet", "use GROUP BY with first_value"))
-            }
+            LogicalPlan::Window(window) => super::rank::over(self, window, emission),
+            LogicalPlan::Sort(sort) => super::rank::sort(self, sort, emission),
+            LogicalPlan::Limit(limit) => super::rank::limit(self, limit, emission),
             LogicalPlan::RecursiveQuery(_) => {
                 Err(self.unsupported(Code::Unsupported, "WITH RECURSIVE can't be run", "there is no other way yet"))
             }
@@ -238,16 +233,16 @@ impl<'t> Builder<'t> {
         }
     }
 
-    fn over(&self) -> Diagnostic {
+    pub(super) fn over(&self) -> Diagnostic {
         self.unsupported(
             Code::UnsupportedOver,
-            "OVER windows and ROW_NUMBER can't be run yet",
-            "use GROUP BY with a window, max/min, or arg_max for the last row of a key",
+            "an OVER window can only stand in SELECT, QUALIFY and ORDER BY",
+            "compute it in a subquery",
         )
     }
 
     /// Refuses functions whose value differs at each call over rows that may be retracted: the retraction would differ.
-    fn check_deterministic<'e>(&self, input: &Stream, exprs: impl Iterator<Item = &'e Expr>) -> Result<()> {
+    pub(super) fn check_deterministic<'e>(&self, input: &Stream, exprs: impl Iterator<Item = &'e Expr>) -> Result<()> {
         if input.kind == ChangeKind::Append {
             return Ok(());
         }
@@ -475,8 +470,12 @@ impl<'t> Builder<'t> {
         };
         let number = self.next_window;
         self.next_window += 1;
-        let is_cumulative = matches!(node.spec.kind(), crate::operators::window::WindowKind::Cumulate { .. });
-        let id = WindowId { number, is_processing, is_cumulative };
+        let is_cumulative = matches!(node.spec.kind(), WindowKind::Cumulate { .. });
+        let length_us = match node.spec.kind() {
+            WindowKind::Tumble { size } | WindowKind::Hop { size, .. } if (size.months, size.days) == (0, 0) => Some(size.micros),
+            _ => None,
+        };
+        let id = WindowId { number, is_processing, is_cumulative, length_us, session: None };
         let mut roles = input.roles.clone();
         for r in &mut roles {
             // Only the time column that the window went by stays meaningful beside the window's own.
@@ -504,7 +503,7 @@ impl<'t> Builder<'t> {
     }
 
     fn aggregate(&mut self, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
-        let input = self.build(&aggregate.input, &Emission::default())?;
+        let input = super::session_window::aggregate_input(self, aggregate, emission)?;
         if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
             return self.grouping_sets(aggregate, sets, input, emission);
         }
@@ -525,6 +524,9 @@ impl<'t> Builder<'t> {
         let calls = Calls { totals: totals.to_vec(), ..Calls::collect(self, &input, aggregates)? };
         let window = super::window::group_window(self, &input, keys)?;
         match window {
+            Some(window) if window.id.session.is_some() => {
+                super::session_window::aggregate(self, input, keys, &window, calls, schema, emission)
+            }
             Some(window) => super::window::aggregate(self, input, keys, &window, calls, schema, emission),
             None => super::group::aggregate(self, input, keys, calls, schema, emission),
         }
@@ -604,7 +606,7 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    fn collect(builder: &Builder<'_>, input: &Stream, aggregates: &[Expr]) -> Result<Self> {
+    pub(super) fn collect(builder: &Builder<'_>, input: &Stream, aggregates: &[Expr]) -> Result<Self> {
         let mut exprs: Vec<Expr> = Vec::new();
         let mut calls = Vec::new();
         for aggregate in aggregates {

@@ -61,7 +61,7 @@ pub(super) fn needs_time(expr: &Expr) -> bool {
     expr.exists(|e| Ok(time_function(e).is_some())).unwrap_or(false)
 }
 
-fn time_function(expr: &Expr) -> Option<&'static str> {
+pub(super) fn time_function(expr: &Expr) -> Option<&'static str> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let name = call.name().to_ascii_lowercase();
     if name == "current_watermark" {
@@ -71,7 +71,7 @@ fn time_function(expr: &Expr) -> Option<&'static str> {
 }
 
 /// Puts the hidden columns in place of `now()` and the like.
-fn bind_time(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+pub(super) fn bind_time(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     expr.transform_up(|e| match time_function(&e) {
         Some(column) => {
             let wanted = e.get_type(schema)?;

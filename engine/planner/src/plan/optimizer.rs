@@ -70,6 +70,7 @@ pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_col
         Arc::new(EliminateGroupByConstant::new()),
         Arc::new(CommonSubexprEliminate::new()),
     ];
+    let plan = super::rank::distinct_on_as_rank(plan)?;
     if !keeps_columns {
         rules.push(Arc::new(OptimizeProjections::new()));
     }
@@ -183,7 +184,7 @@ fn fits(value: i128, kind: &DataType) -> bool {
 /// The most parts of a condition that is pushed through a projection or into another filter and grows by that.
 const PUSHED_PARTS_MAX: usize = 1000;
 
-/// Pushes filters down, with two exceptions. A filter without columns doesn't go below an aggregation without keys: that has a row even
+/// Pushes filters down, with exceptions. A filter without columns doesn't go below an aggregation without keys: that has a row even
 /// without input, so `WHERE 1 = 0` means something else below. And no filter grows without end: below `SELECT x + x AS x` a condition on
 /// `x` is twice as long.
 #[derive(Debug)]
@@ -208,7 +209,9 @@ impl OptimizerRule for PushDownColumnFilter {
                 return join.push_down(filter);
             }
             let stays = match filter.input.as_ref() {
-                LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty(),
+                LogicalPlan::Aggregate(aggregate) => {
+                    aggregate.group_expr.is_empty() || super::session_window::is_below(aggregate)
+                }
                 LogicalPlan::Projection(projection) => grows(&filter.predicate, projection),
                 LogicalPlan::Filter(below) => {
                     let parts = parts(&filter.predicate, |_| 1) + parts(&below.predicate, |_| 1);

@@ -71,10 +71,7 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     if let Some(name) =
         between(line, "Window Function ", " not found").or_else(|| between(line, "no window function named ", "\n"))
     {
-        return Some(Diagnostic::new(
-            Code::UnsupportedOver,
-            format!("there is no window function `{name}`, and OVER can't be run yet"),
-        ));
+        return Some(Diagnostic::new(Code::UnsupportedOver, format!("there is no window function `{name}`")));
     }
     if let Some(name) = line.strip_prefix("Function ").and_then(|rest| rest.strip_suffix(" not found")) {
         return Some(wrong(format!("there is no function `{}`", name.trim_matches('\''))));
@@ -294,14 +291,20 @@ fn group(line: &str) -> Option<Diagnostic> {
     if lower.contains("within group") {
         return Some(Diagnostic::new(Code::NotGrouped, "WITHIN GROUP does not go with this function".to_owned()));
     }
+    if lower.contains("distinct on expressions must match") {
+        return Some(
+            Diagnostic::new(Code::UnsupportedOrder, "ORDER BY must begin with the keys of DISTINCT ON")
+                .hint("write DISTINCT ON (key) … ORDER BY key, time DESC"),
+        );
+    }
     if lower.contains("qualify clause requires") {
         return Some(
             Diagnostic::new(Code::UnsupportedOver, "QUALIFY chooses rows by an OVER window, and there is none")
-                .hint("OVER windows can't be run yet; use WHERE or HAVING"),
+                .hint("use WHERE or HAVING"),
         );
     }
     if lower.contains("window frame") || lower.starts_with("the window ") || lower.contains("requires exactly one order by") {
-        return Some(Diagnostic::new(Code::UnsupportedOver, "OVER windows can't be run yet".to_owned()));
+        return Some(Diagnostic::new(Code::UnsupportedOver, "the window behind OVER isn't defined, or its frame isn't valid").hint("name a window by WINDOW w AS (…); a frame's offsets are constants, and RANGE with an offset needs one ORDER BY column"));
     }
     None
 }

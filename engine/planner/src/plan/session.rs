@@ -87,6 +87,9 @@ impl Session {
                 state.register_udaf(Arc::new(AggregateUDF::from(PlannedAggregate::new(*function, names))))?;
             }
         }
+        for function in super::rank::window_functions() {
+            state.register_udwf(Arc::new(function))?;
+        }
         Ok(Self {
             // Ours before all others: the one that plans decides.
             expr_planners: own_planners().into_iter().chain(state.expr_planners().iter().cloned()).collect(),

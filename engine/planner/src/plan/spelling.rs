@@ -273,7 +273,8 @@ fn aggregate(name: &str, params: &AggregateFunctionParams, names: Names<'_>) -> 
     out
 }
 
-fn sorted(sort: &Sort, names: Names<'_>) -> String {
+/// A key of ORDER BY.
+pub(super) fn sorted(sort: &Sort, names: Names<'_>) -> String {
     let mut out = spell(&sort.expr, names);
     if !sort.asc {
         out += " DESC";

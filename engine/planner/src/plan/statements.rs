@@ -740,11 +740,11 @@ impl Planner<'_> {
         let emission = Emission::from_clause(&output.emit)?;
         builder.late_outputs.clear();
         let stream = builder.build(&output.plan, &emission)?;
-        let windowed = builder.infos.iter().any(|i| i.kind == "WindowAggregate");
+        let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
         let needs_window = matches!(emission.mode, super::emission::EmissionMode::OnWindowClose)
             || emission.lateness_us > 0
             || (emission.wants_late && builder.late_outputs.is_empty());
-        if needs_window && !reaches_window(&output.plan) {
+        if needs_window && !reaches_window(&output.plan) && !super::rank::heeds(builder, &output.plan, &stream, &emission) {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
                 "this EMIT clause needs an aggregation over a window, and the query has none",
@@ -922,7 +922,7 @@ struct Assembled {
 /// Whether the first stateful node from above is an aggregation over a window.
 fn reaches_window(plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::Aggregate(_) => has_window(plan),
+        LogicalPlan::Aggregate(aggregate) => has_window(plan) || super::session_window::is_below(aggregate),
         LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => {
             plan.inputs().into_iter().any(reaches_window)
         }

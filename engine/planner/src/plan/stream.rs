@@ -35,6 +35,19 @@ pub(super) struct WindowId {
     pub is_processing: bool,
     /// Whether several windows begin at one instant, so that the start alone doesn't name a window.
     pub is_cumulative: bool,
+    /// The length of its windows, if all have the same.
+    pub length_us: Option<i64>,
+    /// Whether its windows are sessions.
+    pub session: Option<Session>,
+}
+
+/// What the bounds of a session hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Session {
+    /// The row's time: the aggregation above finds the sessions.
+    Pending { gap_us: i64 },
+    /// The bounds of a closed session.
+    Assigned,
 }
 
 /// How rows of a stream change.

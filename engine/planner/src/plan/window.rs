@@ -361,7 +361,7 @@ fn exprs_computed(key_names: &[String], arg_names: &[String], keys: &[&Expr], ar
 }
 
 /// Late rows are shown with the columns that the query's input has, under their own names.
-fn late_columns(input: &Stream, exprs: &mut Vec<Expr>, names: &mut Vec<String>) {
+pub(super) fn late_columns(input: &Stream, exprs: &mut Vec<Expr>, names: &mut Vec<String>) {
     for (at, field) in input.schema.fields().iter().enumerate() {
         let is_bound = matches!(input.roles[at], TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_));
         if !is_bound && !names.contains(field.name()) {

@@ -116,7 +116,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 }
 
-/// Plans the table functions TUMBLE, HOP and CUMULATE.
+/// Plans the table functions TUMBLE, HOP, CUMULATE and SESSION.
 #[derive(Debug)]
 pub(super) struct WindowTvfPlanner {
     /// On whose clock windows over a TIMESTAMP_LTZ begin.
@@ -133,6 +133,10 @@ impl RelationPlanner for WindowTvfPlanner {
         let time = time_column(&input, &call).map_err(external)?;
         let time_name = time.name.clone();
         let (input, time) = with_free_names(input, time)?;
+        if let CallKind::Session { gap } = call.kind {
+            let plan = super::session_node::SessionTvf::plan(input, time, gap.micros, &call, context)?;
+            return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, call.alias.clone()))));
+        }
         let kind = input.schema().field_from_column(&time)?.data_type().clone();
         // A TIMESTAMP is on a clock already.
         let zone = if matches!(kind, DataType::Timestamp(_, Some(_))) { self.zone } else { Zone::UTC };
@@ -230,11 +234,7 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
         CallKind::Tumble { size } => WindowKind::Tumble { size: interval(size) },
         CallKind::Hop { slide, size } => WindowKind::Hop { slide: interval(slide), size: interval(size) },
         CallKind::Cumulate { step, size } => WindowKind::Cumulate { step: interval(step), size: interval(size) },
-        CallKind::Session { .. } => {
-            return Err(Diagnostic::new(Code::UnsupportedSession, "session windows can't be run yet")
-                .at(call.span)
-                .hint("TUMBLE, HOP and CUMULATE can"));
-        }
+        CallKind::Session { .. } => return Err(Diagnostic::new(Code::Internal, "sessions lie on no grid")),
     };
     let mut offset = interval(call.offset);
     let clock = match zone {

@@ -9,9 +9,9 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident, ObjectName,
-    ObjectNamePart, OrderByKind, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableFunctionArgs, Value, VisitMut,
-    VisitorMut,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArgumentList, FunctionArguments, GroupByExpr,
+    Ident, ObjectName, ObjectNamePart, OrderByKind, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
+    TableFunctionArgs, Value, VisitMut, VisitorMut,
 };
 
 use super::tokens::{span_of, span_of_node};
@@ -351,11 +351,16 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
             .hint("compute the time as a column of the table (name AS expression) and declare WATERMARK FOR it"));
     }
     let args = [data, call("DESCRIPTOR", span, time)].into_iter().chain(lengths.iter().cloned());
+    let keys = (window.name == "SESSION").then(|| FunctionArg::Named {
+        name: Ident::with_span(span, "PARTITION_KEYS"),
+        arg: FunctionArgExpr::Expr(window.column(window::KEYS_OF_GROUP_BY)),
+        operator: FunctionArgOperator::RightArrow,
+    });
     from.relation = TableFactor::Table {
         name: ObjectName::from(vec![window.ident.clone()]),
         alias,
         args: Some(TableFunctionArgs {
-            args: args.map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect(),
+            args: args.map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).chain(keys).collect(),
             settings: None,
         }),
         with_hints: Vec::new(),

@@ -3,7 +3,8 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Distinct, Expr, GroupByExpr, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor, visit_expressions,
+    Expr, Function, FunctionArgumentClause, FunctionArguments, GroupByExpr, Query, Select, SelectFlavor, SelectItem, SetExpr,
+    TableFactor, visit_expressions,
 };
 
 use super::tokens::span_of_node;
@@ -12,10 +13,6 @@ use crate::error::{Code, Diagnostic, Span};
 /// What of `query` itself, not of its subqueries, would have no effect.
 pub(super) fn check(query: &Query, errors: &mut Vec<Diagnostic>) {
     let place = span_of_node(query);
-    if query.fetch.is_some() {
-        let refusal = Diagnostic::new(Code::UnsupportedOrder, "FETCH FIRST over a stream can't be run yet");
-        errors.push(refusal.at(place).hint("leave it out: a stream has no last row; sort what comes out"));
-    }
     let mut refuse = |what: &str, hint: &str| errors.push(refusal(what, hint, place));
     if !query.locks.is_empty() {
         refuse("FOR UPDATE and FOR SHARE lock nothing: a stream's rows are not changed in place", "leave the clause out");
@@ -55,11 +52,6 @@ fn body(set: &SetExpr, place: Option<Span>, errors: &mut Vec<Diagnostic>) {
 fn select(select: &Select, errors: &mut Vec<Diagnostic>) {
     let place = span_of_node(select);
     let clauses: &[(bool, &str, &str)] = &[
-        (
-            matches!(select.distinct, Some(Distinct::On(_))),
-            "DISTINCT ON can't be run yet",
-            "use GROUP BY with arg_min or arg_max for the other columns",
-        ),
         (!select.connect_by.is_empty(), "CONNECT BY can't be run", "there is no other way yet"),
         (
             select.into.is_some(),
@@ -74,11 +66,7 @@ fn select(select: &Select, errors: &mut Vec<Diagnostic>) {
         (!select.sort_by.is_empty(), "SORT BY can't be run: a stream has no order of its own", "leave the clause out"),
         (!select.lateral_views.is_empty(), "LATERAL VIEW can't be run", "write CROSS JOIN UNNEST(t.list) AS u (element)"),
         (select.prewhere.is_some(), "PREWHERE can't be run", "write WHERE: filters are brought to the source all the same"),
-        (
-            select.top.is_some(),
-            "TOP can't be run yet",
-            "rows of a stream have no first ones; group by a window with max or arg_max",
-        ),
+        (select.top.is_some(), "TOP can't be run", "write LIMIT at the end of the query"),
         (select.select_modifiers.is_some(), "words of MySQL behind SELECT have no effect", "leave them out"),
         (select.value_table_mode.is_some(), "SELECT AS VALUE and AS STRUCT can't be run", "write ROW(…) AS name"),
         (
@@ -120,7 +108,7 @@ fn has_modifiers(group_by: &GroupByExpr) -> bool {
     }
 }
 
-/// Whether some function of the SELECT list has OVER: that is refused for itself.
+/// Whether some function of the SELECT list has OVER.
 fn has_over(select: &Select) -> bool {
     let mut found = false;
     let _: ControlFlow<()> = visit_expressions(&select.projection, |expr: &Expr| {
@@ -178,6 +166,12 @@ fn relation(relation: &TableFactor, errors: &mut Vec<Diagnostic>) {
 
 /// What of one expression, not of the parts of it, has no meaning here.
 pub(super) fn check_expr(expr: &Expr, errors: &mut Vec<Diagnostic>) {
+    if let Expr::Function(function @ Function { over: Some(_), args: FunctionArguments::List(list), .. }) = expr
+        && (!function.within_group.is_empty() || list.clauses.iter().any(|it| matches!(it, FunctionArgumentClause::OrderBy(_))))
+    {
+        let refusal = Diagnostic::new(Code::UnsupportedOver, "a function before OVER takes its rows in the window's order");
+        errors.push(refusal.at(span_of_node(expr)).hint("move ORDER BY into OVER (…)"));
+    }
     let found = match expr {
         Expr::Collate { .. } => ("COLLATE can't be run: strings compare as bytes", "compare lower(…) or upper(…) instead"),
         Expr::OuterJoin(_) => ("(+) of Oracle can't be run", "joins come next"),

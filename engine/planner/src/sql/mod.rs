@@ -14,6 +14,7 @@ pub mod ast;
 pub(crate) mod balance;
 mod dialect;
 mod emit;
+mod fetch;
 mod group_window;
 mod grouping;
 mod hints;

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, Query, Visit, VisitMut, VisitorMut};
 
 use super::ast::{ColumnKind, Statement, StatementKind};
-use super::{balance, group_window, grouping, hints, ignored, interval, number, spelling, unique_names, unnest};
+use super::{balance, fetch, group_window, grouping, hints, ignored, interval, number, spelling, unique_names, unnest};
 use crate::error::Diagnostic;
 
 /// Rewrites every query and expression of `statement`. All errors found come back; the statement is only good without.
@@ -81,6 +81,7 @@ impl VisitorMut for Rewriter<'_> {
         if let Err(error) = unnest::rewrite(query) {
             self.errors.push(error);
         }
+        self.errors.extend(fetch::rewrite(query).err());
         grouping::rewrite(query);
         if let Err(error) = group_window::rewrite(query) {
             self.errors.push(error);

@@ -206,7 +206,11 @@ fn each_spelling_of_a_window_is_one_call() {
         assert_eq!(call.offset, seconds(offset), "{text}");
         assert_eq!(call.input.to_string(), input, "{text}");
         assert_eq!(call.time_column.map(|c| c.to_string()).unwrap_or_default(), time, "{text}");
-        assert_eq!(call.partition_keys.len(), if text.contains("PARTITION") { 2 } else { 0 }, "{text}");
+        assert_eq!(
+            call.partition_keys.len(),
+            if text.contains("PARTITION") { 2 } else { usize::from(text.contains("BY SESSION")) },
+            "{text}"
+        );
     }
 }
 
@@ -216,7 +220,7 @@ fn old_group_windows_become_table_functions() {
         (
             "SELECT B.bidder, count(*) AS n, TUMBLE_START(B.ts, INTERVAL '10' SECOND) AS s, TUMBLE_END(B.ts, INTERVAL '10' SECOND) FROM bid B \
              GROUP BY B.bidder, TUMBLE(B.ts, INTERVAL '10' SECOND) HAVING TUMBLE_END(B.ts, INTERVAL '10' SECOND) > x",
-            "SELECT B.bidder, count(*) AS n, window_start AS s, window_end FROM TUMBLE(bid, DESCRIPTOR(B.ts), INTERVAL '10 seconds') B \
+            "SELECT B.bidder, count(*) AS n, window_start AS s, window_end FROM TUMBLE(bid, DESCRIPTOR(B.ts), INTERVAL '10 seconds', PARTITION_KEYS => __group_by) B \
              GROUP BY B.bidder, window_start, window_end HAVING window_end > x",
         ),
         (

@@ -60,6 +60,9 @@ pub struct WindowCall {
 /// The columns that a window table function adds behind its input's, in this order.
 pub const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 
+/// The only partition key of a call that was `GROUP BY SESSION(…)`: it stands for the other group keys.
+pub(crate) const KEYS_OF_GROUP_BY: &str = "__group_by";
+
 /// The name of a window function, in capitals, if it is one.
 fn window_name(name: &ObjectName) -> Option<&'static str> {
     let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return None };

@@ -44,7 +44,9 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
     let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
     let nodes_before = builder.graph.nodes.len();
-    let right = builder.build(&join.right, &Emission::default())?;
+    let versions =
+        if join.kind == Kind::Temporal && !is_processing { crate::plan::rank::versions(builder, &join.right)? } else { None };
+    let right = versions.map_or_else(|| builder.build(&join.right, &Emission::default()), Ok)?;
     let mut sides = Sides::new(builder, [left, right], Some(&join.condition))?;
     sides.find_keys();
     if (is_processing || join.kind == Kind::Broadcast)

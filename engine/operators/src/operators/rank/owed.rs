@@ -1,0 +1,31 @@
+//! Deletes that came before their rows: inside an epoch changes have no order.
+
+use foldhash::HashMap;
+
+use crate::error::Result;
+use crate::operators::RowAccounts;
+use crate::state::Consistency;
+
+/// The rows that were deleted in this epoch more often than they were there.
+#[derive(Debug, Default)]
+pub(crate) struct Owed(HashMap<Vec<u8>, i64>);
+
+impl Owed {
+    /// How often a row is there after a change by `weight`, if it was there `count` times.
+    pub(crate) fn change(&mut self, row: &[u8], count: u64, weight: i64) -> u64 {
+        let owed = if self.0.is_empty() { 0 } else { self.0.remove(row).unwrap_or(0) };
+        let sum = weight.saturating_add_unsigned(count).saturating_add(owed);
+        if sum < 0 {
+            self.0.insert(row.to_vec(), sum);
+        }
+        sum.max(0) as u64
+    }
+
+    /// At the end of an epoch: the rows that are still owed were never there.
+    pub(crate) fn settle(&mut self, consistency: Consistency, accounts: &mut RowAccounts) -> Result<()> {
+        match std::mem::take(&mut self.0).values().map(|owed| owed.unsigned_abs()).sum() {
+            0 => Ok(()),
+            missing => consistency.missing_row(accounts, missing),
+        }
+    }
+}

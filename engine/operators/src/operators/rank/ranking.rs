@@ -1,0 +1,232 @@
+//! The best rows of one partition, and their record.
+//!
+//! ```text
+//! record: flags u8 ‖ entries, the worst first
+//! entry:  order length ‖ row length ‖ count (varints) ‖ order ‖ row
+//! ```
+//! The worst row stands first because most new rows are only compared with it.
+
+use std::cmp::Ordering;
+
+use super::{damaged, take_count};
+use crate::error::{Code, Diagnostic, Result};
+use crate::state::push_varint;
+
+/// The greatest rank that a Top-N may ask for: the rows up to it are one record.
+pub const RANKS_MAX: u64 = 100_000;
+/// The most bytes of that record.
+const RECORD_BYTES_MAX: usize = 1 << 30;
+
+/// A row that sorts behind the worst has no rank.
+const IS_FULL: u8 = 1;
+/// Rows without a rank may be in the reserve.
+const HAS_RESERVE: u8 = 2;
+
+/// How rows are numbered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RankFunction {
+    /// 1, 2, 3, 4.
+    RowNumber,
+    /// 1, 2, 2, 4.
+    Rank,
+    /// 1, 2, 2, 3.
+    DenseRank,
+}
+
+/// The ranks that are wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Ranks {
+    /// How rows are numbered.
+    pub function: RankFunction,
+    /// The first, from 1.
+    pub from: u64,
+    /// The last.
+    pub to: u64,
+    /// Whether the rank is a column of the result, behind the input's.
+    pub are_shown: bool,
+}
+
+/// Which of two rows comes first if `ORDER BY` doesn't say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ties {
+    /// Their bytes decide, so the result doesn't depend on arrival.
+    ByRow,
+    /// The one that arrived last. Only for append-only input.
+    Newest,
+    /// The one that arrived first. Only for append-only input.
+    Oldest,
+}
+
+/// How a row stands in the result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Shown {
+    /// The rank of its first copy; 0 if ranks aren't shown.
+    pub(super) rank: u64,
+    pub(super) copies: u64,
+}
+
+/// A row of a [`Ranking`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    /// Where order and row begin in the ranking's bytes, and where the row ends.
+    at: [usize; 3],
+    pub(super) count: u64,
+    /// Its place in the batch, if it has just arrived.
+    pub(super) arrived: Option<u32>,
+    pub(super) before: Shown,
+    pub(super) now: Shown,
+}
+
+/// Numbers rows in their order.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counter {
+    rows: u64,
+    rank: u64,
+    last: Option<Entry>,
+}
+
+impl Counter {
+    fn next_rank(&self, function: RankFunction, is_peer: bool) -> u64 {
+        match function {
+            RankFunction::Rank | RankFunction::DenseRank if is_peer => self.rank,
+            RankFunction::DenseRank => self.rank + 1,
+            _ => self.rows.saturating_add(1),
+        }
+    }
+}
+
+/// The rows of a partition while they are changed.
+#[derive(Debug)]
+pub(super) struct Ranking {
+    ranks: Ranks,
+    bytes: Vec<u8>,
+    /// The best first.
+    pub(super) entries: Vec<Entry>,
+    pub(super) has_reserve: bool,
+}
+
+impl Ranking {
+    pub(super) fn new(ranks: Ranks) -> Self {
+        Self { ranks, bytes: Vec::new(), entries: Vec::new(), has_reserve: false }
+    }
+
+    /// The order behind which no row enters a record.
+    pub(super) fn threshold(record: &[u8]) -> Result<Option<&[u8]>> {
+        if record.first().is_none_or(|flags| flags & IS_FULL == 0) {
+            return Ok(None);
+        }
+        let [order, row, _] = entry_at(record, 1)?.at;
+        Ok(Some(&record[order..row]))
+    }
+
+    /// Reads a record, which is empty for a new partition.
+    pub(super) fn load(&mut self, record: &[u8]) -> Result<()> {
+        self.bytes.clear();
+        self.bytes.extend_from_slice(record);
+        self.entries.clear();
+        self.has_reserve = record.first().is_some_and(|flags| flags & HAS_RESERVE != 0);
+        let mut at = 1;
+        while at < record.len() {
+            let entry = entry_at(record, at)?;
+            at = entry.at[2];
+            self.entries.push(entry);
+        }
+        self.entries.reverse();
+        self.rank();
+        for entry in &mut self.entries {
+            entry.before = std::mem::take(&mut entry.now);
+        }
+        Ok(())
+    }
+
+    /// An entry for a row that is not in the record. The caller puts it in its place.
+    pub(super) fn entry(&mut self, order: &[u8], row: &[u8], count: u64) -> Entry {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(order);
+        self.bytes.extend_from_slice(row);
+        let at = [start, start + order.len(), self.bytes.len()];
+        Entry { at, count, arrived: None, before: Shown::default(), now: Shown::default() }
+    }
+
+    pub(super) fn order(&self, entry: &Entry) -> &[u8] {
+        &self.bytes[entry.at[0]..entry.at[1]]
+    }
+
+    pub(super) fn row(&self, entry: &Entry) -> &[u8] {
+        &self.bytes[entry.at[1]..entry.at[2]]
+    }
+
+    /// How an entry sorts against a row that arrived after it.
+    pub(super) fn compare(&self, entry: &Entry, order: &[u8], row: &[u8], ties: Ties) -> Ordering {
+        self.order(entry).cmp(order).then_with(|| match ties {
+            Ties::ByRow => self.row(entry).cmp(row),
+            Ties::Newest => Ordering::Greater,
+            Ties::Oldest => Ordering::Less,
+        })
+    }
+
+    /// Numbers the entries; how many are not beyond the last rank.
+    pub(super) fn rank(&mut self) -> (usize, Counter) {
+        let mut counter = Counter::default();
+        let count = (0..self.entries.len()).take_while(|at| self.rank_next(*at, &mut counter)).count();
+        (count, counter)
+    }
+
+    /// Numbers the entry that follows those counted; `false` if it is beyond the last rank.
+    pub(super) fn rank_next(&mut self, at: usize, counter: &mut Counter) -> bool {
+        let (entry, Ranks { function, from, to, are_shown }) = (self.entries[at], self.ranks);
+        if entry.count == 0 {
+            return true;
+        }
+        let has_peers = function != RankFunction::RowNumber;
+        let rank =
+            counter.next_rank(function, has_peers && counter.last.is_some_and(|last| self.order(&last) == self.order(&entry)));
+        if rank > to {
+            return false;
+        }
+        *counter = Counter { rows: counter.rows.saturating_add(entry.count), rank, last: Some(entry) };
+        let first = rank.max(from);
+        let copies =
+            if has_peers { entry.count * u64::from(rank >= from) } else { (counter.rows.min(to) + 1).saturating_sub(first) };
+        self.entries[at].now = Shown { rank: if are_shown && copies > 0 { first } else { 0 }, copies };
+        true
+    }
+
+    /// Whether a row that sorts behind the counted ones, or with the last of them, can have a rank.
+    pub(super) fn has_room(&self, counter: &Counter) -> bool {
+        counter.next_rank(self.ranks.function, true) <= self.ranks.to
+    }
+
+    /// The record of the first `count` entries; empty without rows.
+    pub(super) fn write(&self, count: usize, counter: &Counter, record: &mut Vec<u8>) -> Result<()> {
+        record.clear();
+        if counter.rows == 0 {
+            return Ok(());
+        }
+        let is_full = counter.next_rank(self.ranks.function, false) > self.ranks.to;
+        record.push(u8::from(is_full) * IS_FULL + u8::from(self.has_reserve) * HAS_RESERVE);
+        for entry in self.entries[..count].iter().rev().filter(|entry| entry.count > 0) {
+            let [order, row, end] = entry.at;
+            if record.len() + (end - order) > RECORD_BYTES_MAX {
+                return Err(Diagnostic::new(Code::MemoryExceeded, "the best rows of one partition take more than 1 GiB")
+                    .hint("ask for fewer ranks or columns, or order by more columns so that fewer rows tie"));
+            }
+            push_varint(record, (row - order) as u64);
+            push_varint(record, (end - row) as u64);
+            push_varint(record, entry.count);
+            record.extend_from_slice(&self.bytes[order..end]);
+        }
+        Ok(())
+    }
+}
+
+fn entry_at(record: &[u8], at: usize) -> Result<Entry> {
+    let mut rest = &record[at..];
+    let (order, row, count) = (take_count(&mut rest)? as usize, take_count(&mut rest)? as usize, take_count(&mut rest)?);
+    if order.saturating_add(row) > rest.len() {
+        return Err(damaged());
+    }
+    let start = record.len() - rest.len();
+    let at = [start, start + order, start + order + row];
+    Ok(Entry { at, count, arrived: None, before: Shown::default(), now: Shown::default() })
+}

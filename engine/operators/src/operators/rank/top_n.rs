@@ -1,0 +1,389 @@
+//! The best rows of each partition.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use tiderace_storage::{RecordRef, Shard, TableId};
+
+use super::counted::CountedRows;
+use super::gathered::Gathered;
+use super::owed::Owed;
+use super::partitions::Partitions;
+use super::ranking::{Counter, Entry, Ranking, Shown};
+use super::{Clock, Partitioning, RankFunction, Ranks, Ties, batch_of, take_delta, take_rows};
+use crate::batch::{DeltaBatch, Weights};
+use crate::error::Result;
+use crate::ids::NodeId;
+use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
+use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+
+/// A Top-N as the planner sees it.
+#[derive(Clone, Debug)]
+pub struct TopNPlan {
+    /// Partitions and their order.
+    pub by: Partitioning,
+    /// The ranks that are wanted; the last is from 1 to [`RANKS_MAX`](super::RANKS_MAX).
+    pub ranks: Ranks,
+    /// The order of rows that tie.
+    pub ties: Ties,
+    /// No row is ever retracted.
+    pub append_only: bool,
+    /// A key that is a window's bound: a partition is emitted once, when that is complete, and then forgotten. For append-only input.
+    pub window: Option<Clock>,
+    /// What a delete of an unknown row does.
+    pub consistency: Consistency,
+}
+
+impl Ranks {
+    /// The columns of the result.
+    #[must_use]
+    pub fn output_schema(&self, input: &Schema) -> SchemaRef {
+        let rank = self.are_shown.then(|| Arc::new(Field::new("__rank", DataType::Int64, false)));
+        Arc::new(Schema::new(input.fields().iter().cloned().chain(rank).collect::<Vec<_>>()))
+    }
+}
+
+/// The operator of Top-N, deduplication and `ORDER BY … LIMIT`. It emits the rows that enter or leave the wanted ranks, and, if ranks are
+/// shown, those that move.
+///
+/// State: one record for each partition, with its rows up to the last rank. Over changing input the other rows are kept in order as the
+/// *reserve*, from which deleted rows are replaced.
+pub struct TopN {
+    plan: TopNPlan,
+    schema: SchemaRef,
+    format: RowFormat,
+    tables: Tables,
+    best: TableId,
+    reserve: TableId,
+    closing: Timers,
+    gathered: Gathered,
+    owed: Owed,
+    work: Work,
+    // One batch's scratch.
+    partitions: Partitions,
+    found: Vec<Option<RecordRef>>,
+    /// The rows that may get a rank, partition after partition, and where each partition ends.
+    candidates: Vec<u32>,
+    ends: Vec<u32>,
+    encoded: Rows,
+    changes: Changes,
+    // One partition's scratch.
+    ranking: Ranking,
+    reserved: CountedRows,
+    sorted: Vec<u32>,
+    stored: Vec<Entry>,
+    record: Vec<u8>,
+}
+
+/// How far the gathered rows have come.
+#[derive(Default)]
+enum Work {
+    #[default]
+    None,
+    /// Their records are being loaded.
+    Grouped(DeltaBatch),
+    /// The candidates, and the next partition.
+    Chosen(DeltaBatch, usize),
+}
+
+/// Changes of the result. Rows that have just arrived are taken from their batch, others are decoded.
+#[derive(Default)]
+struct Changes {
+    arrived: Vec<u32>,
+    stored: Rows,
+    /// Of the arrived and of the stored rows.
+    weights: [Vec<i64>; 2],
+    ranks: [Vec<i64>; 2],
+}
+
+impl Changes {
+    fn push(&mut self, ranking: &Ranking, entry: &Entry, shown: Shown, sign: i64, ranks: Ranks) {
+        let differ = ranks.are_shown && ranks.function == RankFunction::RowNumber;
+        let (rows, weight) = if differ { (shown.copies, 1) } else { (shown.copies.min(1), shown.copies as i64) };
+        let side = usize::from(entry.arrived.is_none());
+        for copy in 0..rows {
+            match entry.arrived {
+                Some(row) => self.arrived.push(row),
+                None => self.stored.push(ranking.row(entry)),
+            }
+            self.weights[side].push(sign * weight);
+            self.ranks[side].push((shown.rank + copy) as i64);
+        }
+    }
+
+    fn fill_a_slice(&self) -> bool {
+        self.stored.len() >= SLICE_ROWS || self.stored.byte_len() >= SLICE_BYTES
+    }
+}
+
+impl TopN {
+    /// The operator of one core. Refuses keys and orders of types that can't be compared.
+    pub fn new(plan: &TopNPlan, node: NodeId) -> Result<Self> {
+        let mut tables = Tables::of(node);
+        Ok(Self {
+            plan: plan.clone(),
+            schema: plan.ranks.output_schema(&plan.by.input),
+            format: RowFormat::new(&plan.by.input)?,
+            best: tables.point("best rows", 1, 0),
+            reserve: tables.ordered("reserve", 1),
+            closing: tables.timers("closing", 1),
+            tables,
+            gathered: Gathered::default(),
+            owed: Owed::default(),
+            work: Work::None,
+            partitions: Partitions::new(&plan.by)?,
+            found: Vec::new(),
+            candidates: Vec::new(),
+            ends: Vec::new(),
+            encoded: Rows::default(),
+            changes: Changes::default(),
+            ranking: Ranking::new(plan.ranks),
+            reserved: CountedRows::default(),
+            sorted: Vec::new(),
+            stored: Vec::new(),
+            record: Vec::new(),
+        })
+    }
+
+    /// Ranks the gathered rows, if they are at least `rows`.
+    fn advance(&mut self, rows: usize, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        loop {
+            match std::mem::take(&mut self.work) {
+                Work::None => {
+                    let Some(batch) = self.gathered.take(rows)? else { return Ok(Progress::Done) };
+                    self.partitions.group(&batch.rows)?;
+                    self.work = Work::Grouped(batch);
+                }
+                Work::Grouped(batch) => {
+                    if !cx.fetch(self.best, 0, &self.partitions.keys.as_batch()) {
+                        self.work = Work::Grouped(batch);
+                        return Ok(Progress::Waiting);
+                    }
+                    self.choose(cx.shard)?;
+                    let chosen = take_delta(&batch, &self.candidates)?;
+                    self.format.encode(&chosen.rows, &mut self.encoded)?;
+                    self.work = Work::Chosen(chosen, 0);
+                }
+                Work::Chosen(chosen, mut next) => {
+                    while next < self.ends.len() && !self.changes.fill_a_slice() {
+                        self.update(next, &chosen, cx.shard)?;
+                        next += 1;
+                    }
+                    self.emit(Some(&chosen), out)?;
+                    if next < self.ends.len() {
+                        self.work = Work::Chosen(chosen, next);
+                        return Ok(Progress::More);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Finds the candidates. Over append-only input most rows lose by their order alone, and are never encoded.
+    fn choose(&mut self, shard: &mut Shard) -> Result<()> {
+        let (table, partitions) = (shard.point(self.best, 0), &self.partitions);
+        self.found.clear();
+        table.find(&partitions.keys.as_batch(), &mut self.found);
+        self.candidates.clear();
+        self.ends.clear();
+        let wanted = self.plan.ranks.to as usize;
+        for (partition, found) in self.found.iter().enumerate() {
+            let threshold = match found {
+                Some(record) if self.plan.append_only => Ranking::threshold(table.value(*record))?,
+                _ => None,
+            };
+            let rows = &mut self.sorted;
+            rows.clear();
+            rows.extend(
+                partitions.rows(partition).iter().filter(|row| threshold.is_none_or(|last| partitions.order(**row) <= last)),
+            );
+            if self.plan.append_only && rows.len() > wanted && self.plan.ranks.function != RankFunction::DenseRank {
+                let last = partitions.order(*rows.select_nth_unstable_by_key(wanted - 1, |row| partitions.order(*row)).1);
+                rows.retain(|row| partitions.order(*row) <= last);
+            }
+            self.candidates.extend_from_slice(rows);
+            self.ends.push(self.candidates.len() as u32);
+        }
+        Ok(())
+    }
+
+    /// Brings the candidates of a partition into its record.
+    fn update(&mut self, partition: usize, chosen: &DeltaBatch, shard: &mut Shard) -> Result<()> {
+        let candidates = partition.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[partition];
+        if candidates.is_empty() {
+            return Ok(());
+        }
+        let (hash, key) = self.partitions.key(partition);
+        // Records move when others are written, so only their existence is still known.
+        let record = if self.found[partition].is_some() { shard.point(self.best, 0).get(hash, key) } else { None };
+        self.ranking.load(record.unwrap_or_default())?;
+        if let (Some(window), None) = (&self.plan.window, self.found[partition]) {
+            self.closing.set(shard, window.times(&chosen.rows)?[candidates.start as usize], hash, key, &[]);
+        }
+        if !self.plan.append_only {
+            self.reserved.turn_to(hash, key);
+        }
+        self.sorted.clear();
+        self.sorted.extend(candidates);
+        self.merge(&chosen.weights, shard)?;
+        let (mut count, mut counter) = self.ranking.rank();
+        if !self.plan.append_only {
+            count = self.balance(count, &mut counter, shard)?;
+        }
+        self.ranking.write(count, &counter, &mut self.record)?;
+        let (hash, key) = self.partitions.key(partition);
+        if self.record.is_empty() {
+            shard.point(self.best, 0).remove(hash, key);
+        } else {
+            shard.point(self.best, 0).put(hash, key, &self.record);
+        }
+        if self.plan.window.is_none() {
+            for entry in self.ranking.entries.iter().filter(|entry| entry.before != entry.now) {
+                self.changes.push(&self.ranking, entry, entry.before, -1, self.plan.ranks);
+                self.changes.push(&self.ranking, entry, entry.now, 1, self.plan.ranks);
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges the candidates in `sorted` with the ranking. Those behind it change the reserve, if there is one.
+    fn merge(&mut self, weights: &Weights, shard: &mut Shard) -> Result<()> {
+        let Self { ranking, stored, partitions, candidates, encoded, .. } = self;
+        let ties = self.plan.ties;
+        let arrival = |at: u32| candidates[at as usize];
+        let (order_of, row_of) = (|at: u32| partitions.order(arrival(at)), |at: u32| encoded.row(at as usize));
+        let compare = |a: &u32, b: &u32| {
+            order_of(*a).cmp(order_of(*b)).then_with(|| match ties {
+                Ties::ByRow => row_of(*a).cmp(row_of(*b)),
+                Ties::Newest => arrival(*b).cmp(&arrival(*a)),
+                Ties::Oldest => arrival(*a).cmp(&arrival(*b)),
+            })
+        };
+        self.sorted.sort_unstable_by(compare);
+        std::mem::swap(stored, &mut ranking.entries);
+        ranking.entries.clear();
+        let mut stored = stored.iter().copied().peekable();
+        for same in self.sorted.chunk_by(|a, b| compare(a, b).is_eq()) {
+            let (order, row) = (order_of(same[0]), row_of(same[0]));
+            let weight = same.iter().fold(0_i64, |sum, at| sum.saturating_add(weights.get(*at as usize)));
+            if weight == 0 {
+                continue;
+            }
+            while let Some(better) = stored.next_if(|entry| ranking.compare(entry, order, row, ties).is_lt()) {
+                ranking.entries.push(better);
+            }
+            if let Some(mut known) = stored.next_if(|entry| ranking.compare(entry, order, row, ties).is_eq()) {
+                known.count = self.owed.change(row, known.count, weight);
+                ranking.entries.push(known);
+            } else if ranking.has_reserve && stored.peek().is_none() {
+                let table = shard.ordered(self.reserve);
+                let count = self.owed.change(row, self.reserved.count(table, order, row)?, weight);
+                self.reserved.set(table, order, row, count);
+            } else {
+                let mut entry = ranking.entry(order, row, self.owed.change(row, 0, weight));
+                entry.arrived = Some(same[0]);
+                ranking.entries.push(entry);
+            }
+        }
+        ranking.entries.extend(stored);
+        Ok(())
+    }
+
+    /// Moves the entries behind the first `count` to the reserve, or fills free ranks from it; how many entries have a rank then.
+    fn balance(&mut self, mut count: usize, counter: &mut Counter, shard: &mut Shard) -> Result<usize> {
+        let (table, ranking) = (shard.ordered(self.reserve), &mut self.ranking);
+        if count < ranking.entries.len() {
+            for entry in ranking.entries[count..].iter().filter(|entry| entry.count > 0) {
+                self.reserved.set(table, ranking.order(entry), ranking.row(entry), entry.count);
+            }
+            ranking.has_reserve = true;
+            return Ok(count);
+        }
+        while ranking.has_reserve && ranking.has_room(counter) {
+            let Some(first) = table.prefix(self.reserved.prefix()).next() else {
+                ranking.has_reserve = false;
+                break;
+            };
+            let first = self.reserved.read(first)?;
+            let entry = ranking.entry(first.order, first.row, first.count);
+            ranking.entries.push(entry);
+            if !ranking.rank_next(count, counter) {
+                break;
+            }
+            self.reserved.set(table, ranking.order(&entry), ranking.row(&entry), 0);
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    fn emit(&mut self, chosen: Option<&DeltaBatch>, out: &mut Output) -> Result<()> {
+        let changes = &mut self.changes;
+        for side in [1, 0] {
+            let (weights, ranks) = (std::mem::take(&mut changes.weights[side]), std::mem::take(&mut changes.ranks[side]));
+            let mut columns = match chosen {
+                _ if weights.is_empty() => continue,
+                Some(chosen) if side == 0 => take_rows(&chosen.rows, &changes.arrived)?.columns().to_vec(),
+                _ => self.format.decode_columns(changes.stored.iter())?,
+            };
+            columns.extend(self.plan.ranks.are_shown.then(|| Arc::new(Int64Array::from(ranks)) as ArrayRef));
+            out.emit(PORT_MAIN, DeltaBatch::new(batch_of(&self.schema, columns, weights.len())?, Weights::from_vec(weights)));
+        }
+        changes.arrived.clear();
+        changes.stored.clear();
+        Ok(())
+    }
+
+    /// Emits and forgets the next partitions whose window is complete.
+    fn close(&mut self, complete: i64, shard: &mut Shard, out: &mut Output) -> Result<Progress> {
+        let mut due = Due::default();
+        let more = self.closing.take_due(shard, complete, SLICE_ROWS.div_ceil(self.plan.ranks.to as usize), &mut due);
+        let table = shard.point(self.best, 0);
+        for (at, hash) in due.keys.hashes.iter().enumerate() {
+            self.ranking.load(table.get(*hash, due.keys.key(at)).unwrap_or_default())?;
+            table.remove(*hash, due.keys.key(at));
+            for entry in &self.ranking.entries {
+                self.changes.push(&self.ranking, entry, entry.before, 1, self.plan.ranks);
+            }
+        }
+        self.emit(None, out)?;
+        Ok(if more { Progress::More } else { Progress::Done })
+    }
+}
+
+impl Operator for TopN {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
+    fn waits_for_time(&self) -> bool {
+        self.plan.window.is_some_and(|window| !window.is_processing)
+    }
+
+    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        self.gathered.push(match &self.plan.window {
+            Some(window) => window.in_time(batch, cx, out)?,
+            None => batch,
+        });
+        Ok(())
+    }
+
+    fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if rest.num_rows() > 0 {
+            self.on_delta(port, rest.take(), cx, out)?;
+        }
+        self.advance(SLICE_ROWS, cx, out)
+    }
+
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let progress = self.advance(0, cx, out)?;
+        if progress != Progress::Done {
+            return Ok(progress);
+        }
+        self.owed.settle(self.plan.consistency, cx.rows)?;
+        match self.plan.window {
+            Some(window) => self.close(window.complete_at(mark), cx.shard, out),
+            None => Ok(Progress::Done),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Emits and forgets the sessions whose time has come.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, TimestampMicrosecondArray};
+use tiderace_storage::Shard;
+
+use super::SessionWindows;
+use super::list::Session;
+use crate::batch::{DeltaBatch, Weights};
+use crate::error::Result;
+use crate::key::Keys;
+use crate::operators::rank::slots::{overflow, push_part};
+use crate::operators::rank::{batch_of, take_rows};
+use crate::operators::window::WINDOW_TIME_BEFORE_END_US;
+use crate::operators::{OpCx, Output, PORT_MAIN, Progress, SLICE_BYTES, SLICE_ROWS};
+use crate::state::{Due, Rows, time_bytes, time_of};
+
+/// The sessions of some keys whose timers have fired. It is empty when a mark is done.
+#[derive(Default)]
+pub(super) struct Firing {
+    due: Due,
+    /// The lists of the due keys haven't been read yet.
+    is_loading: bool,
+    sessions: Vec<Fired>,
+    /// The sessions whose kept rows have been read, and the key of the next row of the following one.
+    read: usize,
+    resume: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Copy)]
+struct Fired {
+    /// Its key's place among the due ones.
+    key: usize,
+    /// As it was: it is emitted now unless it has been.
+    session: Session,
+    expires: bool,
+}
+
+impl Firing {
+    fn slot_keys<'f>(&self, sessions: impl IntoIterator<Item = &'f Fired>) -> Keys {
+        let mut keys = Keys::default();
+        for fired in sessions {
+            push_part(&mut keys, self.due.keys.hashes[fired.key], self.due.keys.key(fired.key), fired.session.number);
+        }
+        keys
+    }
+}
+
+impl SessionWindows {
+    pub(super) fn fire(&mut self, complete: i64, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if self.firing.sessions.is_empty() {
+            if !self.firing.is_loading {
+                self.timers.take_due(cx.shard, complete, SLICE_ROWS / 2, &mut self.firing.due);
+            }
+            if self.firing.due.is_empty() {
+                return Ok(Progress::Done);
+            }
+            self.firing.is_loading = !cx.fetch(self.lists, 0, &self.firing.due.keys.as_batch());
+            if self.firing.is_loading {
+                return Ok(Progress::Waiting);
+            }
+            self.take_sessions(complete, cx.shard)?;
+        }
+        if self.keeps_rows && !self.read_rows(cx.shard, out)? {
+            return Ok(Progress::More);
+        }
+        self.emit_results(cx, out)?;
+        self.firing.sessions.clear();
+        self.firing.read = 0;
+        Ok(if self.timers.earliest(cx.shard).is_some_and(|time| time <= complete) { Progress::More } else { Progress::Done })
+    }
+
+    /// Takes a slice of due sessions from the lists of the due keys. The timers of those that are left are due again.
+    fn take_sessions(&mut self, complete: i64, shard: &mut Shard) -> Result<()> {
+        let keys = std::mem::take(&mut self.firing.due.keys);
+        for (key, hash) in keys.hashes.iter().enumerate() {
+            self.list.load(shard.point(self.lists, 0).get(*hash, keys.key(key)))?;
+            self.list.timer_us = None;
+            self.list.sessions.retain_mut(|session| {
+                if self.plan.due_us(session) > complete || self.firing.sessions.len() >= SLICE_ROWS {
+                    return true;
+                }
+                let expires = session.end_us.saturating_add(self.plan.lateness_us) <= complete;
+                self.firing.sessions.push(Fired { key, session: *session, expires });
+                session.is_emitted = true;
+                !expires
+            });
+            self.store(*hash, keys.key(key), shard);
+        }
+        self.firing.due.keys = keys;
+        Ok(())
+    }
+
+    /// Reads a slice of the sessions' kept rows into their slots, or emits it; whether that was the last.
+    fn read_rows(&mut self, shard: &mut Shard, out: &mut Output) -> Result<bool> {
+        let (table, firing) = (shard.ordered(self.rows), &mut self.firing);
+        let (mut owners, mut weights, mut expired) = (Vec::new(), Vec::new(), Rows::default());
+        let (mut rows, mut bytes) = (0, 0);
+        self.encoded.clear();
+        'sessions: while let Some(fired) = firing.sessions.get(firing.read) {
+            self.counted.turn_to(firing.due.keys.hashes[fired.key], firing.due.keys.key(fired.key));
+            let resume = firing.resume.take();
+            let first = self.counted.key(&time_bytes(fired.session.start_us), &[]);
+            let entries = table.range(Bound::Included(resume.as_deref().unwrap_or(first)), Bound::Unbounded);
+            for entry in entries.take_while(|(key, _)| key.starts_with(self.counted.prefix())) {
+                let kept = self.counted.read(entry)?;
+                if time_of(kept.order) > fired.session.end_us {
+                    break;
+                }
+                if rows >= SLICE_ROWS || bytes >= SLICE_BYTES {
+                    firing.resume = Some(entry.0.to_vec());
+                    break 'sessions;
+                }
+                (rows, bytes) = (rows + 1, bytes + entry.0.len());
+                if !fired.session.is_emitted {
+                    self.encoded.push(kept.row);
+                    weights.push(kept.count as i64);
+                    owners.push(*fired);
+                }
+                if fired.expires {
+                    expired.push(entry.0);
+                }
+            }
+            firing.read += 1;
+        }
+        for at in 0..expired.len() {
+            table.remove(expired.row(at));
+        }
+        let (mut columns, weights) = (self.input_format.decode_columns(self.encoded.iter())?, Weights::from_vec(weights));
+        if let Some(slots) = &mut self.slots {
+            let records = slots.records(shard, &self.firing.slot_keys(&owners));
+            slots.add(shard, &records, &DeltaBatch::new(batch_of(&self.plan.by.input, columns, owners.len())?, weights))?;
+        } else {
+            columns.extend(self.bounds(&owners));
+            out.emit(PORT_MAIN, DeltaBatch::new(batch_of(&self.schema, columns, owners.len())?, weights));
+        }
+        Ok(self.firing.read == self.firing.sessions.len())
+    }
+
+    fn bounds(&self, sessions: &[Fired]) -> [ArrayRef; 3] {
+        let kind = self.plan.by.input.field(self.plan.clock.column).data_type();
+        let column = |bound: fn(&Session) -> i64| -> ArrayRef {
+            let times = TimestampMicrosecondArray::from_iter_values(sessions.iter().map(|fired| bound(&fired.session)));
+            Arc::new(times.with_data_type(kind.clone()))
+        };
+        [column(|s| s.start_us), column(|s| s.end_us), column(|s| s.end_us.saturating_sub(WINDOW_TIME_BEFORE_END_US))]
+    }
+
+    fn emit_results(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let firing = &self.firing;
+        let (old, new): (Vec<Fired>, Vec<Fired>) = firing.sessions.iter().partition(|fired| fired.session.is_emitted);
+        let Some(slots) = &mut self.slots else { return Ok(()) };
+        let keys = firing.slot_keys(&new);
+        let records = slots.records(cx.shard, &keys);
+        let evaluated = slots.evaluate(cx.shard, &records)?;
+        slots.remove(cx.shard, &firing.slot_keys(firing.sessions.iter().filter(|fired| fired.expires || self.keeps_rows)));
+
+        let mut columns = self.partitions.key_codec.decode(new.iter().map(|fired| firing.due.keys.key(fired.key)))?;
+        columns.extend(self.bounds(&new));
+        let results_at = columns.len();
+        columns.extend(evaluated.columns);
+        let rows = batch_of(&self.schema, columns, new.len())?;
+        let mut fits = vec![true; new.len()];
+        for failure in &evaluated.failures {
+            if std::mem::take(&mut fits[failure.row]) {
+                overflow(self.schema.field(results_at + failure.call), &rows, failure.row, cx.rows)?;
+            }
+        }
+
+        let (table, final_rows) = (cx.shard.point(self.emitted, 0), firing.slot_keys(&old));
+        for (at, hash) in final_rows.hashes.iter().enumerate() {
+            table.remove(*hash, final_rows.key(at));
+        }
+        if new.iter().any(|fired| !fired.expires) {
+            self.output_format.encode(&rows, &mut self.encoded)?;
+            for at in (0..new.len()).filter(|at| fits[*at] && !new[*at].expires) {
+                table.put(keys.hashes[at], keys.key(at), self.encoded.row(at));
+            }
+        }
+        let fitting: Vec<u32> = (0..new.len() as u32).filter(|at| fits[*at as usize]).collect();
+        out.emit(PORT_MAIN, DeltaBatch::append(take_rows(&rows, &fitting)?));
+        Ok(())
+    }
+}

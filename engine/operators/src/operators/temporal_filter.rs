@@ -1,0 +1,138 @@
+//! A filter that compares a column with the present: rows enter or leave as time passes.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, TimestampMicrosecondArray, new_null_array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
+use datafusion::physical_plan::PhysicalExpr;
+
+use super::chain::time_fields;
+use super::rank::{batch_of, internal, take_delta, take_i64};
+use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
+use crate::batch::{DeltaBatch, Weights};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::NodeId;
+use crate::key::{KeyCodec, Keys};
+use crate::state::{Due, RowFormat, Rows, Tables, Timers};
+
+/// `column > present`, `>=`, `<` or `<=`.
+#[derive(Clone, Debug)]
+pub struct TemporalFilterPlan {
+    /// The columns of the rows.
+    pub input: SchemaRef,
+    /// A timestamp, date or integer. Rows come by its hash.
+    pub column: usize,
+    /// A value of the column's type over [`time_fields`] that grows with epoch time.
+    pub present: Arc<dyn PhysicalExpr>,
+    /// Rows leave when the present has passed them (`>`, `>=`); else they enter then.
+    pub expires: bool,
+    /// The present has passed a value that it equals (`>`, `<=`).
+    pub passes_equal: bool,
+}
+
+/// The operator of a temporal filter. State: each row that the present hasn't passed, as a timer `row → weight`.
+pub struct TemporalFilter {
+    plan: TemporalFilterPlan,
+    codec: KeyCodec,
+    format: RowFormat,
+    tables: Tables,
+    waiting: Timers,
+    /// The greatest value that the present has passed. It never goes back, though a zone's clock does.
+    passed: Option<i64>,
+    keys: Keys,
+    encoded: Rows,
+    due: Due,
+}
+
+impl TemporalFilter {
+    /// The operator of one core.
+    pub fn new(plan: &TemporalFilterPlan, node: NodeId) -> Result<Self> {
+        let mut tables = Tables::of(node);
+        Ok(Self {
+            plan: plan.clone(),
+            codec: KeyCodec::new(&plan.input, &[plan.column])?,
+            format: RowFormat::new(&plan.input)?,
+            waiting: tables.timers("rows", 1),
+            tables,
+            passed: None,
+            keys: Keys::default(),
+            encoded: Rows::default(),
+            due: Due::default(),
+        })
+    }
+
+    fn advance_to(&mut self, time_us: i64, node: &str) -> Result<i64> {
+        let fields = time_fields();
+        let kind = fields[0].data_type();
+        let now: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![time_us]).with_data_type(kind.clone()));
+        let row = batch_of(&Arc::new(Schema::new(fields.to_vec())), vec![now, new_null_array(kind, 1)], 1)?;
+        let value = self.plan.present.evaluate(&row).and_then(|value| value.into_array(1));
+        let value = value.ok().filter(|value| value.is_valid(0)).ok_or_else(|| {
+            Diagnostic::new(
+                Code::RowExpression,
+                format!("operator `{node}`: the time that rows are compared with is NULL or out of range"),
+            )
+            .hint("check what the condition adds to now()")
+        })?;
+        let passed = numbers(&value)?.value(0).saturating_sub(i64::from(!self.plan.passes_equal));
+        Ok(*self.passed.insert(passed.max(self.passed.unwrap_or(i64::MIN))))
+    }
+}
+
+fn numbers(column: &ArrayRef) -> Result<Int64Array> {
+    Ok(cast(column, &DataType::Int64).map_err(internal)?.as_primitive::<Int64Type>().clone())
+}
+
+impl Operator for TemporalFilter {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
+    fn save(&self) -> Vec<u64> {
+        self.passed.iter().map(|passed| *passed as u64).collect()
+    }
+
+    fn restore(&mut self, saved: &[u64]) -> Result<()> {
+        self.passed = saved.first().map(|passed| *passed as i64);
+        Ok(())
+    }
+
+    fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let passed = match self.passed {
+            Some(passed) => passed,
+            None => self.advance_to(cx.time_us, &cx.rows.node)?,
+        };
+        let values = numbers(batch.rows.column(self.plan.column))?;
+        let known = (0..values.len() as u32).filter(|row| values.is_valid(*row as usize));
+        let (behind, ahead): (Vec<u32>, Vec<u32>) = known.partition(|row| values.value(*row as usize) <= passed);
+        let kept = take_delta(&batch, &ahead)?;
+        self.codec.encode(&kept.rows, &mut self.keys)?;
+        self.format.encode(&kept.rows, &mut self.encoded)?;
+        for (at, row) in ahead.iter().enumerate() {
+            let (value, hash, row) = (values.value(*row as usize), self.keys.hashes[at], self.encoded.row(at));
+            let before = self.waiting.get(cx.shard, value, hash, row).map_or(Ok(0), |mut weight| take_i64(&mut weight))?;
+            match before.saturating_add(kept.weights.get(at)) {
+                0 => _ = self.waiting.cancel(cx.shard, value, hash, row),
+                weight => self.waiting.set(cx.shard, value, hash, row, &weight.to_le_bytes()),
+            }
+        }
+        out.emit(PORT_MAIN, if self.plan.expires { kept } else { take_delta(&batch, &behind)? });
+        Ok(())
+    }
+
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let passed = self.advance_to(mark.time_us, &cx.rows.node)?;
+        let more = self.waiting.take_due(cx.shard, passed, SLICE_ROWS, &mut self.due);
+        if !self.due.is_empty() {
+            let columns = self.format.decode_columns((0..self.due.len()).map(|at| self.due.keys.key(at)))?;
+            let sign = if self.plan.expires { -1 } else { 1 };
+            let weights = self.due.values.iter().map(|mut weight| Ok(sign * take_i64(&mut weight)?)).collect::<Result<_>>()?;
+            out.emit(
+                PORT_MAIN,
+                DeltaBatch::new(batch_of(&self.plan.input, columns, self.due.len())?, Weights::from_vec(weights)),
+            );
+        }
+        Ok(if more { Progress::More } else { Progress::Done })
+    }
+}

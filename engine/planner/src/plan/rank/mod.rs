@@ -1,0 +1,325 @@
+//! Plans what orders the rows of partitions: Top-N, deduplication, `LIMIT`, `ORDER BY` and `OVER`.
+
+mod bound;
+mod distinct_on;
+mod functions;
+mod over;
+mod top_n;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::compute::SortOptions;
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{DFSchema, DFSchemaRef};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr};
+
+pub(super) use self::distinct_on::distinct_on_as_rank;
+pub(super) use self::functions::window_functions;
+pub(super) use self::over::over;
+pub(super) use self::top_n::{Planned, bounded, limit, sort, versions};
+use super::build::Builder;
+use super::compile::{column_at, literal};
+use super::emission::{Emission, EmissionMode};
+use super::explain::NodeInfo;
+use super::session_node::as_session;
+use super::spelling::{sorted, spell};
+use super::stream::{ChangeKind, StateBound, Stream, TimeRole, plain_column};
+use super::window_node::WindowTvf;
+use crate::error::Result;
+use crate::ids::{CoreId, NodeId};
+use crate::operators::rank::{Clock, Partitioning, TimeSort};
+use crate::operators::window::WINDOW_TIME_BEFORE_END_US;
+use crate::operators::{Operator, PORT_MAIN};
+use crate::runtime::graph::{Input, OperatorFactory, Route};
+
+/// A stream right behind a node, whose keys, order and arguments are columns.
+pub(super) struct Partitioned {
+    /// The input's columns, then the expressions that were none.
+    pub stream: Stream,
+    pub by: Partitioning,
+    /// The columns of the further expressions.
+    pub more: Vec<usize>,
+    /// Whether the next node's late rows are wanted.
+    pub wants_late: bool,
+    /// The rows are on their partitions' cores already.
+    is_routed: bool,
+    /// `ORDER BY`, for EXPLAIN.
+    order_text: Vec<String>,
+}
+
+impl Partitioned {
+    pub(super) fn new(
+        builder: &mut Builder<'_>,
+        input: Stream,
+        keys: &[Expr],
+        order: &[SortExpr],
+        more: &[Expr],
+    ) -> Result<Self> {
+        let order: Vec<&SortExpr> = order.iter().filter(|sort| literal(&sort.expr).is_none()).collect();
+        builder.check_deterministic(&input, keys.iter().chain(more).chain(order.iter().map(|sort| &sort.expr)))?;
+        let mut exprs = columns(&input.schema);
+        let width = exprs.len();
+        let mut column = |expr: &Expr| {
+            let plain = plain_column(expr).and_then(|column| input.schema.maybe_index_of_column(column));
+            plain.or_else(|| exprs.iter().position(|known| known == expr)).unwrap_or_else(|| {
+                exprs.push(expr.clone());
+                exprs.len() - 1
+            })
+        };
+        let order_text: Vec<String> = order.iter().map(|sort| sorted(sort, input.names())).collect();
+        let order_text = Vec::from_iter((!order.is_empty()).then(|| format!("ORDER BY {}", order_text.join(", "))));
+        let keys = keys.iter().map(&mut column).collect();
+        let options = |sort: &SortExpr| SortOptions { descending: !sort.asc, nulls_first: sort.nulls_first };
+        let order = order.iter().map(|sort| (column(&sort.expr), options(sort))).collect();
+        let more = more.iter().map(&mut column).collect();
+        let stream = if exprs.len() == width {
+            input
+        } else {
+            let fields = exprs.iter().map(|expr| Ok(expr.to_field(input.schema.as_ref())?.1));
+            let fields = fields.collect::<datafusion::common::Result<Vec<_>>>().map_err(|e| builder.refuse(&e))?;
+            let schema = widened(builder, &input.schema, &Schema::new(fields))?;
+            input.project(&exprs, &schema).map_err(|e| builder.refuse(&e))?
+        };
+        let stream = builder.materialize(stream)?;
+        let by = Partitioning { input: Arc::new(stream.base.as_arrow().clone()), keys, order };
+        Ok(Self { stream, by, more, wants_late: false, is_routed: false, order_text })
+    }
+
+    /// When the values of a column are complete, if it is a time of append-only rows that the watermark or a window goes by.
+    pub(super) fn clock(&self, column: usize) -> Option<Clock> {
+        let (delay_us, window) = match self.stream.roles[column] {
+            TimeRole::Event => (1, None),
+            TimeRole::WindowEnd(id) => (0, Some(id)),
+            TimeRole::WindowTime(id) => (WINDOW_TIME_BEFORE_END_US, Some(id)),
+            TimeRole::WindowStart(id) => (id.length_us?, Some(id)),
+            TimeRole::None | TimeRole::Processing => return None,
+        };
+        let is_processing = window.is_some_and(|id| id.is_processing);
+        // A session closes an instant after its end, and epoch time can't be held back as the watermark is.
+        let delay_us = delay_us + i64::from(is_processing && window.is_some_and(|id| id.session.is_some()));
+        (self.stream.kind == ChangeKind::Append).then_some(Clock { column, delay_us, is_processing, emits_late: self.wants_late })
+    }
+
+    /// The clock of a key that is a window's bound, unless open windows are to be shown.
+    fn window(&self, emission: &Emission) -> Option<Clock> {
+        let mut bounds = self.by.keys.iter().filter(|key| self.stream.roles[**key] != TimeRole::Event);
+        bounds.find_map(|key| self.clock(*key)).filter(|_| !emission.mode.shows_open_windows())
+    }
+
+    /// The clock of the order, if that begins with a time, ascending.
+    fn time_order(&self) -> Option<Clock> {
+        self.by.order.first().filter(|(_, options)| !options.descending).and_then(|(column, _)| self.clock(*column))
+    }
+
+    /// Whether the order is that of arrival: none, or `PROCTIME()`.
+    fn is_by_arrival(&self) -> bool {
+        let is_arrival =
+            |(column, options): &(usize, SortOptions)| self.stream.roles[*column] == TimeRole::Processing && !options.descending;
+        self.stream.kind == ChangeKind::Append && self.by.order.iter().all(is_arrival)
+    }
+
+    /// Rows are held until `clock` is complete, or for any time: the watermark may pass their other times meanwhile.
+    pub(super) fn hold(&mut self, clock: Option<Clock>) {
+        let window = |role: TimeRole| match role {
+            TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) => Some(id),
+            _ => None,
+        };
+        let own = clock.and_then(|clock| window(self.stream.roles[clock.column]));
+        for (at, role) in self.stream.roles.iter_mut().enumerate() {
+            let stays = clock.is_some_and(|clock| clock.column == at) || own.is_some() && window(*role) == own;
+            if !stays && (*role != TimeRole::Processing || clock.is_none()) {
+                *role = TimeRole::None;
+            }
+        }
+    }
+
+    /// `for each (a, b)`, or nothing without keys.
+    fn for_each(&self) -> String {
+        if self.by.keys.is_empty() { String::new() } else { format!(" for each ({})", self.key_names().join(", ")) }
+    }
+
+    /// The bound of state that is so much for each partition.
+    fn bound(&self, what: &str) -> StateBound {
+        if self.by.keys.is_empty() {
+            StateBound::Fixed(what.to_owned())
+        } else {
+            StateBound::Keys(format!("{what}{}", self.for_each()))
+        }
+    }
+
+    pub(super) fn key_names(&self) -> Vec<String> {
+        self.by.keys.iter().map(|key| self.stream.shown[*key].clone()).collect()
+    }
+
+    /// Adds a node that reads the stream. `late` is the clock by which it finds late rows.
+    pub(super) fn node<O: Operator + 'static>(
+        &self,
+        builder: &mut Builder<'_>,
+        mut info: NodeInfo,
+        output: &SchemaRef,
+        late: Option<Clock>,
+        make: impl Fn(NodeId, CoreId) -> Result<O> + Send + Sync + 'static,
+    ) -> Result<NodeId> {
+        let node = NodeId(builder.graph.nodes.len() as u32);
+        make(node, CoreId(0)).map_err(|e| e.at(builder.statement))?;
+        let factory: OperatorFactory = Arc::new(move |core| Ok(Box::new(make(node, core)?) as Box<dyn Operator>));
+        let route = match &self.by.keys {
+            _ if self.is_routed => Route::Local,
+            keys if keys.is_empty() => Route::Single,
+            keys => Route::Hash(keys.clone()),
+        };
+        if let Some(clock) = late {
+            let kind = if clock.is_processing { " (processing time)" } else { "" };
+            info = info.time(format!("{}{kind}", self.stream.shown[clock.column]));
+            builder.late_outputs.extend(clock.emits_late.then(|| (node, clock.late_schema(&self.by.input))));
+        }
+        let edge = Input { from: self.stream.node, port: self.stream.port, route };
+        Ok(builder.operator(info.kind, factory, vec![edge], output.clone(), info.keys(self.key_names()).notes(&self.order_text)))
+    }
+
+    /// Adds a node that emits the stream's columns and perhaps more, which `info.shown` names; the stream behind it.
+    pub(super) fn extend<O: Operator + 'static>(
+        &self,
+        builder: &mut Builder<'_>,
+        mut info: NodeInfo,
+        output: &SchemaRef,
+        late: Option<Clock>,
+        make: impl Fn(NodeId, CoreId) -> Result<O> + Send + Sync + 'static,
+    ) -> Result<Stream> {
+        let mut stream = self.stream.clone();
+        stream.shown.append(&mut info.shown);
+        stream.kind = info.changes;
+        stream.roles.resize(output.fields().len(), TimeRole::None);
+        stream.base = widened(builder, &stream.base, output)?;
+        stream.schema = stream.base.clone();
+        (stream.node, stream.port) = (self.node(builder, info.shown(&stream.shown), output, late, make)?, PORT_MAIN);
+        Ok(stream)
+    }
+
+    /// Sorts the stream by its time order.
+    fn sort_by_time(&mut self, builder: &mut Builder<'_>, clock: Clock) -> Result<()> {
+        let bound = StateBound::Watermark("released as the watermark passes".into());
+        let info = NodeInfo::new("TimeSort").state("rows that the watermark has not passed", bound);
+        let by = self.by.clone();
+        self.hold(Some(clock));
+        self.stream = self.extend(builder, info, &self.by.input, Some(clock), move |node, _| TimeSort::new(&by, clock, node))?;
+        self.is_routed = true;
+        Ok(())
+    }
+}
+
+/// All columns of a schema.
+pub(super) fn columns(schema: &DFSchema) -> Vec<Expr> {
+    (0..schema.fields().len()).map(|at| column_at(schema, at)).collect()
+}
+
+/// `schema`, then the further columns of `all` under names of the planner.
+pub(super) fn widened(builder: &Builder<'_>, schema: &DFSchema, all: &Schema) -> Result<DFSchemaRef> {
+    let mut fields: Vec<_> = schema.iter().map(|(qualifier, field)| (qualifier.cloned(), field.clone())).collect();
+    for (at, field) in all.fields().iter().enumerate().skip(fields.len()) {
+        fields.push((None, Arc::new(field.as_ref().clone().with_name(format!("__added{at}")))));
+    }
+    Ok(Arc::new(DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| builder.refuse(&e))?))
+}
+
+/// A stream's first columns and `last` as the columns of `schema`. EXPLAIN doesn't tell of it.
+pub(super) fn narrowed(builder: &Builder<'_>, stream: Stream, last: Vec<Expr>, schema: &DFSchemaRef) -> Result<Stream> {
+    let mut exprs = columns(&stream.schema);
+    exprs.truncate(schema.fields().len() - last.len());
+    exprs.extend(last);
+    let (notes, shown) = (stream.notes.clone(), exprs.iter().map(|expr| spell(expr, stream.names())).collect());
+    Ok(Stream { notes, shown, ..stream.project(&exprs, schema).map_err(|e| builder.refuse(&e))? })
+}
+
+/// The projections, aliases and, if wanted, filters at the top of a plan, the lowest first; and what stands below them.
+pub(super) fn peel(mut plan: &LogicalPlan, with_filters: bool) -> (Vec<&LogicalPlan>, &LogicalPlan) {
+    let mut steps = Vec::new();
+    loop {
+        let input = match plan {
+            LogicalPlan::Projection(projection) => &projection.input,
+            LogicalPlan::SubqueryAlias(alias) => &alias.input,
+            LogicalPlan::Filter(filter) if with_filters => &filter.input,
+            _ => break,
+        };
+        steps.push(std::mem::replace(&mut plan, input.as_ref()));
+    }
+    steps.reverse();
+    (steps, plan)
+}
+
+/// Applies what [`peel`] has taken off.
+pub(super) fn replay(builder: &mut Builder<'_>, mut stream: Stream, steps: &[&LogicalPlan]) -> Result<Stream> {
+    for step in steps {
+        stream = match step {
+            LogicalPlan::Projection(projection) => {
+                builder.check_deterministic(&stream, projection.expr.iter())?;
+                stream.project(&projection.expr, &projection.schema).map_err(|e| builder.refuse(&e))?
+            }
+            LogicalPlan::Filter(filter) => super::temporal_filter::filter(builder, stream, &filter.predicate)?,
+            alias => stream.rename(alias.schema()),
+        };
+    }
+    Ok(stream)
+}
+
+/// The columns behind `steps` that are copies of the column `at` before them, and whether a step computes with it.
+pub(super) fn follow(at: usize, steps: &[&LogicalPlan]) -> (Vec<usize>, bool) {
+    let (mut copies, mut is_used) = (vec![at], false);
+    for step in steps {
+        match step {
+            LogicalPlan::Projection(projection) => {
+                let readers =
+                    (0..projection.expr.len()).filter(|at| reads(&projection.expr[*at], projection.input.schema(), &copies));
+                let (plain, computed): (Vec<_>, Vec<_>) = readers.partition(|at| plain_column(&projection.expr[*at]).is_some());
+                copies = plain;
+                is_used |= !computed.is_empty();
+            }
+            LogicalPlan::Filter(filter) => is_used |= reads(&filter.predicate, filter.input.schema(), &copies),
+            _ => {}
+        }
+    }
+    (copies, is_used)
+}
+
+/// Whether an expression reads one of these columns.
+pub(super) fn reads(expr: &Expr, schema: &DFSchema, columns: &[usize]) -> bool {
+    expr.column_refs().iter().any(|column| schema.maybe_index_of_column(column).is_some_and(|at| columns.contains(&at)))
+}
+
+/// Whether the first node with state is one of this module, or assigns sessions.
+fn is_ranked(plan: &LogicalPlan) -> bool {
+    match peel(plan, true).1 {
+        LogicalPlan::Window(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_) => true,
+        LogicalPlan::Union(union) => union.inputs.iter().any(|input| is_ranked(input)),
+        other => as_session(other).is_some(),
+    }
+}
+
+/// Whether an aggregation over a window stands at the top, or below nodes of this module.
+fn has_window_aggregate(plan: &LogicalPlan) -> bool {
+    let is_window = |node: &LogicalPlan| matches!(node, LogicalPlan::Extension(it) if it.node.as_any().is::<WindowTvf>());
+    match peel(plan, true).1 {
+        LogicalPlan::Aggregate(aggregate) => {
+            aggregate.input.exists(|node| Ok(is_window(node) || as_session(node).is_some())).unwrap_or(false)
+        }
+        other => is_ranked(other) && other.inputs().into_iter().any(has_window_aggregate),
+    }
+}
+
+/// Plans the input of a node of this module. The EMIT clause holds for windows and ranks below it, too. Also whether late rows are
+/// still wanted: the first node that waits for time finds them all.
+fn input(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<(Stream, bool)> {
+    let late_outputs = builder.late_outputs.len();
+    let below = if is_ranked(plan) || has_window_aggregate(plan) { emission.clone() } else { Emission::default() };
+    Ok((builder.build(plan, &below)?, emission.wants_late && builder.late_outputs.len() == late_outputs))
+}
+
+/// Whether nodes of this module, or the windows below them, do all that the EMIT clause asks of windows.
+pub(super) fn heeds(builder: &Builder<'_>, plan: &LogicalPlan, stream: &Stream, emission: &Emission) -> bool {
+    let is_final = emission.mode != EmissionMode::OnWindowClose || stream.kind == ChangeKind::Append;
+    is_ranked(plan)
+        && (has_window_aggregate(plan) || is_final && emission.lateness_us == 0)
+        && !(emission.wants_late && builder.late_outputs.is_empty())
+}

@@ -1,0 +1,179 @@
+//! Top-N, deduplication, `LIMIT` and `ORDER BY`.
+
+use std::collections::HashMap;
+
+use datafusion::logical_expr::{FetchType, Limit, LogicalPlan, SkipType, Sort, Window, lit};
+
+use super::bound::BoundedRank;
+use super::{Partitioned, input, narrowed, peel, replay};
+use crate::error::{Code, Result};
+use crate::operators::rank::{FirstRows, RANKS_MAX, RankFunction, Ranks, Ties, TopN, TopNPlan};
+use crate::plan::build::Builder;
+use crate::plan::compile::column_at;
+use crate::plan::emission::Emission;
+use crate::plan::explain::NodeInfo;
+use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole, plain_column};
+use crate::plan::temporal_filter;
+
+/// The Top-Ns of a job, so that each is planned once.
+pub(in crate::plan) type Planned = HashMap<(Window, Ranks, Emission), Stream>;
+
+const FIRST: Ranks = Ranks { function: RankFunction::RowNumber, from: 1, to: 1, are_shown: false };
+
+/// Plans a filter that bounds a rank, with the projection above it; `None` if the plan is something else.
+pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<Option<Stream>> {
+    let Some(BoundedRank { window, call, ranks, between, rest, above }) = BoundedRank::of(plan) else { return Ok(None) };
+    let key = (window.clone(), ranks, emission.clone());
+    let stream = match builder.top_ns.get(&key) {
+        // Each statement needs its own way to its late rows.
+        Some(stream) if !emission.wants_late => stream.clone(),
+        _ => {
+            let (stream, wants_late) = input(builder, &window.input, emission)?;
+            let mut rows = Partitioned::new(builder, stream, &call.params.partition_by, &call.params.order_by, &[])?;
+            rows.wants_late = wants_late;
+            top_n(builder, rows, ranks, emission)?
+        }
+    };
+    builder.top_ns.insert(key, stream.clone());
+    let rank = if ranks.are_shown { column_at(&stream.schema, stream.roles.len() - 1) } else { lit(ranks.from as i64) };
+    let stream = narrowed(builder, stream, vec![rank], &window.schema)?;
+    let mut stream = replay(builder, stream, &between)?;
+    if let Some(rest) = rest {
+        stream = temporal_filter::filter(builder, stream, &rest)?;
+    }
+    replay(builder, stream, above.as_slice()).map(Some)
+}
+
+/// If the plan keeps the last row of each key by event time: the rows below it, each a version of its key, in the plan's columns. The
+/// deduplication itself skips versions that are overtaken before it emits them.
+pub(in crate::plan) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<Option<Stream>> {
+    let (above, filter) = peel(plan, false);
+    let Some(found) = BoundedRank::of(filter).filter(|found| found.ranks == FIRST) else { return Ok(None) };
+    let [order] = found.call.params.order_by.as_slice() else { return Ok(None) };
+    let mut stream = builder.build(&found.window.input, &Emission::default())?;
+    let at = |expr| plain_column(expr).and_then(|column| stream.schema.maybe_index_of_column(column));
+    let is_latest = !order.asc && at(&order.expr).is_some_and(|time| stream.roles[time] == TimeRole::Event);
+    if !is_latest || stream.kind != ChangeKind::Append {
+        return Ok(None);
+    }
+    let (Some(key), None) = (found.call.params.partition_by.iter().map(at).collect::<Option<Vec<_>>>(), &found.rest) else {
+        return Err(builder.unsupported(
+            Code::UnsupportedJoin,
+            "a versioned view must be partitioned by columns, and have no condition beside that on its row number",
+            "compute the key before the deduplication, and put the condition into the join",
+        ));
+    };
+    stream.unique_keys = vec![key];
+    let stream = narrowed(builder, stream, vec![lit(1_i64)], &found.window.schema)?;
+    replay(builder, stream, &[found.between, above].concat()).map(Some)
+}
+
+/// `[ORDER BY …] LIMIT n OFFSET m`.
+pub(in crate::plan) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission: &Emission) -> Result<Stream> {
+    let (Ok(SkipType::Literal(skip)), Ok(FetchType::Literal(fetch))) = (limit.get_skip_type(), limit.get_fetch_type()) else {
+        let what = "LIMIT and OFFSET take constants that aren't negative";
+        return Err(builder.unsupported(Code::InvalidArgument, what, "write for example LIMIT 10 OFFSET 20"));
+    };
+    if (skip, fetch) == (0, None) {
+        return builder.build(&limit.input, emission);
+    }
+    let ranks = Ranks { from: skip as u64 + 1, to: fetch.map_or(u64::MAX, |fetch| skip as u64 + fetch as u64), ..FIRST };
+    let (above, below, order) = match peel(&limit.input, false) {
+        (above, LogicalPlan::Sort(sort)) => (above, &sort.input, sort.expr.as_slice()),
+        _ => (Vec::new(), &limit.input, [].as_slice()),
+    };
+    let (stream, _) = input(builder, below, emission)?;
+    let rows = Partitioned::new(builder, stream, &[], order, &[])?;
+    if ranks.to > RANKS_MAX && !rows.is_by_arrival() {
+        let what = format!("over sorted or changing rows, LIMIT must be given and be at most {RANKS_MAX} with its OFFSET");
+        return Err(builder.unsupported(
+            Code::UnsupportedOrder,
+            &what,
+            "ask for fewer rows, or sort a materialized view when it is read",
+        ));
+    }
+    let stream = top_n(builder, rows, ranks, emission)?;
+    let stream = narrowed(builder, stream, Vec::new(), below.schema())?;
+    replay(builder, stream, &above)
+}
+
+/// `ORDER BY` without `LIMIT`.
+pub(in crate::plan) fn sort(builder: &mut Builder<'_>, sort: &Sort, emission: &Emission) -> Result<Stream> {
+    let (stream, wants_late) = input(builder, &sort.input, emission)?;
+    let mut rows = Partitioned { wants_late, ..Partitioned::new(builder, stream, &[], &sort.expr, &[])? };
+    let Some(clock) = rows.time_order() else {
+        return Err(builder.unsupported(
+            Code::UnsupportedOrder,
+            "without LIMIT, a stream can only be sorted by ascending event time, and only if its rows never change",
+            "add LIMIT, or begin ORDER BY with the column of WATERMARK FOR or with window_end",
+        ));
+    };
+    rows.sort_by_time(builder, clock)?;
+    narrowed(builder, rows.stream, Vec::new(), sort.input.schema())
+}
+
+/// Chooses the operator.
+fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emission: &Emission) -> Result<Stream> {
+    if ranks.from > ranks.to {
+        return Ok(rows.stream.filter(&lit(false)));
+    }
+    let (append_only, window) = (rows.stream.kind == ChangeKind::Append, rows.window(emission));
+    let is_numbered = ranks.function == RankFunction::RowNumber;
+    let deduplicates = ranks == FIRST && !rows.by.keys.is_empty();
+    let time = match rows.by.order[..] {
+        [(column, options)] if append_only && matches!(rows.stream.roles[column], TimeRole::Event | TimeRole::Processing) => {
+            Some(options)
+        }
+        _ => None,
+    };
+    let waits = deduplicates && time.is_some() && window.is_none() && !emission.mode.shows_open_windows();
+    let sorted_by = rows.time_order().filter(|_| waits);
+    let output = ranks.output_schema(&rows.by.input);
+    let mut stream = if sorted_by.is_some() || is_numbered && window.is_none() && rows.is_by_arrival() {
+        if let Some(clock) = sorted_by {
+            rows.sort_by_time(builder, clock)?;
+        }
+        let (by, info) = (rows.by.clone(), info("FirstRows", ranks).state("how many rows have come", rows.bound("one number")));
+        rows.extend(builder, info, &output, None, move |node, _| FirstRows::new(&by, ranks, node))?
+    } else {
+        let ties = match time.filter(|_| is_numbered) {
+            Some(options) if options.descending => Ties::Newest,
+            Some(_) => Ties::Oldest,
+            None => Ties::ByRow,
+        };
+        let bound = match window {
+            Some(_) => StateBound::Watermark("a window is forgotten when the watermark passes its end".into()),
+            None if !append_only => StateBound::Keys("every current row of its input".into()),
+            None if !is_numbered => StateBound::Keys(format!("all rows up to rank {}{}", ranks.to, rows.for_each())),
+            None if ranks.to == 1 => rows.bound("one row"),
+            None => rows.bound(&format!("{} rows", ranks.to)),
+        };
+        let kept = if append_only { "the best rows" } else { "the best rows, and the others to replace them" };
+        let info = info(if deduplicates { "Deduplicate" } else { "TopN" }, ranks).state(kept, bound);
+        let info = if window.is_some() { info.detail("emits on window close") } else { info.kind(ChangeKind::Retract) };
+        let plan = TopNPlan { by: rows.by.clone(), ranks, ties, append_only, window, consistency: builder.consistency };
+        // The last row by event time is emitted when it arrives, so its time stays one, as in a changelog.
+        rows.hold(window.or_else(|| (deduplicates && ties == Ties::Newest).then(|| rows.clock(rows.by.order[0].0))?));
+        rows.extend(builder, info, &output, window, move |node, _| TopN::new(&plan, node))?
+    };
+    if is_numbered && (ranks.are_shown || ranks.from == ranks.to && !rows.by.keys.is_empty()) {
+        let rank = ranks.are_shown.then_some(rows.by.input.fields().len());
+        stream.unique_keys.insert(0, rows.by.keys.iter().copied().chain(rank).collect());
+    }
+    Ok(stream)
+}
+
+fn info(kind: &'static str, ranks: Ranks) -> NodeInfo {
+    let function = match ranks.function {
+        RankFunction::RowNumber => "row_number()",
+        RankFunction::Rank => "rank()",
+        RankFunction::DenseRank => "dense_rank()",
+    };
+    let detail = match (ranks.from, ranks.to) {
+        (from, u64::MAX) => format!("{function} >= {from}"),
+        (from, to) if from == to => format!("{function} = {to}"),
+        (1, to) => format!("{function} <= {to}"),
+        (from, to) => format!("{function} BETWEEN {from} AND {to}"),
+    };
+    NodeInfo::new(kind).detail(detail).shown(ranks.are_shown.then(|| function.to_owned()).as_slice())
+}
