@@ -230,9 +230,11 @@ impl Shard {
     }
 }
 
-/// Whether a copy for the device may be made. An eighth of the budget is for copies; a single one is always allowed if it fits at all.
+/// Whether a copy for the device may be made. An eighth of the budget is for copies; a single one is always allowed if it fits at all. A
+/// shard that calls without a reservation have taken beyond its budget may copy, too: only writing brings it back.
 pub(super) fn fits(budget_bytes: usize, used_bytes: usize, unwritten_bytes: usize, bytes: usize) -> bool {
-    used_bytes + bytes <= budget_bytes && (unwritten_bytes == 0 || unwritten_bytes + bytes <= budget_bytes / 8)
+    let has_room = used_bytes + bytes <= budget_bytes || used_bytes > budget_bytes;
+    has_room && (unwritten_bytes == 0 || unwritten_bytes + bytes <= budget_bytes / 8)
 }
 
 /// A block that a manifest names.
