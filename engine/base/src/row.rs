@@ -20,6 +20,8 @@ pub struct Rejected {
 impl Rejected {
     /// The longest excerpt of a bad record that is kept.
     pub const RAW_BYTES_MAX: usize = 16 * 1024;
+    /// How an `origin` begins whose positions are offsets, not lines.
+    pub const PARTITION: &str = "partition ";
 }
 
 /// The kind of a change outside of the engine, where there are no weights. Flink's `RowKind`.

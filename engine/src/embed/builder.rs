@@ -15,9 +15,9 @@ use super::input::LOOK_AGAIN;
 use super::life::Life;
 use super::pipeline::{Pipeline, on_own_thread};
 use super::tables::Tables;
-use crate::connect::Secrets;
+use crate::connect::{Connectors, Secrets};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
-use crate::plan::{Edition, JobPlan, PlanOptions, definition_in, plan_for};
+use crate::plan::{Edition, JobPlan, PlanOptions, definition_with, plan_for};
 use crate::runtime::graph::Role;
 use crate::runtime::{CheckpointOptions, JobOptions};
 
@@ -29,6 +29,7 @@ pub struct PipelineBuilder {
     sql: String,
     name: String,
     cores: usize,
+    connectors: Connectors,
     variables: BTreeMap<String, String>,
     secrets: BTreeMap<String, String>,
     settings: BTreeMap<String, String>,
@@ -64,6 +65,7 @@ impl PipelineBuilder {
             sql: sql.to_owned(),
             name: "pipeline".to_owned(),
             cores: 1,
+            connectors: Connectors::default(),
             variables: BTreeMap::new(),
             secrets: BTreeMap::new(),
             settings: BTreeMap::new(),
@@ -88,6 +90,12 @@ impl PipelineBuilder {
     /// On how many threads it computes, each with its part of the keys; 1 by default, at most [`JobOptions::CORES_MAX`].
     pub fn cores(mut self, cores: usize) -> Self {
         self.cores = cores;
+        self
+    }
+
+    /// The connectors and formats that its tables may name; the built-in ones by default.
+    pub fn connectors(mut self, connectors: Connectors) -> Self {
+        self.connectors = connectors;
         self
     }
 
@@ -189,7 +197,8 @@ impl PipelineBuilder {
             cores: self.cores,
             collect_results: false,
         };
-        let plan = plan_for(Some(&*tables), Edition::default(), &sql, &options).map_err(|e| in_own_text(e, made.len()))?;
+        let plan = plan_for(Some(&*tables), &self.connectors, Edition::default(), &sql, &options)
+            .map_err(|e| in_own_text(e, made.len()))?;
         let checkpoints = self.checkpoint_options(&plan, &sql);
         let options = self.job_options(&plan, checkpoints);
         for node in &plan.graph.nodes {
@@ -215,7 +224,7 @@ impl PipelineBuilder {
         Some(CheckpointOptions {
             directory,
             interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1),
-            definition: definition_in(Edition::default(), sql, &self.variables, &self.settings),
+            definition: definition_with(&self.connectors, Edition::default(), sql, &self.variables, &self.settings),
             reopens_finished: true,
         })
     }

@@ -115,6 +115,11 @@ codes! {
     CorruptFile = 3107, User, "A file is damaged";
     PartialRow = 3108, User, "A change lacks values of its row";
     UntoldEncoding = 3109, User, "A value may mean several things";
+    UnknownTopic = 3200, User, "No such topic";
+    RecordsGone = 3201, User, "Records are gone before they were read";
+    BrokerRefuses = 3202, User, "The broker refuses the log-in or a request";
+    SinkFenced = 3203, User, "Another process writes as the same job";
+    UnknownCommit = 3204, User, "Nobody knows whether a checkpoint's rows were sent";
     // --- storage
     StateCorrupt = 4000, Fatal, "State is damaged";
     StateUnavailable = 4001, Retryable, "State can't be read or written";

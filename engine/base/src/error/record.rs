@@ -106,7 +106,8 @@ impl RefusedRecord {
 
 /// The error of a job that ends because of a bad record. Of the record itself it says nothing: see [`RefusedRecord`].
 pub fn ended_by(bad: &Rejected) -> Diagnostic {
-    let place = bad.position.map(|line| format!(", line {line}")).unwrap_or_default();
+    let unit = if bad.origin.starts_with(Rejected::PARTITION) { "offset" } else { "line" };
+    let place = bad.position.map(|at| format!(", {unit} {at}")).unwrap_or_default();
     let message = format!("{} ({}{place})", without_values(bad.code, &bad.message), bad.origin);
     Diagnostic { hint: advice(bad.code).map(str::to_owned), ..Diagnostic::new(bad.code, message) }
 }

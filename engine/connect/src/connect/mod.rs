@@ -10,17 +10,20 @@
 //! that only computes (generators, `blackhole`) says [`Ring::Core`] and is called on the pinned core itself, where it must never block.
 
 pub mod blackhole;
+mod connectors;
 pub mod datagen;
 pub mod filesystem;
 pub mod lookup;
 pub mod memory;
 pub mod nexmark;
 mod options;
+pub mod outbox;
 pub mod print;
 #[doc(hidden)]
 pub mod random;
 mod registry;
 mod row_digest;
+mod run;
 mod secrets;
 pub mod table_options;
 pub mod values;
@@ -39,8 +42,10 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch, SplitId};
 use crate::time::Watermark;
 
+pub use connectors::{Connector, Connectors};
 pub use options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use registry::{ConnectorSpec, TableSpec, connector, connectors};
+pub use run::{ConnectorStatus, JobRun, RunCheckpoints, RunFlags};
 pub use secrets::Secrets;
 pub use tiderace_base::row::{Rejected, RowKind};
 
@@ -103,6 +108,25 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     /// Whether its readers report positions, from which another process can go on.
     fn is_resumable(&self) -> bool {
         false
+    }
+    /// A run of the job begins: called once, before readers are opened. The place to list splits for all cores. Nobody can stop the job
+    /// yet, so waits need a limit.
+    fn begin(&self, _run: &JobRun) -> Result<()> {
+        Ok(())
+    }
+    /// The run has ended, well or not.
+    fn end(&self) {}
+    /// Whether it wants the positions of all cores, in [`Self::begin`] and [`Self::checkpointed`].
+    fn follows_checkpoints(&self) -> bool {
+        false
+    }
+    /// A checkpoint with these positions counts: what lies before them is never asked for again.
+    fn checkpointed(&self, _positions: &[Position]) -> Result<()> {
+        Ok(())
+    }
+    /// How it stands with its foreign system. Never blocks.
+    fn status(&self) -> ConnectorStatus {
+        ConnectorStatus::default()
     }
     /// Opens this core's share of the splits. The shares are disjoint and together the whole input, for any `cores`.
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>>;
@@ -242,7 +266,17 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     fn accepts(&self, mode: ChangelogMode) -> bool;
     /// Where its writers run.
     fn ring(&self) -> Ring;
-    /// Called once and first, if the job keeps checkpoints: `job` is its name among all jobs, `run` counts its runs. Returns whether
+    /// A run of the job begins: called once and first. Nobody can stop the job before writers are opened, so waits until then need a limit.
+    fn begin(&self, _run: &JobRun) -> Result<()> {
+        Ok(())
+    }
+    /// The run has ended, well or not.
+    fn end(&self) {}
+    /// How it stands with its foreign system. Never blocks.
+    fn status(&self) -> ConnectorStatus {
+        ConnectorStatus::default()
+    }
+    /// Called next, if the job keeps checkpoints: `job` is its name among all jobs, `run` counts its runs. Returns whether
     /// writers from now on show rows only when they are [committed](Self::commit), so that each row is seen once whatever crashes. `false`:
     /// rows after the last checkpoint are written again after a crash.
     fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
@@ -251,6 +285,16 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     /// Shows parts that writers have [prepared](SinkWriter::prepare). Must accept parts that are shown already: after a crash the same ones
     /// are committed again.
     fn commit(&self, _pieces: &[String]) -> Result<()> {
+        Ok(())
+    }
+    /// [`Self::commit`] with the checkpoint's number; the runtime only calls this. Called for every checkpoint, with the parts of all
+    /// statements that write to the table, on a thread that no rows pass. The next checkpoint waits for it.
+    fn commit_version(&self, _version: u64, pieces: &[String]) -> Result<()> {
+        if pieces.is_empty() { Ok(()) } else { self.commit(pieces) }
+    }
+    /// Called at a start with parts that a sink of the same name has prepared in another revision of the job, and perhaps not shown. They
+    /// may be another connector's.
+    fn commit_earlier(&self, _earlier: &RunCheckpoints, _pieces: &[String]) -> Result<()> {
         Ok(())
     }
     /// Called after a crash, before writers are opened and after all sinks have committed the checkpoint's parts: removes everything else

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use super::Connectors;
 use super::secrets::{self, Secrets};
-use super::table_options::unknown_option;
+use super::table_options::{is_of_record_format, unknown_option};
 use crate::error::{Code, Diagnostic, Result, Span};
 
 /// The type of an option's value, for its check and for the reference.
@@ -75,6 +76,7 @@ pub struct Options {
     read: RefCell<BTreeSet<String>>,
     /// Keys that are for the other side of a table that may be read and written.
     passed: RefCell<BTreeSet<String>>,
+    connectors: Connectors,
 }
 
 /// One value and where it stands.
@@ -125,7 +127,7 @@ impl Options {
         for (key, value) in &mut self.values {
             let Some(name) = &value.secret else { continue };
             match secrets.value(name) {
-                Some(_) if ["connector", "format"].contains(&key.as_str()) => errors.push(
+                Some(_) if ["connector", "format", "key.format", "value.format"].contains(&key.as_str()) => errors.push(
                     Diagnostic::new(Code::InvalidOption, format!("option '{key}' can't be a SECRET: it decides what is planned"))
                         .at(value.span),
                 ),
@@ -143,6 +145,28 @@ impl Options {
             }
         }
         errors
+    }
+
+    /// The connectors and formats that the table may name.
+    #[must_use]
+    pub fn connectors(&self) -> &Connectors {
+        &self.connectors
+    }
+
+    /// See [`Self::connectors`]; the built-in ones until this is called.
+    pub fn set_connectors(&mut self, connectors: &Connectors) {
+        self.connectors.clone_from(connectors);
+    }
+
+    /// Lets `read` see the options that begin with `prefix`, without it. What it asks for counts as read here.
+    pub fn below<T>(&self, prefix: &str, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let values = self.values.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?.to_owned(), value.clone())));
+        let inner = Self { values: values.collect(), connectors: self.connectors.clone(), ..Self::default() };
+        let answer = read(&inner);
+        self.read.borrow_mut().extend(inner.read.take().iter().map(|key| format!("{prefix}{key}")));
+        self.passed.borrow_mut().extend(inner.passed.take().iter().map(|key| format!("{prefix}{key}")));
+        answer
+            .map_err(|error| Diagnostic { message: error.message.replacen("option '", &format!("option '{prefix}"), 1), ..error })
     }
 
     /// The text of `key`.
@@ -252,7 +276,7 @@ impl Options {
         let unread = self.values.iter().filter(|(key, _)| !read.contains(*key) && !passed.contains(*key));
         let errors: Vec<_> = unread
             .map(|(key, value)| {
-                if !known.iter().any(|spec| spec.covers(key)) {
+                if !known.iter().any(|spec| spec.covers(key)) && !is_of_record_format(self, key) {
                     return unknown_option(self, key, known);
                 }
                 let error = Diagnostic::new(Code::InvalidOption, format!("option '{key}' has no effect here")).at(value.span);

@@ -1,4 +1,4 @@
-//! The table of connectors: the one place that says which there are. `CREATE TABLE`, `tiderace connectors` and the reference read it.
+//! What a connector says of itself, and the built-in ones. [`super::Connectors`] has those that a job is planned with.
 
 use arrow::datatypes::SchemaRef;
 
@@ -46,7 +46,7 @@ pub struct ConnectorSpec {
     pub metadata: &'static [(&'static str, &'static str)],
 }
 
-/// All connectors, by name.
+/// The built-in connectors, by name.
 #[must_use]
 pub fn connectors() -> &'static [ConnectorSpec] {
     &[blackhole::SPEC, datagen::SPEC, filesystem::SPEC, memory::SPEC, nexmark::SPEC, print::SPEC]

@@ -1,8 +1,9 @@
 //! Options that a table may have whatever its connector is, and all options of one table together: what is listed is what is checked.
 
 use super::lookup::LOOKUP_OPTIONS;
-use super::{ConnectorSpec, OptionSpec, OptionType, Options, connector};
+use super::{Connector, ConnectorSpec, OptionSpec, OptionType, Options};
 use crate::error::{Code, Diagnostic};
+use crate::format::records::FORMAT_KEYS;
 use crate::format::{self, FormatSpec};
 use tiderace_base::closest::closest;
 
@@ -88,24 +89,40 @@ pub fn all_options(connector: &ConnectorSpec, format: Option<&FormatSpec>) -> im
 #[must_use]
 pub fn options_of(options: &Options) -> Vec<OptionSpec> {
     let get = |key: &str| options.iter().find(|(k, _)| *k == key).map(|(_, value)| value.into_owned());
-    match get("connector").and_then(|name| connector(&name)) {
+    match get("connector").and_then(|name| options.connectors().connector(&name)).map(Connector::spec) {
         Some(spec) => all_options(spec, get("format").and_then(|name| format::format(&name))).collect(),
         None => TABLE_OPTIONS.to_vec(),
     }
+}
+
+/// The options of the formats of records that a table names, each with its prefix.
+fn of_record_formats(options: &Options) -> Vec<(&'static str, &'static OptionSpec)> {
+    let get = |key: &str| options.iter().find(|(k, _)| *k == key).map(|(_, value)| value.into_owned());
+    let all = options.connectors();
+    if !get("connector").and_then(|name| all.connector(&name)).is_some_and(Connector::takes_records) {
+        return Vec::new();
+    }
+    let named = FORMAT_KEYS.into_iter().filter_map(|(key, prefix)| Some((prefix, all.format(&get(key)?)?)));
+    named.flat_map(|(prefix, of)| of.spec.options.iter().chain(format::COMMON_OPTIONS).map(move |spec| (prefix, spec))).collect()
+}
+
+pub(super) fn is_of_record_format(options: &Options, key: &str) -> bool {
+    of_record_formats(options).iter().any(|(prefix, spec)| key.strip_prefix(prefix).is_some_and(|key| spec.covers(key)))
 }
 
 /// An error for each key that no table with this connector and format can have. What is read of the others shows [`Options::finish`].
 #[must_use]
 pub fn unknown_options(options: &Options) -> Vec<Diagnostic> {
     let known = options_of(options);
-    let unknown = |key: &str| !known.iter().any(|spec| spec.covers(key));
+    let unknown = |key: &str| !known.iter().any(|spec| spec.covers(key)) && !is_of_record_format(options, key);
     options.iter().filter(|(key, _)| unknown(key)).map(|(key, _)| unknown_option(options, key, &known)).collect()
 }
 
 /// The error about a key that is none of `known`.
 pub(super) fn unknown_option(options: &Options, key: &str, known: &[OptionSpec]) -> Diagnostic {
     let error = Diagnostic::new(Code::UnknownOption, format!("there is no option '{key}'")).at(options.span(key));
-    let candidates: Vec<String> = known.iter().map(|spec| spec.with_name_of(key)).collect();
+    let of_formats = of_record_formats(options).into_iter().map(|(prefix, spec)| format!("{prefix}{}", spec.key));
+    let candidates: Vec<String> = known.iter().map(|spec| spec.with_name_of(key)).chain(of_formats).collect();
     let is_free = |candidate: &&str| options.iter().all(|(other, _)| other != *candidate);
     match closest(key, candidates.iter().map(String::as_str).filter(is_free)) {
         Some(near) => error.hint(format!("did you mean '{near}'?")),

@@ -98,8 +98,7 @@ impl<D: LineDecoder> LineFramer<D> {
             text = text.and_then(|t| t.strip_suffix('\r'));
         }
         if line.len() > self.record_bytes_max {
-            let message = format!("the record has {} bytes; at most {} are allowed", line.len(), self.record_bytes_max);
-            self.reject(Flaw { code: Code::RecordTooLong, message }, line);
+            self.reject(too_long(line, self.record_bytes_max), line);
         } else if !line.iter().all(|b| matches!(b, b' ' | b'\t' | b'\r')) || self.decoder.takes_blank_lines() {
             if self.first == 0 {
                 self.first = self.line;
@@ -107,20 +106,25 @@ impl<D: LineDecoder> LineFramer<D> {
                 self.decoder.go_on(&mut self.weights);
                 self.lines.resize(self.weights.len(), self.first as i64);
             }
-            let rows = self.decoder.fields().rows();
-            let answer = match text.or_else(|| std::str::from_utf8(line).ok()) {
-                Some(text) => self.decoder.line(text, &mut self.weights),
-                None => self.decoder.bytes_line(line, &mut self.weights),
-            };
-            if let Err(flaw) = answer {
-                self.decoder.fields().kill_from(rows);
-                self.weights.truncate(rows);
-                self.weights.resize(self.decoder.fields().rows(), 0);
-                self.reject(*flaw, line);
-            }
-            self.lines.resize(self.weights.len(), self.line as i64);
+            self.decode(line, text);
         }
         self.line += 1;
+    }
+
+    #[inline]
+    fn decode(&mut self, line: &[u8], text: Option<&str>) {
+        let rows = self.decoder.fields().rows();
+        let answer = match text.or_else(|| std::str::from_utf8(line).ok()) {
+            Some(text) => self.decoder.line(text, &mut self.weights),
+            None => self.decoder.bytes_line(line, &mut self.weights),
+        };
+        if let Err(flaw) = answer {
+            self.decoder.fields().kill_from(rows);
+            self.weights.truncate(rows);
+            self.weights.resize(self.decoder.fields().rows(), 0);
+            self.reject(*flaw, line);
+        }
+        self.lines.resize(self.weights.len(), self.line as i64);
     }
 
     /// The end of a line that started in an earlier block.
@@ -230,6 +234,24 @@ impl<D: LineDecoder> LineFramer<D> {
             self.carry.extend_from_slice(block);
         }
     }
+}
+
+impl<D: LineDecoder> super::records::RecordDecoder for LineFramer<D> {
+    fn push(&mut self, ordinal: u64, record: &[u8]) {
+        self.line = ordinal;
+        if record.len() > self.record_bytes_max {
+            return self.reject(too_long(record, self.record_bytes_max), record);
+        }
+        self.decode(record, None);
+    }
+
+    fn finish(&mut self) -> Result<Decoded> {
+        Decoder::finish(self)
+    }
+}
+
+fn too_long(record: &[u8], bytes_max: usize) -> Flaw {
+    Flaw { code: Code::RecordTooLong, message: format!("the record has {} bytes; at most {bytes_max} are allowed", record.len()) }
 }
 
 /// A bad record, with as much of it as is kept.

@@ -20,9 +20,11 @@ pub(crate) mod names;
 mod parquet;
 mod raw;
 mod recode;
+pub mod records;
 #[doc(hidden)]
 pub mod scalar;
 mod text_options;
+pub(crate) mod text_records;
 pub(crate) mod wire;
 
 use std::sync::Arc;

@@ -25,6 +25,7 @@ pub mod temporal_filter;
 pub mod time_join;
 mod touched;
 pub mod unnest;
+pub mod upsert_normalize;
 pub mod window;
 
 use std::ops::Bound;

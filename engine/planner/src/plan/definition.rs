@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use sqlparser::tokenizer::{Token, Tokenizer};
 
 use super::edition::Edition;
+use crate::connect::Connectors;
 use crate::sql::TideraceDialect;
 
 /// Settings that change how a job runs, not its results.
@@ -15,8 +16,7 @@ const OF_RUNNING: &[&str] = &["engine.mode", "engine.tick", "engine.memory", "st
 /// Names no edition, like old checkpoints; see [`definition_in`].
 #[must_use]
 pub fn definition(sql: &str, variables: &BTreeMap<String, String>, config: &BTreeMap<String, String>) -> String {
-    let config: BTreeMap<_, _> = config.iter().filter(|(key, _)| !is_of_running(key)).collect();
-    format!("{}\n{variables:?}\n{config:?}", statements(sql))
+    definition_in(Edition::First, sql, variables, config)
 }
 
 /// The same of a job that is planned in `edition`, whose state is another job's in other editions.
@@ -27,7 +27,26 @@ pub fn definition_in(
     variables: &BTreeMap<String, String>,
     config: &BTreeMap<String, String>,
 ) -> String {
-    let definition = definition(sql, variables, config);
+    definition_with(&Connectors::default(), edition, sql, variables, config)
+}
+
+/// The same without the options that change no result, as `connectors` say, and without variables that stand only in those.
+#[must_use]
+pub fn definition_with(
+    connectors: &Connectors,
+    edition: Edition,
+    sql: &str,
+    variables: &BTreeMap<String, String>,
+    config: &BTreeMap<String, String>,
+) -> String {
+    let mut left_out = String::new();
+    let text = statements(sql, connectors, &mut left_out);
+    // Outside of quotes a variable is several tokens.
+    let dense = text.replace(' ', "");
+    let is_left_out = |used: String| left_out.contains(&used) && !dense.contains(&used);
+    let variables: BTreeMap<_, _> = variables.iter().filter(|(name, _)| !is_left_out(format!("${{{name}}}"))).collect();
+    let config: BTreeMap<_, _> = config.iter().filter(|(key, _)| !is_of_running(key)).collect();
+    let definition = format!("{text}\n{variables:?}\n{config:?}");
     match edition {
         Edition::First => definition,
         Edition::Second => definition + "\nedition 2",
@@ -39,7 +58,7 @@ fn is_of_running(key: &str) -> bool {
     OF_RUNNING.iter().any(|of| key == *of || of.ends_with('.') && key.starts_with(of))
 }
 
-fn statements(sql: &str) -> String {
+fn statements(sql: &str, connectors: &Connectors, left_out: &mut String) -> String {
     // What can't be cut into tokens isn't planned either.
     let Ok(tokens) = Tokenizer::new(&TideraceDialect, sql).with_unescape(false).tokenize() else { return sql.to_owned() };
     let tokens: Vec<_> = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_) | Token::EOF)).collect();
@@ -48,7 +67,7 @@ fn statements(sql: &str) -> String {
         if statement.is_empty() || sets(statement).is_some_and(|key| is_of_running(&key)) {
             continue;
         }
-        for token in statement {
+        for token in without_options_of_running(statement, connectors, left_out).as_deref().unwrap_or(statement) {
             text.push_str(&token.to_string());
             text.push(' ');
         }
@@ -57,14 +76,31 @@ fn statements(sql: &str) -> String {
     text
 }
 
+/// A statement with `WITH ('connector' = …)`, without the options that change no result; their text is added to `left_out`.
+fn without_options_of_running(statement: &[Token], connectors: &Connectors, left_out: &mut String) -> Option<Vec<Token>> {
+    let opens = |pair: &[Token]| matches!(pair, [Token::Word(word), Token::LParen] if word.value.eq_ignore_ascii_case("WITH"));
+    let start = statement.windows(2).position(opens)? + 2;
+    let end = start + statement[start..].iter().position(|token| *token == Token::RParen)?;
+    let options = statement[start..end].split(|token| *token == Token::Comma);
+    let connector = options.clone().find_map(|option| unquoted(option).strip_prefix("connector=").map(str::to_owned))?;
+    let changes_nothing =
+        |option: &&[Token]| unquoted(option).split_once('=').is_some_and(|(key, _)| connectors.is_of_running(&connector, key));
+    let (dropped, kept): (Vec<&[Token]>, Vec<&[Token]>) = options.partition(changes_nothing);
+    left_out.extend(dropped.into_iter().map(unquoted));
+    Some([&statement[..start], kept.join(&Token::Comma).as_slice(), &statement[end..]].concat())
+}
+
+fn unquoted(tokens: &[Token]) -> String {
+    tokens.iter().map(ToString::to_string).collect::<String>().replace(['\'', '"', '`'], "")
+}
+
 /// The key that a statement sets.
 fn sets(statement: &[Token]) -> Option<String> {
     let (Token::Word(first), rest) = statement.split_first()? else { return None };
     if !first.value.eq_ignore_ascii_case("SET") {
         return None;
     }
-    let key = rest.iter().take_while(|token| **token != Token::Eq);
-    Some(key.map(ToString::to_string).collect::<String>().replace(['\'', '"', '`'], ""))
+    rest.split(|token| *token == Token::Eq).next().map(unquoted)
 }
 
 #[cfg(test)]

@@ -60,6 +60,7 @@ mod table_check;
 mod temporal_filter;
 mod time_join;
 mod time_rules;
+mod upserts;
 mod usage;
 mod view_deviation;
 mod view_expressions;
@@ -76,8 +77,8 @@ use arrow::datatypes::SchemaRef;
 
 use crate::batch::DeltaBatch;
 use crate::catalog::ColumnSource;
-use crate::connect::Secrets;
 use crate::connect::memory::MemoryOutput;
+use crate::connect::{Connectors, Secrets};
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::operators::materialize::ViewHandle;
 use crate::runtime::graph::Graph;
@@ -85,7 +86,7 @@ use crate::runtime::panicked;
 use crate::time::Zone;
 
 pub use analysis::Analysis;
-pub use definition::{definition, definition_in};
+pub use definition::{definition, definition_in, definition_with};
 pub use edition::Edition;
 pub use explain::ExplainFormat;
 #[doc(hidden)]
@@ -196,18 +197,24 @@ pub fn plan(sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
 
 /// As [`plan`], for a job that goes on from state which another edition made.
 pub fn plan_in(edition: Edition, sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
-    plan_for(None, edition, sql, options)
+    plan_with(&Connectors::default(), edition, sql, options)
+}
+
+/// As [`plan_in`], with other connectors and formats than the built-in ones.
+pub fn plan_with(connectors: &Connectors, edition: Edition, sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
+    plan_for(None, connectors, edition, sql, options)
 }
 
 /// As [`plan_in`], for a program that feeds and reads tables itself.
 #[doc(hidden)]
 pub fn plan_for(
     program: Option<&dyn Program>,
+    connectors: &Connectors,
     edition: Edition,
     sql: &str,
     options: &PlanOptions,
 ) -> Result<JobPlan, Diagnostics> {
-    let mut plan = on_a_deep_stack(|| statements::plan(sql, options, edition, program))
+    let mut plan = on_a_deep_stack(|| statements::plan(sql, options, edition, program, connectors))
         .map_err(|errors| Diagnostics(errors.0.into_iter().map(|one| options.secrets.redact_diagnostic(one)).collect()))?;
     plan.hide(&options.secrets);
     Ok(plan)

@@ -126,6 +126,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         doc: "The zone on whose clock a TIMESTAMP_LTZ is read and written: by HOUR, EXTRACT, DATE_FORMAT, FLOOR … TO, casts, windows over it. A name as 'Europe/Berlin', or a difference as '+02:00'.",
     },
     OptionSpec {
+        key: "table.exec.source.idle-timeout",
+        kind: OptionType::Duration,
+        default: Some("0"),
+        required: false,
+        doc: "`scan.watermark.idle-timeout` of all tables that don't set it; 0: never.",
+    },
+    OptionSpec {
         key: "time.max_future",
         kind: OptionType::Duration,
         default: None,
@@ -163,6 +170,8 @@ pub struct Settings {
     pub projects_sources: bool,
     /// `state.require_bound`.
     pub require_bound: bool,
+    /// `table.exec.source.idle-timeout`, µs.
+    pub idle_timeout_us: Option<i64>,
     /// `time.max_future`, µs.
     pub max_future_us: Option<i64>,
     /// `table.exec.sink.type-length-enforcer`.
@@ -199,6 +208,7 @@ impl Default for Settings {
             explain_duration: Duration::from_secs(10),
             projects_sources: true,
             require_bound: false,
+            idle_timeout_us: None,
             max_future_us: None,
             lengths: LengthPolicy::Error,
             zone: Zone::UTC,
@@ -332,6 +342,12 @@ impl Settings {
                     "two" => AggregatePhases::Two,
                     _ => return Err(wrong("auto, one or two")),
                 }
+            }
+            "table.exec.source.idle-timeout" => {
+                // As in Flink, a bare number is milliseconds.
+                let time = value.parse().ok().map(Duration::from_millis).or_else(|| parse_duration(value));
+                let time = time.ok_or_else(|| wrong("a duration such as '1 min'"))?;
+                self.idle_timeout_us = (!time.is_zero()).then(|| i64::try_from(time.as_micros()).unwrap_or(i64::MAX));
             }
             "table.exec.sink.type-length-enforcer" => {
                 self.lengths = match value.to_ascii_lowercase().as_str() {

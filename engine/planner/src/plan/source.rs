@@ -29,7 +29,7 @@ use super::time_rules::{TimeRules, digits};
 use super::usage::{ColumnUsage, TableUsage};
 use crate::catalog::{ColumnSource, TableDef};
 use crate::connect::filesystem::FILE_RECORD;
-use crate::connect::{ConnectorSpec, Options, TableSpec, connector, connectors, table_options};
+use crate::connect::{Connector, ConnectorSpec, Options, TableSpec, table_options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::functions::{cuts_times, least_digits, time_cut};
 use crate::operators::RowPolicy;
@@ -290,6 +290,8 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
         .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
     let span = planned.def.span;
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
+    let upsert_key = super::upserts::key_of(&planned.def)?;
+    upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
     // The columns that come out of the source node: those read, and the time column.
     let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
     if let Some((time, expr)) = &planned.watermark {
@@ -329,6 +331,13 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     let places = if policy == RowPolicy::DeadLetter { place_columns(spec) } else { Vec::new() };
     let mut source_fields: Vec<FieldRef> =
         read.iter().map(|(at, usage)| narrowed(&planned.schema.fields()[*at], usage)).collect();
+    if let Some(key) = upsert_key {
+        // A delete has nothing but its key. No row may be skipped, as it replaces another.
+        for (field, _) in source_fields.iter_mut().zip(&read).filter(|(_, (at, _))| !key.contains(at)) {
+            Arc::make_mut(field).set_nullable(true);
+        }
+        usage.only = None;
+    }
     let shown_columns = source_fields.iter().map(|f| f.name().clone()).collect::<Vec<_>>().join(", ");
     source_fields.extend(places.iter().map(|(field, _)| field.clone()));
     let source_schema: SchemaRef = Arc::new(Schema::new(source_fields));
@@ -480,7 +489,10 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
         builder.graph.nodes[place].policy = policy;
     }
     // As all columns of the table, so that scans find theirs by name.
-    Ok(Stream::behind(node, out, roles, changes, has_watermark))
+    let stream = Stream::behind(node, out, roles, changes, has_watermark);
+    let Some(key) = upsert_key else { return Ok(stream) };
+    let key = key.iter().filter_map(|column| wanted.iter().position(|at| at == column)).collect();
+    Ok(super::upserts::normalize(builder, stream, key))
 }
 
 /// The hidden columns that say where a row comes from, with the connector's names for them; none if it doesn't know.
@@ -527,18 +539,18 @@ pub(super) fn connector_of(def: &TableDef) -> Result<&'static crate::connect::Co
             Some(old) => error.hint(format!(
                 "'connector.type' is the form of Flink before 1.11: write 'connector' = '{old}', 'format' for 'format.type', 'path' for 'connector.path'"
             )),
-            None => error.hint(format!("write WITH ('connector' = '…'); there are: {}", connector_names())),
+            None => error.hint(format!("write WITH ('connector' = '…'); there are: {}", connector_names(def))),
         });
     };
-    connector(name).ok_or_else(|| {
+    def.options.connectors().connector(name).map(Connector::spec).ok_or_else(|| {
         Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{name}'"))
             .at(def.options.span("connector").unwrap_or(def.span))
-            .hint(format!("there are: {}", connector_names()))
+            .hint(format!("there are: {}", connector_names(def)))
     })
 }
 
-fn connector_names() -> String {
-    connectors().iter().map(|c| c.name).collect::<Vec<_>>().join(", ")
+fn connector_names(def: &TableDef) -> String {
+    def.options.connectors().specs().map(|c| c.name).collect::<Vec<_>>().join(", ")
 }
 
 /// An error of a connector, with the table's name and place.

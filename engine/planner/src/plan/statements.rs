@@ -37,7 +37,7 @@ use super::wide_select;
 use super::{ExplainFormat, JobPlan, JobTable, PlanOptions, QueryResult};
 use crate::catalog::Catalog;
 use crate::connect::memory::MemoryOutput;
-use crate::connect::{Options, Secrets, SinkRef, TableSpec, connector, table_options};
+use crate::connect::{Connector, Connectors, Options, Secrets, SinkRef, TableSpec, connector, table_options};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 use crate::operators::Operator;
 use crate::operators::aggregate::TableIds;
@@ -108,13 +108,14 @@ pub(super) fn plan(
     options: &PlanOptions,
     edition: Edition,
     program: Option<&dyn Program>,
+    connectors: &Connectors,
 ) -> Result<JobPlan, Diagnostics> {
     let mut parsed = sql::parse_nested(text, &options.variables);
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
     }
     let unknown: Vec<_> =
-        parsed.script.statements.iter_mut().flat_map(|statement| resolve_secrets(statement, &options.secrets)).collect();
+        parsed.script.statements.iter_mut().flat_map(|statement| resolve(statement, &options.secrets, connectors)).collect();
     if !unknown.is_empty() {
         parsed.errors.extend(unknown);
         return Err(Diagnostics(parsed.errors));
@@ -153,14 +154,16 @@ pub(super) fn plan(
     planner.finish(whole)
 }
 
-/// Puts the values of secrets into the options of a statement; gives an error for each that is not there.
-fn resolve_secrets(statement: &mut Statement, secrets: &Secrets) -> Vec<Diagnostic> {
-    match &mut statement.kind {
-        StatementKind::CreateTable(create) => create.options.resolve(secrets),
-        StatementKind::CreateSink(create) => create.options.resolve(secrets),
-        StatementKind::Explain(explain) => resolve_secrets(&mut explain.statement, secrets),
-        _ => Vec::new(),
-    }
+/// Puts the connectors and the values of secrets into the options of a statement; gives an error for each secret that is not there.
+fn resolve(statement: &mut Statement, secrets: &Secrets, connectors: &Connectors) -> Vec<Diagnostic> {
+    let options = match &mut statement.kind {
+        StatementKind::CreateTable(create) => &mut create.options,
+        StatementKind::CreateSink(create) => &mut create.options,
+        StatementKind::Explain(explain) => return resolve(&mut explain.statement, secrets, connectors),
+        _ => return Vec::new(),
+    };
+    options.set_connectors(connectors);
+    options.resolve(secrets)
 }
 
 /// The name that a statement would define.
@@ -562,6 +565,9 @@ impl Planner<'_> {
     }
 
     fn finish(mut self, whole: Span) -> Result<JobPlan, Diagnostics> {
+        for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
+            alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
+        }
         // Those that others read come first, and are proven with them.
         for view in self.views.clone().iter().rev() {
             // What is too large would only be told of once more.
@@ -966,7 +972,7 @@ fn own_columns(
 ) -> Result<Target> {
     let schema = named_as_shown(stream);
     let connector_name = options.required("connector").map_err(|e| super::source::in_table(e, name, span))?;
-    let spec = connector(connector_name).ok_or_else(|| {
+    let spec = options.connectors().connector(connector_name).map(Connector::spec).ok_or_else(|| {
         Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{connector_name}'")).at(options.span("connector"))
     })?;
     let make = spec.sink.ok_or_else(|| {

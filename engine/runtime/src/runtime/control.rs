@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::progress::CoreSnapshot;
 use super::wake::Wake;
+use crate::connect::RunFlags;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::ids::CoreId;
 
@@ -202,6 +203,10 @@ impl Control {
             .spawn(move || {
                 let done = catch_unwind(AssertUnwindSafe(|| body(&control)));
                 let failed = match done {
+                    // It has given up a wait because of the abort.
+                    Ok(Err(Diagnostic { code: Code::SourceUnavailable | Code::SinkUnavailable, .. })) if control.is_aborted() => {
+                        None
+                    }
                     Ok(done) => done.err().map(|failure| (failure, None)),
                     Err(panic) => Some(panicked_over_rows(&*panic)),
                 };
@@ -215,6 +220,11 @@ impl Control {
             })?;
         lock(&self.io_threads).push((io, thread));
         Ok(())
+    }
+
+    /// Whether an I/O thread is still at work.
+    pub fn has_io(&self) -> bool {
+        lock(&self.io_threads).iter().any(|(_, thread)| !thread.is_finished())
     }
 
     /// Waits for the I/O threads to end. After an abort, one that is stuck in a blocking call is given up, with a warning.
@@ -238,6 +248,16 @@ impl Control {
                 tracing::warn!(job = %self.name, node = %io.node, core = %io.core, "a {} is stuck in a blocking call and was left behind", io.kind);
             }
         }
+    }
+}
+
+impl RunFlags for Control {
+    fn is_aborted(&self) -> bool {
+        self.aborted.load(Ordering::Acquire)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
     }
 }
 

@@ -396,7 +396,7 @@ impl Core {
         checkpoints.cut(&mut self.state.shard, note, time_us, last)?;
         for node in &mut self.nodes {
             if let Stage::Sink(sink) = &mut node.stage {
-                sink.prepare(version, is_last, &self.control).map_err(|failure| at_node(failure, "sink", &node.name))?;
+                sink.prepare(version, is_last).map_err(|failure| at_node(failure, "sink", &node.name))?;
             }
         }
         Ok(true)

@@ -21,6 +21,28 @@ pub struct Graph {
 }
 
 impl Graph {
+    /// The sources, with their nodes' names.
+    pub fn sources(&self) -> impl Iterator<Item = (&str, &SourceRef)> {
+        self.nodes.iter().filter_map(|node| match &node.role {
+            Role::Source(spec) => Some((node.name.as_str(), &spec.source)),
+            _ => None,
+        })
+    }
+
+    /// The sinks, each once however many statements write to it, with the name of its first node.
+    #[must_use]
+    pub fn sinks(&self) -> Vec<(&str, &SinkRef)> {
+        let mut sinks: Vec<(&str, &SinkRef)> = Vec::new();
+        for node in &self.nodes {
+            if let Role::Sink(spec) = &node.role
+                && !sinks.iter().any(|(_, sink)| Arc::ptr_eq(sink, &spec.sink))
+            {
+                sinks.push((&node.name, &spec.sink));
+            }
+        }
+        sinks
+    }
+
     /// Whether nobody uses the output any more ([`crate::connect::Sink::is_abandoned`]), so that the job can stop. A node whose rows can be
     /// queried, such as a materialized view, is always of use.
     #[must_use]

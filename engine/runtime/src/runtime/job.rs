@@ -21,6 +21,7 @@ use super::progress::{
 use super::pulse::Pulse;
 use super::state::BUDGET_BYTES_MIN;
 use super::wake::Wake;
+use crate::connect::{ConnectorStatus, JobRun};
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::ids::{CoreId, Epoch};
 use crate::time::{DriftGroups, TickSchedule};
@@ -84,11 +85,16 @@ impl Job {
 
     fn spawn(&self, options: JobOptions, wakes: Arc<[Wake]>, profile: Option<Arc<Profile>>) -> Result<Vec<JoinHandle<()>>> {
         check(&options)?;
-        let checkpoints = self.open_checkpoints(&options)?;
+        let run = JobRun::new(&options.name, options.cores, options.memory_bytes, self.control.clone());
+        let checkpoints = self.open_checkpoints(&options, &run)?;
         let reopens = options.checkpoints.as_ref().is_some_and(|of| of.reopens_finished);
         if !reopens && checkpoints.as_ref().is_some_and(|(coordinator, _)| coordinator.has_finished()) {
             // Everything was done and shown by an earlier run.
             return Ok(Vec::new());
+        }
+        match &checkpoints {
+            Some((coordinator, _)) => coordinator.begin(&self.graph, &run, &self.control)?,
+            None => self.begin_without_checkpoints(&run)?,
         }
         let base = SystemEnv::new(i64::try_from(options.spin_us).unwrap_or(0));
         let machine = |core| match &options.env {
@@ -147,8 +153,13 @@ impl Job {
         Ok(threads)
     }
 
+    fn begin_without_checkpoints(&self, run: &JobRun) -> Result<()> {
+        self.graph.sinks().iter().try_for_each(|(name, sink)| sink.begin(run).map_err(|e| at_node(e, "sink", name)))?;
+        self.graph.sources().try_for_each(|(name, source)| source.begin(run).map_err(|e| at_node(e, "source", name)))
+    }
+
     /// The job's checkpoints, when it keeps any, and how many epochs there are from one to the next.
-    fn open_checkpoints(&self, options: &JobOptions) -> Result<Option<(Arc<Coordinator>, u64)>> {
+    fn open_checkpoints(&self, options: &JobOptions, run: &JobRun) -> Result<Option<(Arc<Coordinator>, u64)>> {
         let Some(of) = &options.checkpoints else { return Ok(None) };
         let unsupported = |what: String| Err(Diagnostic::new(Code::CheckpointUnsupported, what));
         if options.state_directory.is_some() {
@@ -169,7 +180,7 @@ impl Job {
             }
         }
         let directory = Directory::open(of, options.cores, options.max_parallelism)?;
-        let coordinator = Coordinator::start(of, directory, options.cores, options.max_parallelism, sinks)?;
+        let coordinator = Coordinator::start(of, directory, run, options.max_parallelism, &self.graph, sinks)?;
         let every = of.interval_ms.div_ceil(options.interval_ms).max(1);
         Ok(Some((Arc::new(coordinator), every)))
     }
@@ -186,6 +197,10 @@ impl Job {
             drop(thread.join());
         }
         self.control.join_io();
+        if ended.is_none() {
+            self.graph.sources().for_each(|(_, source)| source.end());
+            self.graph.sinks().iter().for_each(|(_, sink)| sink.end());
+        }
         ended.get_or_insert_with(|| self.started.elapsed());
         drop(ended);
         match self.control.failure() {
@@ -221,6 +236,20 @@ impl Job {
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.running.load(Ordering::Acquire) == 0
+    }
+
+    /// Whether sinks are done as well. After the cores have ended, a sink may wait for its target until the job is aborted.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.is_finished() && (self.control.is_aborted() || !self.control.has_io())
+    }
+
+    /// How sources and sinks stand with their foreign systems, by name; without those that say nothing.
+    #[must_use]
+    pub fn connectors(&self) -> Vec<(NodeKind, String, ConnectorStatus)> {
+        let sources = self.graph.sources().map(|(name, source)| (NodeKind::Source, name.to_owned(), source.status()));
+        let sinks = self.graph.sinks().into_iter().map(|(name, sink)| (NodeKind::Sink, name.to_owned(), sink.status()));
+        sources.chain(sinks).filter(|(.., status)| *status != ConnectorStatus::default()).collect()
     }
 
     /// The job's progress, as of each core's last mark.

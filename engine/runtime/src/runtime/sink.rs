@@ -143,10 +143,10 @@ impl SinkStage {
     }
 
     /// Everything up to here belongs to checkpoint `version`. `last`: neither checkpoints nor rows follow.
-    pub fn prepare(&mut self, version: u64, last: bool, control: &Control) -> Result<()> {
+    pub fn prepare(&mut self, version: u64, last: bool) -> Result<()> {
         let Some(share) = &self.share else { return Ok(()) };
         match &mut self.writer {
-            Writer::Core(writer) => share.deliver(version, writer.prepare()?, control),
+            Writer::Core(writer) => writer.prepare().map(|pieces| share.deliver(version, pieces)),
             Writer::Io(io) => {
                 io.push(Command::Prepare(version, last));
                 Ok(())
@@ -244,7 +244,7 @@ impl IoWriter {
                         if last && !share.is_committed() {
                             writer.finish()?;
                         }
-                        share.deliver(version, pieces, control)?;
+                        share.deliver(version, pieces);
                         if last {
                             return Ok(());
                         }

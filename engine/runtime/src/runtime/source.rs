@@ -138,9 +138,10 @@ impl SourceStage {
         let input = match spec.source.ring() {
             Ring::Core => Input::Core(reader),
             Ring::Io => {
+                let positions = position.is_some().then(|| spec.source.follows_checkpoints());
                 // Splits that wait for each other must not be far ahead in what is already decoded.
                 let polls_max = if drift.is_some() { POLLS_OF_ALIGNED_MAX } else { POLLS_MAX };
-                Input::Io(IoReader::spawn(node, reader, init.core, poll_rows, polls_max, control, position.is_some())?)
+                Input::Io(IoReader::spawn(node, reader, init.core, poll_rows, polls_max, control, positions)?)
             }
         };
         let idle_timeout_us = spec.watermark.as_ref().and_then(|watermark| watermark.idle_timeout_us);
@@ -579,6 +580,7 @@ struct IoReader {
 }
 
 impl IoReader {
+    /// `positions`: `None` without checkpoints, else whether the source follows them.
     fn spawn(
         node: &NodeSpec,
         reader: Box<dyn SourceReader>,
@@ -586,7 +588,7 @@ impl IoReader {
         poll_rows: usize,
         polls_max: usize,
         control: &Arc<Control>,
-        keeps_position: bool,
+        positions: Option<bool>,
     ) -> Result<Self> {
         let (producer, ring) = RingBuffer::new(polls_max);
         let (holds, told) = RingBuffer::new(HOLDS_MAX);
@@ -594,7 +596,12 @@ impl IoReader {
         let io = shared.clone();
         let thread = IoThread { node: node.name.clone(), kind: "source", core };
         let ends = ReaderEnds { ring: producer, holds: told };
-        let polls = PollOptions { core, rows: poll_rows, keeps_position };
+        let polls = PollOptions {
+            core,
+            rows: poll_rows,
+            keeps_position: positions.is_some(),
+            follows_checkpoints: positions == Some(true),
+        };
         control.clone().spawn_io(thread, move |control| read_on(reader, ends, &io, polls, control))?;
         Ok(Self { ring, holds, shared, was_empty: false })
     }
@@ -661,6 +668,8 @@ struct PollOptions {
     core: CoreId,
     rows: usize,
     keeps_position: bool,
+    /// A position that moves without rows is handed over at once, as the foreign system waits for it.
+    follows_checkpoints: bool,
 }
 
 /// The thread's ends of the rings to and from its core.
@@ -711,7 +720,7 @@ fn read_on(
             io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
             io.bytes_read.store(reader.bytes_read(), Ordering::Relaxed);
             io.tell_name(&*reader);
-            let is_empty = events.is_empty() && told.is_empty();
+            let is_empty = events.is_empty() && told.is_empty() && (changed.is_empty() || !polls.follows_checkpoints);
             if !is_empty {
                 let sizes = events.iter().map(|event| match event {
                     SourceEvent::Rows(batch) => {

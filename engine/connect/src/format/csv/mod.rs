@@ -515,5 +515,32 @@ impl Decoder for CsvDecoder {
     }
 }
 
+impl super::records::RecordDecoder for CsvDecoder {
+    fn push(&mut self, ordinal: u64, record: &[u8]) {
+        if !self.has_begun {
+            self.find_records(&[], true);
+        }
+        self.line = ordinal;
+        if record.len() > self.record_bytes_max {
+            return self.reject(
+                Code::RecordTooLong,
+                format!("the record is longer than {} bytes", self.record_bytes_max),
+                record,
+            );
+        }
+        if !record.is_empty()
+            && matches!(self.marks.cut(record, 0, true, &mut self.cells), Cut::Record { next } if next >= record.len())
+        {
+            self.record(record, trim_end(record), false);
+        } else {
+            self.reject(Code::BadRecord, "the record is empty, has several lines, or a quote is not closed".to_owned(), record);
+        }
+    }
+
+    fn finish(&mut self) -> Result<Decoded> {
+        Decoder::finish(self)
+    }
+}
+
 #[cfg(test)]
 mod tests;

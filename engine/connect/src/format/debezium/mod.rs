@@ -7,6 +7,7 @@
 //! The schema says how numbers and times are written; without it what may mean several things is refused. Nothing is guessed: a wrong number would be
 //! found by nobody.
 
+pub(super) mod metadata;
 mod mongo;
 mod old_rows;
 mod other;

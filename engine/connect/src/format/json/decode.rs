@@ -301,6 +301,12 @@ impl JsonLines {
     pub fn new(schema: &SchemaRef, declared: &SchemaRef, options: JsonOptions) -> Result<Self> {
         Ok(Self { reader: RecordReader::new(schema, declared, options)?, is_start: true, kept_back: None })
     }
+
+    /// The same for records that stand in no file, so that the first is like any other.
+    #[must_use]
+    pub fn of_no_file(self) -> Self {
+        Self { is_start: false, ..self }
+    }
 }
 
 impl JsonLines {

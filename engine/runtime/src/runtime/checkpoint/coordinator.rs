@@ -1,20 +1,24 @@
 //! Completes checkpoints: when all cores' tables and all sinks' parts are durable, the checkpoint is committed and the sinks show their
 //! parts.
 //!
-//! Runs on the thread that delivers the last part. No core begins a checkpoint before the previous one is complete, so there is
+//! That has a thread of its own, as a sink may wait long for its target. No core begins a checkpoint before the previous one is complete, so there is
 //! never a second one under way.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use super::manifest::{FORMAT, Manifest};
+use super::directory::table_folder;
+use super::manifest::{CoreNote, FORMAT, Manifest};
 use super::revisions::Revisions;
 use super::{CheckpointOptions, Directory};
-use crate::connect::SinkRef;
+use crate::connect::{JobRun, Position, RunCheckpoints, SinkRef, SourceRef};
 use crate::error::Result;
 use crate::ids::CoreId;
-use crate::runtime::control::{Control, at_node};
+use crate::runtime::control::{Control, IoThread, at_node};
+use crate::runtime::graph::Graph;
 
 /// See the module.
 #[derive(Debug)]
@@ -23,7 +27,11 @@ pub(in crate::runtime) struct Coordinator {
     pub(super) max_parallelism: u32,
     /// All sinks, with their nodes' names.
     sinks: Vec<(String, SinkRef)>,
-    /// For each of them what [`crate::connect::Sink::begin_checkpoints`] said.
+    /// The same, each once however many statements write to it.
+    tables: Vec<(String, SinkRef)>,
+    /// The sources that follow checkpoints.
+    followers: Vec<(String, SourceRef)>,
+    /// For each of `sinks` what [`crate::connect::Sink::begin_checkpoints`] said.
     committed: Vec<bool>,
     /// The newest committed version whose parts the sinks have shown.
     complete: AtomicU64,
@@ -38,6 +46,10 @@ struct State {
     time_us: i64,
     /// Prepared since the last manifest, by sink.
     pieces: BTreeMap<usize, Vec<String>>,
+    /// Of each follower, by core.
+    positions: Vec<Vec<Position>>,
+    /// To the thread that commits; at most one manifest is under way.
+    committer: Option<Sender<Manifest>>,
     /// The last manifest is written or being written.
     is_over: bool,
 }
@@ -73,8 +85,8 @@ impl SinkShare {
     }
 
     /// The sink's part of checkpoint `version` is durable.
-    pub(in crate::runtime) fn deliver(&self, version: u64, pieces: Vec<String>, control: &Control) -> Result<()> {
-        self.coordinator.deliver(control, |state| {
+    pub(in crate::runtime) fn deliver(&self, version: u64, pieces: Vec<String>) {
+        self.coordinator.deliver(|state| {
             state.cores[usize::from(self.core.0)].sinks[self.sink] = version;
             state.pieces.entry(self.sink).or_default().extend(pieces);
         })
@@ -86,23 +98,24 @@ impl Coordinator {
     pub(in crate::runtime) fn start(
         options: &CheckpointOptions,
         directory: Directory,
-        cores: usize,
+        run: &JobRun,
         max_parallelism: u32,
+        graph: &Graph,
         sinks: Vec<(String, SinkRef)>,
     ) -> Result<Self> {
         let found = directory.found.as_ref();
+        let cores = run.cores;
+        let tables: Vec<_> = graph.sinks().into_iter().map(|(name, sink)| (name.to_owned(), sink.clone())).collect();
+        for (name, sink) in &tables {
+            sink.begin(&run.with_checkpoints(of_table(&directory, name))).map_err(|failure| at_node(failure, "sink", name))?;
+        }
         let mut committed = Vec::new();
         for (name, sink) in &sinks {
             let begun = sink.begin_checkpoints(&directory.job, directory.run());
             committed.push(begun.map_err(|failure| at_node(failure, "sink", name))?);
-            let pieces =
-                found.into_iter().flat_map(|found| &found.pieces).filter(|(of, _)| of == name).flat_map(|(_, pieces)| pieces);
-            let pieces: Vec<String> = pieces.cloned().collect();
-            if !directory.has_shown {
-                sink.commit(&pieces).map_err(|failure| at_node(failure, "sink", name))?;
-            }
         }
         if let Some(found) = found.filter(|_| !directory.has_shown) {
+            show(&tables, &sinks, found.version, &found.pieces)?;
             directory.note_shown(found.version)?;
         }
         // After all commits, as two sinks may write to one folder.
@@ -111,20 +124,72 @@ impl Coordinator {
         }
         let revisions = Revisions::beside(options, cores, max_parallelism);
         if let Some(revisions) = &revisions {
+            revisions.commit_unshown(&tables)?;
             revisions.remove_unfinished(&sinks);
         }
         let version = found.map_or(0, |found| found.version);
         let reached = Reached { tables: version, sinks: vec![version; sinks.len()], last: false, finished: false };
         let time_us = found.map_or(i64::MIN, |found| found.time_us);
+        let followers = graph.sources().filter(|(_, source)| source.follows_checkpoints());
+        let followers: Vec<_> = followers.map(|(name, source)| (name.to_owned(), source.clone())).collect();
+        let positions = vec![vec![Position::new(); cores]; followers.len()];
         Ok(Self {
+            tables,
+            followers,
             max_parallelism,
             sinks,
             committed,
             complete: AtomicU64::new(version),
             revisions,
-            state: Mutex::new(State { cores: vec![reached; cores], time_us, pieces: BTreeMap::new(), is_over: false }),
+            state: Mutex::new(State {
+                cores: vec![reached; cores],
+                time_us,
+                pieces: BTreeMap::new(),
+                positions,
+                committer: None,
+                is_over: false,
+            }),
             directory,
         })
+    }
+
+    /// Begins the run of the sources, and starts the thread that commits.
+    pub(in crate::runtime) fn begin(self: &Arc<Self>, graph: &Graph, run: &JobRun, control: &Arc<Control>) -> Result<()> {
+        if !self.followers.is_empty() {
+            for core in (0..run.cores).map(|core| CoreId(core as u16)) {
+                if let Some((_, note)) = self.directory.note(core)? {
+                    self.note_positions(core, &note);
+                }
+            }
+        }
+        for (name, source) in graph.sources() {
+            let follower = self.followers.iter().position(|(of, _)| of == name).filter(|_| self.directory.found.is_some());
+            let positions = follower.map_or_else(Vec::new, |at| self.state().positions[at].clone());
+            let run = run.with_checkpoints(RunCheckpoints { positions, ..of_table(&self.directory, name) });
+            source.begin(&run).map_err(|failure| at_node(failure, "source", name))?;
+        }
+        let (committer, manifests) = channel();
+        self.state().committer = Some(committer);
+        let (this, thread) = (self.clone(), IoThread { node: "commit".to_owned(), kind: "checkpoints", core: CoreId(0) });
+        control.clone().spawn_io(thread, move |control| {
+            while !control.is_aborted() {
+                match manifests.recv_timeout(Duration::from_millis(100)).map(|manifest| this.commit(manifest, control)) {
+                    Ok(Err(failure)) if !control.is_aborted() => control.fail(failure),
+                    Ok(_) | Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => break,
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Keeps where the followers are in a core's part of a checkpoint.
+    pub(super) fn note_positions(&self, core: CoreId, note: &CoreNote) {
+        for (at, (name, _)) in self.followers.iter().enumerate() {
+            // A sink of the same table may have the same name, and has no position.
+            let node = note.nodes.iter().find(|node| node.name == *name && !node.position.is_empty());
+            self.state().positions[at][usize::from(core.0)] = node.map(|node| node.position.clone().into()).unwrap_or_default();
+        }
     }
 
     /// The share of the sink of this name on a core.
@@ -149,8 +214,8 @@ impl Coordinator {
     }
 
     /// A core's tables are durable. `last`: this is its last part; `Some(true)`: because all input was read.
-    pub(super) fn written(&self, core: CoreId, version: u64, time_us: i64, last: Option<bool>, control: &Control) -> Result<()> {
-        self.deliver(control, |state| {
+    pub(super) fn written(&self, core: CoreId, version: u64, time_us: i64, last: Option<bool>) {
+        self.deliver(|state| {
             let reached = &mut state.cores[usize::from(core.0)];
             reached.tables = version;
             (reached.last, reached.finished) = (last.is_some(), last == Some(true));
@@ -158,17 +223,28 @@ impl Coordinator {
         })
     }
 
-    fn deliver(&self, control: &Control, part: impl FnOnce(&mut State)) -> Result<()> {
-        let Some(manifest) = self.take_part(part) else { return Ok(()) };
+    fn deliver(&self, part: impl FnOnce(&mut State)) {
+        let Some(manifest) = self.take_part(part) else { return };
+        let mut state = self.state();
+        if let Some(committer) = &state.committer {
+            // The thread is only gone when the job was aborted.
+            drop(committer.send(manifest));
+        }
+        if state.is_over {
+            state.committer = None;
+        }
+    }
+
+    fn commit(&self, manifest: Manifest, control: &Control) -> Result<()> {
         let (version, cores, time_us) = (manifest.version, manifest.cores.clone(), manifest.time_us);
         let pieces = manifest.pieces.clone();
         self.directory.commit(manifest)?;
-        for (name, pieces) in &pieces {
-            if let Some((_, sink)) = self.sinks.iter().find(|(of, _)| of == name) {
-                sink.commit(pieces).map_err(|failure| at_node(failure, "sink", name))?;
-            }
-        }
+        show(&self.tables, &self.sinks, version, &pieces)?;
         self.directory.note_shown(version)?;
+        let positions = self.state().positions.clone();
+        for ((name, source), positions) in self.followers.iter().zip(&positions) {
+            source.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
+        }
         self.directory.clean(version, &cores);
         self.complete.store(version, Ordering::Release);
         control.completed_checkpoint(time_us);
@@ -214,4 +290,18 @@ impl Coordinator {
         // Each change is complete before the lock is released.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn of_table(directory: &Directory, name: &str) -> RunCheckpoints {
+    let version = directory.found.as_ref().map_or(0, |found| found.version);
+    RunCheckpoints { job: directory.job.clone(), version, folder: table_folder(directory.path(), name), positions: Vec::new() }
+}
+
+/// Lets each of `tables` show the pieces of all its nodes among `sinks`.
+fn show(tables: &[(String, SinkRef)], sinks: &[(String, SinkRef)], version: u64, pieces: &[(String, Vec<String>)]) -> Result<()> {
+    tables.iter().try_for_each(|(name, table)| {
+        let is_own = |node: &String| sinks.iter().any(|(of, sink)| of == node && Arc::ptr_eq(sink, table));
+        let own: Vec<String> = pieces.iter().filter(|(node, _)| is_own(node)).flat_map(|(_, pieces)| pieces.clone()).collect();
+        table.commit_version(version, &own).map_err(|failure| at_node(failure, "sink", name))
+    })
 }

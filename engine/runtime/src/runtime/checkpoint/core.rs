@@ -319,7 +319,8 @@ impl Writer {
             self.is_damaged.store(is_damaged, Ordering::Relaxed);
             self.is_outgrown.store(!self.checkpoints.parts_to_rewrite().is_empty(), Ordering::Relaxed);
             self.coordinator.directory.write_note(version, core, &cut.note)?;
-            self.coordinator.written(core, version, cut.time_us, cut.last, control)?;
+            self.coordinator.note_positions(core, &cut.note);
+            self.coordinator.written(core, version, cut.time_us, cut.last);
             if cut.last.is_some() {
                 return Ok(());
             }

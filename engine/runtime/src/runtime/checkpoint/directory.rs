@@ -86,7 +86,12 @@ pub(super) fn has_ended(path: &Path) -> bool {
     found.finished && has_shown(path, &store, &found).unwrap_or(false)
 }
 
-fn has_shown(path: &Path, store: &DirectoryStore, found: &Manifest) -> Result<bool> {
+/// The folder of a table's own in the directory `path`.
+pub(super) fn table_folder(path: &Path, node: &str) -> PathBuf {
+    path.join(format!("table-{}", fingerprint(super::revisions::table_of(node))))
+}
+
+pub(super) fn has_shown(path: &Path, store: &DirectoryStore, found: &Manifest) -> Result<bool> {
     Ok(block_on(store.list(shown_name(found.version).as_str())).map_err(|e| failed(path, &e))?.len() == 1)
 }
 

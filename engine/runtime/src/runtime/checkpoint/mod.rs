@@ -22,6 +22,7 @@
 //!           job.json              the job's name among all jobs: sinks know their unfinished files by it
 //!           core-0/ …             a core's tables (storage's checkpoints)
 //!           v<version>-core-0.json   what the core knew besides: positions, watermarks, numbers, the catalog of tables
+//!           table-<hash>/         a sink's own files: its outbox
 //!           v<version>.json       the manifest
 //!           v<version>-shown.json    sinks have shown what is in it: whoever takes that away may
 //! ```

@@ -3,6 +3,7 @@
 //! A revision with a checkpoint is kept while a new one is tried, and for a while after that, so that a rollback goes on from it. Its sinks
 //! have shown what is in the checkpoint, and other revisions' rows are theirs; so each row that it writes is there once.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -11,10 +12,13 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use tiderace_storage::{DirectoryStore, sync_directory};
 
-use super::directory::{JOB_FILE, LOCK_FILE, has_ended, job_name, newest};
+use super::directory::{JOB_FILE, LOCK_FILE, has_ended, has_shown, job_name, newest, table_folder};
 use super::manifest::fingerprint;
 use super::{CheckpointOptions, REVISIONS_KEPT};
-use crate::connect::SinkRef;
+use crate::connect::outbox::Outbox;
+use crate::connect::{RunCheckpoints, SinkRef};
+use crate::error::Result;
+use crate::runtime::control::at_node;
 
 /// Prefix of a folder that is being removed, so that a leftover doesn't count as a revision.
 const REMOVED: &str = ".removed-";
@@ -49,6 +53,26 @@ impl Revisions {
         let own = revision(&options.definition, cores, max_parallelism);
         let all = options.directory.parent()?.to_owned();
         (options.directory.file_name() == Some(OsStr::new(&own))).then_some(Self { all, own })
+    }
+
+    /// Called before the job runs: lets its sinks send what their namesakes in other revisions have left, oldest first.
+    pub(super) fn commit_unshown(&self, tables: &[(String, SinkRef)]) -> Result<()> {
+        // A folder that can't be listed is logged by `remove`.
+        let mut others = self.others().unwrap_or_default();
+        others.sort_by_key(|other| other.time_us);
+        for other in others {
+            let Ok(Some(_lock)) = lock(&other.folder) else { continue };
+            for (table, (earlier, pieces)) in unshown(&other.folder).unwrap_or_default() {
+                if let Some((_, sink)) = tables.iter().find(|(name, _)| table_of(name) == table) {
+                    sink.commit_earlier(&earlier, &pieces).map_err(|failure| at_node(failure, "sink", &table))?;
+                }
+                let rows = Outbox::records_in(&earlier.folder, &pieces);
+                if rows > 0 {
+                    tracing::warn!(folder = %other.folder.display(), sink = table, rows, "an earlier revision has rows that no sink of this one can send: they are kept until it runs again");
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Called before the job runs: removes revisions without a checkpoint, as nobody can go back to them.
@@ -126,12 +150,38 @@ pub fn remove_finished(all: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a revision for good, with what its sinks have prepared and never shown. `false`: a process uses it.
-fn remove(all: &Path, folder: &Path, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
+/// The table of a sink's node: a second one has `#` and its number behind the name.
+pub(super) fn table_of(node: &str) -> &str {
+    node.rsplit_once('#').filter(|(_, number)| number.parse::<u32>().is_ok()).map_or(node, |(table, _)| table)
+}
+
+/// By table, the pieces of a revision's newest checkpoint, unless that is noted as shown.
+fn unshown(folder: &Path) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
+    let store = DirectoryStore::open(folder).ok()?;
+    let found = newest(folder, &store).ok()?.filter(|found| has_shown(folder, &store, found) == Ok(false))?;
+    let (job, version) = (job_name(folder, &store).ok()?, found.version);
+    let mut tables = BTreeMap::new();
+    for (node, pieces) in found.pieces {
+        let earlier = RunCheckpoints { job: job.clone(), version, folder: table_folder(folder, &node), positions: Vec::new() };
+        tables.entry(table_of(&node).to_owned()).or_insert((earlier, Vec::new())).1.extend(pieces);
+    }
+    Some(tables)
+}
+
+/// Locks a revision; `None`: a process uses it.
+fn lock(folder: &Path) -> io::Result<Option<File>> {
     let lock = File::options().create(true).truncate(false).write(true).open(folder.join(LOCK_FILE))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-        Err(rustix::io::Errno::WOULDBLOCK) => return Ok(false),
-        locked => locked?,
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
+        locked => Ok(locked.map(|()| Some(lock))?),
+    }
+}
+
+/// Removes a revision for good, with what its sinks have prepared and never shown. `false`: a process uses it, or its outbox has rows.
+fn remove(all: &Path, folder: &Path, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
+    let Some(_lock) = lock(folder)? else { return Ok(false) };
+    if unshown(folder).unwrap_or_default().values().any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0) {
+        return Ok(false);
     }
     let store = DirectoryStore::open(folder).map_err(io::Error::other)?;
     if let Ok(job) = job_name(folder, &store) {

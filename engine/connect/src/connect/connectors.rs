@@ -1,0 +1,152 @@
+//! The connectors and formats that a job is planned with: the built-in ones, and those that a program adds.
+
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use super::{ConnectorSpec, Options, connectors};
+use crate::format::records::RecordFormat;
+use crate::format::text_records::TEXT_FORMATS;
+
+/// A connector, with what the planner must know of it beyond its [`ConnectorSpec`].
+#[derive(Clone, Copy)]
+pub struct Connector {
+    spec: &'static ConnectorSpec,
+    of_running: &'static [&'static str],
+    of_results: &'static [&'static str],
+    upserts: fn(&Options) -> bool,
+    takes_records: bool,
+}
+
+impl Connector {
+    /// A connector whose options all belong to the job's definition, and whose sources give whole changes.
+    #[must_use]
+    pub fn new(spec: &'static ConnectorSpec) -> Self {
+        Self { spec, of_running: &[], of_results: &[], upserts: |_| false, takes_records: false }
+    }
+
+    /// These options change no result (an address, a password): a job goes on from its checkpoint when they change. `*` is any text.
+    #[must_use]
+    pub fn of_running(self, keys: &'static [&'static str]) -> Self {
+        Self { of_running: keys, ..self }
+    }
+
+    /// Exceptions to the patterns of [`Self::of_running`].
+    #[must_use]
+    pub fn of_results(self, keys: &'static [&'static str]) -> Self {
+        Self { of_results: keys, ..self }
+    }
+
+    /// Sources of tables with such options give upserts: weight +1 is a key's new row, −1 deletes the key. The planner asks for the
+    /// primary key, lets all other columns be NULL, and keeps each key's last row to retract it.
+    #[must_use]
+    pub fn upserts_if(self, upserts: fn(&Options) -> bool) -> Self {
+        Self { upserts, ..self }
+    }
+
+    /// Its tables name a [`RecordFormat`] by `format`, `value.format` and `key.format`.
+    #[must_use]
+    pub fn with_records(self) -> Self {
+        Self { takes_records: true, ..self }
+    }
+
+    /// Its name, options and constructors.
+    #[must_use]
+    pub fn spec(&self) -> &'static ConnectorSpec {
+        self.spec
+    }
+
+    /// See [`Self::upserts_if`].
+    #[must_use]
+    pub fn gives_upserts(&self, options: &Options) -> bool {
+        (self.upserts)(options)
+    }
+
+    /// See [`Self::with_records`].
+    #[must_use]
+    pub fn takes_records(&self) -> bool {
+        self.takes_records
+    }
+}
+
+/// See the module. The default has the built-in ones. Cheap to clone.
+#[derive(Clone)]
+pub struct Connectors {
+    connectors: Arc<Vec<Connector>>,
+    formats: Arc<Vec<&'static RecordFormat>>,
+}
+
+impl Default for Connectors {
+    fn default() -> Self {
+        static BUILT_IN: LazyLock<Connectors> = LazyLock::new(|| Connectors {
+            connectors: Arc::new(connectors().iter().map(Connector::new).collect()),
+            formats: Arc::new(TEXT_FORMATS.iter().collect()),
+        });
+        BUILT_IN.clone()
+    }
+}
+
+impl fmt::Debug for Connectors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.specs().map(|spec| spec.name)).finish()
+    }
+}
+
+impl Connectors {
+    /// Adds a connector, or replaces the one of the same name.
+    #[must_use]
+    pub fn with_connector(mut self, connector: Connector) -> Self {
+        let all = Arc::make_mut(&mut self.connectors);
+        all.retain(|other| other.spec.name != connector.spec.name);
+        all.push(connector);
+        all.sort_by_key(|one| one.spec.name);
+        self
+    }
+
+    /// Adds a format of records, or replaces the one of the same name.
+    #[must_use]
+    pub fn with_format(mut self, format: &'static RecordFormat) -> Self {
+        let all = Arc::make_mut(&mut self.formats);
+        all.retain(|other| other.spec.name != format.spec.name);
+        all.push(format);
+        all.sort_by_key(|one| one.spec.name);
+        self
+    }
+
+    /// All connectors, by name.
+    pub fn specs(&self) -> impl Iterator<Item = &'static ConnectorSpec> {
+        self.connectors.iter().map(Connector::spec)
+    }
+
+    /// The connector of that name, compared without case.
+    #[must_use]
+    pub fn connector(&self, name: &str) -> Option<&Connector> {
+        self.connectors.iter().find(|one| one.spec.name.eq_ignore_ascii_case(name))
+    }
+
+    /// All formats of records, by name.
+    pub fn formats(&self) -> impl Iterator<Item = &'static RecordFormat> {
+        self.formats.iter().copied()
+    }
+
+    /// The format of records of that name, compared without case.
+    #[must_use]
+    pub fn format(&self, name: &str) -> Option<&'static RecordFormat> {
+        self.formats().find(|one| one.spec.name.eq_ignore_ascii_case(name))
+    }
+
+    /// Whether the option `key` of a table with that connector changes no result.
+    #[must_use]
+    pub fn is_of_running(&self, connector: &str, key: &str) -> bool {
+        let Some(connector) = self.connector(connector) else { return false };
+        let of_format = key.strip_prefix("key.").or_else(|| key.strip_prefix("value.")).unwrap_or(key);
+        is_among(connector.of_running, key) && !is_among(connector.of_results, key)
+            || connector.takes_records && self.formats().any(|format| is_among(format.of_running, of_format))
+    }
+}
+
+fn is_among(patterns: &[&str], key: &str) -> bool {
+    patterns.iter().any(|pattern| match pattern.split_once('*') {
+        None => *pattern == key,
+        Some((before, after)) => key.strip_prefix(before).is_some_and(|rest| rest.ends_with(after)),
+    })
+}

@@ -1,0 +1,241 @@
+//! The outbox of a sink: output waits in files beside the checkpoint until that counts and the target has taken it.
+//!
+//! ```text
+//! piece = <id>.out:<records>:<bytes>                      as the manifest names it
+//! file  = "TROUT" 0 0 1, blocks
+//! block = stored length u32, plain length u32, crc32c of the stored bytes u32, lz4 of (length u32, record)…     little endian
+//! sent-<version>                                          an empty file: the target has everything up to this checkpoint
+//! ```
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use tiderace_storage::sync_directory;
+
+use crate::error::{Code, Diagnostic, Result};
+
+const MAGIC: [u8; 8] = *b"TROUT\0\0\x01";
+/// A block ends with the record that makes it this long.
+const BLOCK_BYTES: usize = 256 << 10;
+/// The longest record.
+pub const RECORD_BYTES_MAX: usize = 64 << 20;
+const PLAIN_BYTES_MAX: usize = BLOCK_BYTES + 4 + RECORD_BYTES_MAX;
+const HEAD_BYTES: usize = 12;
+const SUFFIX: &str = ".out";
+const SENT: &str = "sent-";
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct Outbox {
+    folder: PathBuf,
+}
+
+struct Piece<'a> {
+    file: &'a str,
+    records: u64,
+    bytes: u64,
+}
+
+impl<'a> Piece<'a> {
+    fn parse(piece: &'a str) -> Option<Self> {
+        let mut parts = piece.split(':');
+        let file = parts.next().filter(|file| file.ends_with(SUFFIX) && !file.contains('/'))?;
+        Some(Self { file, records: parts.next()?.parse().ok()?, bytes: parts.next()?.parse().ok()? })
+    }
+}
+
+impl Outbox {
+    /// Opens the outbox in `folder`, or makes it.
+    pub fn open(folder: &Path) -> Result<Self> {
+        let outbox = Self { folder: folder.to_owned() };
+        let made = fs::create_dir_all(folder).and_then(|()| sync_directory(&folder.join("..")));
+        made.map_err(|e| outbox.failed(&e))?;
+        Ok(outbox)
+    }
+
+    /// A writer; any number may write at once.
+    #[must_use]
+    pub fn writer(&self) -> OutboxWriter {
+        OutboxWriter { outbox: self.clone(), file: None, block: Vec::new(), records: 0, bytes: 0, is_poisoned: false }
+    }
+
+    /// How many records the pieces have.
+    #[must_use]
+    pub fn records(pieces: &[String]) -> u64 {
+        pieces.iter().filter_map(|piece| Piece::parse(piece)).map(|piece| piece.records).sum()
+    }
+
+    /// How many records of the pieces still lie in `folder`.
+    #[must_use]
+    pub fn records_in(folder: &Path, pieces: &[String]) -> u64 {
+        let pieces = pieces.iter().filter_map(|piece| Piece::parse(piece));
+        pieces.filter(|piece| folder.join(piece.file).exists()).map(|piece| piece.records).sum()
+    }
+
+    /// Calls `each` with the records of the pieces, in order.
+    pub fn read(&self, pieces: &[String], each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        pieces.iter().try_for_each(|name| match Piece::parse(name) {
+            Some(piece) => self.read_piece(&piece, each),
+            None => Err(self.damaged(name, "that is no name of a piece")),
+        })
+    }
+
+    fn read_piece(&self, piece: &Piece<'_>, each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        let damaged = |because| self.damaged(piece.file, because);
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => damaged("it is not there"),
+            io::ErrorKind::UnexpectedEof => damaged("its end is missing"),
+            _ => self.failed(&error),
+        };
+        let mut file = File::open(self.folder.join(piece.file)).map_err(failed)?;
+        let mut magic = [0; MAGIC.len()];
+        file.read_exact(&mut magic).map_err(failed)?;
+        if magic != MAGIC {
+            return Err(damaged("it is no outbox of this version"));
+        }
+        let (mut at, mut records) = (MAGIC.len() as u64, 0);
+        let (mut stored, mut plain) = (Vec::new(), Vec::new());
+        while at < piece.bytes {
+            let mut head = [[0; 4]; 3];
+            file.read_exact(head.as_flattened_mut()).map_err(failed)?;
+            let [stored_bytes, plain_bytes, checksum] = head.map(u32::from_le_bytes);
+            at += HEAD_BYTES as u64 + u64::from(stored_bytes);
+            if at > piece.bytes || plain_bytes as usize > PLAIN_BYTES_MAX || stored_bytes as usize > 2 * PLAIN_BYTES_MAX {
+                return Err(damaged("a block is longer than it can be"));
+            }
+            stored.resize(stored_bytes as usize, 0);
+            plain.resize(plain_bytes as usize, 0);
+            file.read_exact(&mut stored).map_err(failed)?;
+            if crc32c::crc32c(&stored) != checksum
+                || lz4_flex::block::decompress_into(&stored, &mut plain).ok() != Some(plain.len())
+            {
+                return Err(damaged("a block's checksum is not that of its content"));
+            }
+            let mut rest = plain.as_slice();
+            while let Some((length, behind)) = rest.split_first_chunk() {
+                let parts = behind.split_at_checked(u32::from_le_bytes(*length) as usize);
+                let (record, behind) = parts.ok_or_else(|| damaged("a record is longer than its block"))?;
+                each(record)?;
+                (rest, records) = (behind, records + 1);
+            }
+        }
+        if records == piece.records { Ok(()) } else { Err(damaged("records are missing")) }
+    }
+
+    /// The newest version of [`Self::note_sent`]; 0: none.
+    pub fn sent(&self) -> Result<u64> {
+        Ok(self.names()?.iter().filter_map(|name| sent_version(name)).max().unwrap_or(0))
+    }
+
+    /// Notes durably that the target has the pieces of checkpoint `version`, and removes them.
+    pub fn note_sent(&self, version: u64, pieces: &[String]) -> Result<()> {
+        let noted = File::create(self.folder.join(format!("{SENT}{version}"))).and_then(|_| sync_directory(&self.folder));
+        noted.map_err(|e| self.failed(&e))?;
+        let files: Vec<&str> = pieces.iter().filter_map(|piece| Piece::parse(piece)).map(|piece| piece.file).collect();
+        self.remove(|name| files.contains(&name) || sent_version(name).is_some_and(|older| older < version))
+    }
+
+    /// Removes all pieces. For a start, when those of the checkpoint are sent and no writer is open.
+    pub fn clear(&self) -> Result<()> {
+        self.remove(|name| name.ends_with(SUFFIX))
+    }
+
+    fn remove(&self, goes: impl Fn(&str) -> bool) -> Result<()> {
+        let names = self.names()?;
+        names
+            .iter()
+            .filter(|name| goes(name))
+            .try_for_each(|name| fs::remove_file(self.folder.join(name)).map_err(|e| self.failed(&e)))
+    }
+
+    fn names(&self) -> Result<Vec<String>> {
+        let name = |entry: io::Result<fs::DirEntry>| entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        fs::read_dir(&self.folder).and_then(|entries| entries.map(name).collect()).map_err(|e| self.failed(&e))
+    }
+
+    fn failed(&self, because: &dyn Display) -> Diagnostic {
+        Diagnostic::new(Code::CheckpointFailed, format!("the outbox {}: {because}", self.folder.display()))
+            .hint("it holds the output of two checkpoint intervals: give it more disk, or set 'checkpoint.interval' lower")
+    }
+
+    fn damaged(&self, file: &str, because: &str) -> Diagnostic {
+        let message = format!("the outbox file {} can't be read: {because}", self.folder.join(file).display());
+        Diagnostic::new(Code::CheckpointDamaged, message).hint("bring the file back from a copy: its rows are nowhere else")
+    }
+}
+
+fn sent_version(name: &str) -> Option<u64> {
+    name.strip_prefix(SENT)?.parse().ok()
+}
+
+/// Writes one piece after the other.
+#[derive(Debug)]
+pub struct OutboxWriter {
+    outbox: Outbox,
+    file: Option<(String, File)>,
+    block: Vec<u8>,
+    records: u64,
+    bytes: u64,
+    /// A write or fsync has failed, so nobody knows what the file holds.
+    is_poisoned: bool,
+}
+
+impl OutboxWriter {
+    /// Appends one record, which is `parts` one after the other.
+    pub fn append(&mut self, parts: &[&[u8]]) -> Result<()> {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if length > RECORD_BYTES_MAX {
+            let message = format!("a record has {length} bytes; an outbox takes at most {RECORD_BYTES_MAX}");
+            return Err(Diagnostic::new(Code::RecordTooLong, message));
+        }
+        self.block.extend_from_slice(&(length as u32).to_le_bytes());
+        parts.iter().for_each(|part| self.block.extend_from_slice(part));
+        self.records += 1;
+        if self.block.len() >= BLOCK_BYTES { self.guarded(Self::write_block) } else { Ok(()) }
+    }
+
+    /// Makes all records durable, and returns their piece; none if there were none.
+    pub fn prepare(&mut self) -> Result<Vec<String>> {
+        self.guarded(|this| {
+            this.write_block()?;
+            let Some((name, file)) = this.file.take() else { return Ok(Vec::new()) };
+            file.sync_all()?;
+            sync_directory(&this.outbox.folder)?;
+            Ok(vec![format!("{name}:{}:{}", std::mem::take(&mut this.records), this.bytes)])
+        })
+    }
+
+    fn guarded<T>(&mut self, work: impl FnOnce(&mut Self) -> io::Result<T>) -> Result<T> {
+        let done = if self.is_poisoned { Err(io::Error::other("an earlier write has failed")) } else { work(self) };
+        self.is_poisoned = done.is_err();
+        done.map_err(|e| self.outbox.failed(&e))
+    }
+
+    fn write_block(&mut self) -> io::Result<()> {
+        if self.block.is_empty() {
+            return Ok(());
+        }
+        let (name, mut file) = match self.file.take() {
+            Some(open) => open,
+            None => {
+                // By chance, so that two copies of a directory never make the same piece.
+                let name = format!("{:016x}{SUFFIX}", RandomState::new().hash_one(0));
+                let mut file = File::create_new(self.outbox.folder.join(&name))?;
+                file.write_all(&MAGIC)?;
+                self.bytes = MAGIC.len() as u64;
+                (name, file)
+            }
+        };
+        let stored = lz4_flex::block::compress(&self.block);
+        let head = [stored.len() as u32, self.block.len() as u32, crc32c::crc32c(&stored)].map(u32::to_le_bytes);
+        file.write_all(head.as_flattened())?;
+        file.write_all(&stored)?;
+        self.bytes += (HEAD_BYTES + stored.len()) as u64;
+        self.block.clear();
+        self.file = Some((name, file));
+        Ok(())
+    }
+}

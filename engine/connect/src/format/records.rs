@@ -1,0 +1,112 @@
+//! Formats of records that come cut already, as from a topic. A format sees the key or the value; the connector joins them.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{FieldRef, SchemaRef};
+
+use super::{Decoded, FormatSpec};
+use crate::connect::{Options, RowKind};
+use crate::error::Result;
+
+/// The options that name a format, each with the prefix of that format's own options.
+pub const FORMAT_KEYS: [(&str, &str); 3] = [("format", ""), ("value.format", "value."), ("key.format", "key.")];
+
+/// One format of records.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordFormat {
+    /// Its name and options.
+    pub spec: FormatSpec,
+    /// Options that change no result, as in [`crate::connect::Connector::of_running`].
+    pub of_running: &'static [&'static str],
+    /// The metadata that it offers, without `value.`.
+    pub metadata: &'static [&'static str],
+    /// Plans reading: checks options and types, without the network.
+    pub decoders: fn(&RecordTable<'_>) -> Result<Decoders>,
+    /// Plans writing.
+    pub encoders: fn(&RecordTable<'_>) -> Result<Encoders>,
+}
+
+/// Makes a decoder for each core.
+pub type Decoders = Arc<dyn Fn() -> Result<Box<dyn RecordDecoder>> + Send + Sync>;
+/// Makes an encoder for each core.
+pub type Encoders = Arc<dyn Fn() -> Result<Box<dyn RecordEncoder>> + Send + Sync>;
+
+/// What a format is told about the key or the value of a table.
+#[derive(Debug)]
+pub struct RecordTable<'a> {
+    /// The columns to build, perhaps none; for a sink the same as `declared`.
+    pub schema: SchemaRef,
+    /// All columns that stand in this part of a record.
+    pub declared: SchemaRef,
+    /// Metadata columns with their keys, to be built behind those of `schema`.
+    pub metadata: Vec<(FieldRef, String)>,
+    /// Whether it is the key.
+    pub is_key: bool,
+    /// The topic, if the table has exactly one.
+    pub topic: Option<&'a str>,
+    /// The options, without `key.` or `value.` in front.
+    pub options: &'a Options,
+}
+
+/// Makes rows of records.
+pub trait RecordDecoder: Send {
+    /// What must come before `record` can be pushed, such as its schema; its split waits and asks again. Blocks for at most 100 ms.
+    fn waits_for(&mut self, _record: &[u8]) -> Result<Option<String>> {
+        Ok(None)
+    }
+    /// Decodes a record as any number of rows, or rejects it with `ordinal` as its position. Ordinals ascend until [`Self::finish`].
+    fn push(&mut self, ordinal: u64, record: &[u8]);
+    /// Takes all that waits. [`Decoded::lines`] has the ordinal of each row.
+    fn finish(&mut self) -> Result<Decoded>;
+}
+
+/// Makes records of rows.
+pub trait RecordEncoder: Send {
+    /// What must come before rows can be encoded; asked again until there is nothing.
+    fn waits_for(&mut self) -> Result<Option<String>> {
+        Ok(None)
+    }
+    /// Appends records; exactly one a row if the format is append-only. `kinds` as in [`super::Encoder::encode`].
+    fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()>;
+}
+
+/// Encoded records, one after the other.
+#[derive(Debug, Default)]
+pub struct Records {
+    /// An encoder appends a record here, then calls [`Self::end`].
+    pub bytes: Vec<u8>,
+    /// Of each record its row, its end, and whether it is there.
+    ends: Vec<(usize, usize, bool)>,
+}
+
+impl Records {
+    /// Ends a record. It gets the key and the metadata of `row`.
+    pub fn end(&mut self, row: usize) {
+        self.ends.push((row, self.bytes.len(), true));
+    }
+
+    /// `row` has no bytes at all, which is not the same as none of length 0.
+    pub fn absent(&mut self, row: usize) {
+        self.ends.push((row, self.bytes.len(), false));
+    }
+
+    /// Record number `at`.
+    #[must_use]
+    pub fn get(&self, at: usize) -> Option<&[u8]> {
+        let (_, end, is_there) = *self.ends.get(at)?;
+        let start = at.checked_sub(1).map_or(0, |before| self.ends[before].1);
+        is_there.then(|| &self.bytes[start..end])
+    }
+
+    /// Each record with its row.
+    pub fn iter(&self) -> impl Iterator<Item = (usize, Option<&[u8]>)> {
+        self.ends.iter().enumerate().map(|(at, (row, ..))| (*row, self.get(at)))
+    }
+
+    /// Removes all records.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.ends.clear();
+    }
+}

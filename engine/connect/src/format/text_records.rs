@@ -1,0 +1,134 @@
+//! The built-in formats of text as formats of records. A record may hold line ends, and nothing is guessed from the first one.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::RecordBatch;
+
+use super::cells::Cells;
+use super::changelog::{ChangelogEncoder, ChangelogLines, DebeziumEncoder};
+use super::csv::{CsvDecoder, CsvEncoder, CsvReading};
+use super::debezium::{DebeziumLines, metadata};
+use super::encoding::Charset;
+use super::json::{JsonEncoder, JsonLines};
+use super::lines::LineFramer;
+use super::raw::{RawEncoder, RawLines};
+use super::records::{Decoders, Encoders, RecordDecoder, RecordEncoder, RecordFormat, RecordTable, Records};
+use super::text_options::RAW_CHARSET;
+use super::{Encoder, Format, FormatKind, formats};
+use crate::connect::{Options, RowKind};
+use crate::error::{Code, Diagnostic, Result};
+
+/// See the module.
+pub(crate) static TEXT_FORMATS: LazyLock<Vec<RecordFormat>> = LazyLock::new(|| {
+    let of_text = formats().iter().filter(|spec| spec.name != "parquet");
+    let metadata = |name| if name == "debezium-json" { metadata::KEYS } else { &[] };
+    of_text.map(|spec| RecordFormat { spec: *spec, of_running: &[], metadata: metadata(spec.name), decoders, encoders }).collect()
+});
+
+fn read(options: &Options) -> Result<Format> {
+    let format = Format::read(options)?;
+    for key in ["csv.header", "csv.ignore-first-line", "csv.allow-comments"] {
+        if matches!(format.kind, FormatKind::Csv(_)) && options.bool(key)? == Some(true) {
+            return Err(options.invalid(key, "is about the lines of a file; here each record is one row"));
+        }
+    }
+    if format.kind == FormatKind::Raw
+        && options.text(RAW_CHARSET).is_some_and(|name| Charset::named(name) != Some(Charset::UTF_8))
+    {
+        return Err(options.invalid(RAW_CHARSET, "must be UTF-8 for records").hint("declare the column as BYTES"));
+    }
+    Ok(format)
+}
+
+fn no_records() -> Diagnostic {
+    Diagnostic::new(Code::Internal, "Parquet was taken for a format of records")
+}
+
+fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
+    let Format { kind, record_bytes_max: max } = read(table.options)?;
+    let reading = if matches!(kind, FormatKind::Csv(_)) { CsvReading::read(table.options)? } else { CsvReading::default() };
+    let (schema, declared, wanted) = (table.schema.clone(), table.declared.clone(), table.metadata.clone());
+    let make = move || -> Result<Box<dyn RecordDecoder>> {
+        Ok(match &kind {
+            FormatKind::ChangelogJson(options) => {
+                Box::new(LineFramer::new(ChangelogLines::new(&schema, &declared, *options)?, max))
+            }
+            FormatKind::Csv(options) => Box::new(CsvDecoder::new(&schema, &declared, options.clone(), max)?.reading(reading)),
+            FormatKind::DebeziumJson(options) => {
+                metadata::beside(Box::new(LineFramer::new(DebeziumLines::new(&schema, &declared, *options)?, max)), &wanted)?
+            }
+            FormatKind::Json(options) => {
+                Box::new(LineFramer::new(JsonLines::new(&schema, &declared, *options)?.of_no_file(), max))
+            }
+            FormatKind::Raw => Box::new(LineFramer::new(RawLines::new(&schema, &declared)?, max)),
+            FormatKind::Parquet(_) => return Err(no_records()),
+        })
+    };
+    make()?;
+    Ok(Arc::new(make))
+}
+
+fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
+    let (format, schema) = (read(table.options)?, table.schema.clone());
+    format.check_sink(&schema, table.options)?;
+    Ok(Arc::new(move || -> Result<Box<dyn RecordEncoder>> {
+        let lines =
+            |encoder: Box<dyn Encoder>, quote, joins_updates| Box::new(Lines { encoder, quote, joins_updates, text: Vec::new() });
+        Ok(match &format.kind {
+            FormatKind::ChangelogJson(options) => lines(Box::new(ChangelogEncoder::new(&schema, *options)?), None, false),
+            FormatKind::Csv(options) => lines(Box::new(CsvEncoder::new(&schema, options.clone())?), Some(options.quote), false),
+            FormatKind::DebeziumJson(options) => lines(Box::new(DebeziumEncoder::new(&schema, options.json)?), None, true),
+            FormatKind::Json(options) => lines(Box::new(JsonEncoder::new(&schema, *options)?), None, false),
+            FormatKind::Raw => Box::new(RawEncoder),
+            FormatKind::Parquet(_) => return Err(no_records()),
+        })
+    }))
+}
+
+/// Each line of a file's encoder as a record.
+struct Lines {
+    encoder: Box<dyn Encoder>,
+    /// A line end between two of these belongs to a value.
+    quote: Option<u8>,
+    /// The old and the new image of an update make one line.
+    joins_updates: bool,
+    text: Vec<u8>,
+}
+
+impl RecordEncoder for Lines {
+    fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
+        self.text.clear();
+        self.encoder.encode(rows, kinds, &mut self.text)?;
+        let (mut start, mut row, mut is_quoted) = (0, 0, false);
+        for at in memchr::memchr2_iter(b'\n', self.quote.unwrap_or(b'\n'), &self.text) {
+            if self.text[at] != b'\n' {
+                is_quoted = !is_quoted;
+            } else if !is_quoted {
+                let pair = kinds.and_then(|kinds| kinds.get(row..row + 2));
+                row += usize::from(self.joins_updates && matches!(pair, Some([RowKind::UpdateBefore, RowKind::UpdateAfter])));
+                out.bytes.extend_from_slice(&self.text[start..at]);
+                out.end(row);
+                (start, row) = (at + 1, row + 1);
+            }
+        }
+        if row != rows.num_rows() {
+            return Err(Diagnostic::new(Code::Internal, format!("{} rows were written as {row} lines", rows.num_rows())));
+        }
+        Ok(())
+    }
+}
+
+impl RecordEncoder for RawEncoder {
+    fn encode(&mut self, rows: &RecordBatch, _kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
+        let cells = Cells::new(rows.schema().field(0), rows.column(0))?;
+        for row in 0..rows.num_rows() {
+            if cells.is_null(row) {
+                out.absent(row);
+            } else {
+                out.bytes.extend_from_slice(cells.bytes(row).unwrap_or_default());
+                out.end(row);
+            }
+        }
+        Ok(())
+    }
+}

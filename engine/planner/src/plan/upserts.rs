@@ -1,0 +1,41 @@
+//! Tables whose source gives upserts: the node that makes changes of them.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+
+use super::build::Builder;
+use super::explain::NodeInfo;
+use super::stream::{ChangeKind, StateBound, Stream};
+use crate::catalog::TableDef;
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::NodeId;
+use crate::operators::Operator;
+use crate::operators::upsert_normalize::UpsertNormalize;
+use crate::runtime::graph::{Input, OperatorFactory, Route};
+
+/// The primary key of a table whose source gives upserts; `None` for other tables.
+pub(super) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
+    let connector = def.options.text("connector").and_then(|name| def.options.connectors().connector(name));
+    let Some(connector) = connector.filter(|connector| connector.gives_upserts(&def.options)) else { return Ok(None) };
+    if def.primary_key.is_empty() {
+        let message = format!("table `{}`: '{}' gives rows by key, and the table has none", def.name, connector.spec().name);
+        return Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span).hint("add PRIMARY KEY (…) NOT ENFORCED"));
+    }
+    Ok(Some(&def.primary_key))
+}
+
+/// The changes that the upserts of `source` mean. `key`: its columns that are the primary key.
+pub(super) fn normalize(builder: &mut Builder<'_>, source: Stream, key: Vec<usize>) -> Stream {
+    let schema: SchemaRef = Arc::new(source.base.as_arrow().clone());
+    let (node, columns, by) = (NodeId(builder.graph.nodes.len() as u32), schema.clone(), key.clone());
+    let factory: OperatorFactory =
+        Arc::new(move |_| Ok(Box::new(UpsertNormalize::new(node, &columns, &by)?) as Box<dyn Operator>));
+    let info = NodeInfo::new("UpsertNormalize")
+        .kind(ChangeKind::Retract)
+        .keys(key.iter().map(|at| schema.field(*at).name().clone()).collect())
+        .state("the last row of each key", StateBound::Keys("one row for each key that is not deleted".into()));
+    let edge = Input { from: source.node, port: source.port, route: Route::Hash(key.clone()) };
+    let node = builder.operator("UpsertNormalize", factory, vec![edge], schema, info);
+    Stream { node, kind: ChangeKind::Retract, unique_keys: vec![key], ..source }
+}
