@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tiderace_engine::error::Code;
 use tiderace_engine::plan::{ExplainFormat, PlanOptions, plan};
 
 const TABLES: &str = "
@@ -137,7 +136,8 @@ fn nexmark(query: &str) -> (String, BTreeMap<String, String>) {
     (sql, variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
 }
 
-const NEXMARK_RUNS: &[&str] = &["q0", "q1", "q2", "q10", "q12", "q14", "q15", "q16", "q17", "q21", "q22"];
+const NEXMARK_RUNS: &[&str] =
+    &["q0", "q1", "q2", "q3", "q4", "q5", "q8", "q10", "q12", "q14", "q15", "q16", "q17", "q20", "q21", "q22"];
 
 #[test]
 fn nexmark_is_explained() {
@@ -150,17 +150,9 @@ fn nexmark_is_explained() {
 }
 
 #[test]
-fn the_other_nexmark_queries_are_refused_with_a_hint() {
-    for number in 0..=22 {
-        let query = format!("q{number}");
-        if NEXMARK_RUNS.contains(&query.as_str()) {
-            continue;
-        }
+fn every_nexmark_query_is_planned() {
+    for query in (0..=22).map(|number| format!("q{number}")) {
         let (sql, variables) = nexmark(&query);
-        let errors = plan(&sql, &PlanOptions { variables, ..PlanOptions::default() }).unwrap_err();
-        let expected = [Code::UnsupportedJoin, Code::UnsupportedOver, Code::UnsupportedSession, Code::Unsupported];
-        for error in &errors.0 {
-            assert!(expected.contains(&error.code) && error.hint.is_some() && error.span.is_some(), "{query}: {error}");
-        }
+        check_words(&query, &explained(&sql, 2, variables, ExplainFormat::Text));
     }
 }

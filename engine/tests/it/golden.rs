@@ -31,6 +31,9 @@ fn tables() -> String {
            auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, `dateTime` BIGINT, extra STRING,
            ts AS CAST(TO_TIMESTAMP_LTZ(`dateTime`, 3) AS TIMESTAMP(3)), WATERMARK FOR ts AS ts - INTERVAL '4' SECOND
          ) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json');
+         CREATE VIEW person AS SELECT id, name, emailAddress, creditCard, city, state, ts AS `dateTime`, extra FROM events WHERE t = 0;
+         CREATE VIEW auction AS SELECT id, itemName, description, initialBid, reserve, ts AS `dateTime`,
+           CAST(TO_TIMESTAMP_LTZ(expires, 3) AS TIMESTAMP(3)) AS expires, seller, category, extra FROM events WHERE t = 1;
          CREATE VIEW bid AS SELECT auction, bidder, price, channel, url, ts AS `dateTime`, extra FROM events WHERE t = 2;\n",
         folder().join("events.jsonl.gz").display()
     )
@@ -87,7 +90,7 @@ pub fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
 
 #[test]
 fn queries_answer_as_flink_does() {
-    for query in ["q0", "q1", "q2", "q14", "q15", "q16", "q17", "q21", "q22"] {
+    for query in ["q0", "q1", "q2", "q3", "q4", "q5", "q8", "q14", "q15", "q16", "q17", "q20", "q21", "q22"] {
         let expected = expected(query);
         for cores in [1, 2] {
             let got = answered(query, cores);

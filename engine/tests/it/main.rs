@@ -10,6 +10,7 @@ mod explain;
 mod functions;
 mod golden;
 mod inferred;
+mod joins;
 mod kernels;
 mod large;
 mod larger_than_memory;

@@ -61,7 +61,7 @@ codes! {
     StillInUse = 1013, User, "What is dropped or replaced is still in use";
     // --- SQL: refused features, streaming properties
     Unsupported = 1500, User, "This SQL can't be run yet";
-    UnsupportedJoin = 1501, User, "Joins can't be run yet";
+    UnsupportedJoin = 1501, User, "This join or subquery can't be run";
     UnsupportedSession = 1502, User, "This session window can't be run";
     UnsupportedOver = 1503, User, "This OVER window can't be run";
     UnsupportedOrder = 1504, User, "This ORDER BY or LIMIT can't be run over a stream";
@@ -91,6 +91,8 @@ codes! {
     DuplicateKey = 2008, User, "Two rows have the same declared key";
     MemoryExceeded = 2009, Fatal, "State is larger than the memory it may use";
     ValueTooLong = 2010, User, "A value is longer than its column allows";
+    CrossJoinTooLarge = 2020, User, "Both sides of a join without a key are large";
+    SubqueryRows = 2021, User, "A scalar subquery has more than one row";
     LookupTooLarge = 2030, User, "A lookup table is larger than the memory it may use";
     // --- connectors and formats
     UnknownConnector = 3000, User, "No such connector";

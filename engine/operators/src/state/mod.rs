@@ -12,6 +12,7 @@
 mod address;
 mod consistency;
 mod row_format;
+pub mod row_table;
 mod rows;
 mod tables;
 mod timers;

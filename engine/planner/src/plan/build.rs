@@ -13,6 +13,7 @@ use super::compile::{self, LogicalStep, column_at, compile, literal};
 use super::diagnose::diagnose;
 use super::emission::Emission;
 use super::explain::NodeInfo;
+use super::join::settings::JoinSettings;
 use super::program::Program;
 use super::session::{Leaf, LeafKind};
 use super::settings::{AggregatePhases, LengthPolicy};
@@ -50,6 +51,7 @@ pub(super) struct Builder<'t> {
     pub cores: usize,
     pub allowed_future_us: Option<i64>,
     pub phases: AggregatePhases,
+    pub joins: JoinSettings,
     pub lengths: LengthPolicy,
     /// The rules for zones and digits, for sinks that take times as another type.
     pub times: TimeRules,
@@ -76,6 +78,7 @@ impl<'t> Builder<'t> {
             cores,
             allowed_future_us: None,
             phases: AggregatePhases::Auto,
+            joins: JoinSettings::default(),
             lengths: LengthPolicy::default(),
             times: TimeRules { zone: Zone::UTC },
             next_window: 0,
@@ -144,7 +147,10 @@ impl<'t> Builder<'t> {
         if let LogicalPlan::Join(join) = plan
             && let Some(stream) = super::time_join::plan(self, join, emission)?
         {
-            return Ok(stream);
+            return super::join::settings::refuse_hints(self, join).map(|()| stream);
+        }
+        if let Some(operation) = super::join::set_operation::SetOperation::of(plan) {
+            return operation.plan(self, emission);
         }
         if let Some(stream) = super::rank::bounded(self, plan, emission)? {
             return Ok(stream);
@@ -211,11 +217,7 @@ impl<'t> Builder<'t> {
                 let rows: Vec<&[Expr]> = if empty.produce_one_row { vec![one] } else { Vec::new() };
                 self.values(&rows, &empty.schema)
             }
-            LogicalPlan::Join(_) => Err(self.unsupported(
-                Code::UnsupportedJoin,
-                "joins, and subqueries that become joins (IN, EXISTS, scalar), can't be run yet",
-                "write what can be said without a join; joins come next",
-            )),
+            LogicalPlan::Join(join) => super::join::plan(self, join, emission),
             LogicalPlan::Window(window) => super::rank::over(self, window, emission),
             LogicalPlan::Sort(sort) => super::rank::sort(self, sort, emission),
             LogicalPlan::Limit(limit) => super::rank::limit(self, limit, emission),
@@ -223,7 +225,7 @@ impl<'t> Builder<'t> {
                 Err(self.unsupported(Code::Unsupported, "WITH RECURSIVE can't be run", "there is no other way yet"))
             }
             LogicalPlan::Subquery(_) => {
-                Err(self.unsupported(Code::UnsupportedJoin, "subqueries can't be run yet", "joins come next"))
+                Err(self.unsupported(Code::UnsupportedJoin, "LATERAL can't be run here", "write a join with ON"))
             }
             _ => Err(self.unsupported(
                 Code::Unsupported,

@@ -9,7 +9,7 @@ use crate::connect::Connectors;
 use crate::sql::TideraceDialect;
 
 /// Settings that change how a job runs, not its results.
-const OF_RUNNING: &[&str] = &["engine.mode", "engine.tick", "engine.memory", "state.", "checkpoint."];
+const OF_RUNNING: &[&str] = &["engine.mode", "engine.tick", "engine.memory", "join.cross.max-rows", "state.", "checkpoint."];
 
 /// The statements without comments, white space and settings of how the job runs, with the values of variables and all other settings.
 ///

@@ -33,6 +33,7 @@ mod field_names;
 mod flink_notes;
 mod group;
 mod grouping_sets;
+mod join;
 mod kept_names;
 mod known_rows;
 mod names;

@@ -13,20 +13,16 @@ use datafusion::common::{Column, DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, Projection, lit};
 use datafusion::optimizer::common_subexpr_eliminate::CommonSubexprEliminate;
-use datafusion::optimizer::decorrelate_predicate_subquery::DecorrelatePredicateSubquery;
 use datafusion::optimizer::eliminate_cross_join::EliminateCrossJoin;
 use datafusion::optimizer::eliminate_duplicated_expr::EliminateDuplicatedExpr;
 use datafusion::optimizer::eliminate_filter::EliminateFilter;
 use datafusion::optimizer::eliminate_group_by_constant::EliminateGroupByConstant;
 use datafusion::optimizer::eliminate_join::EliminateJoin;
 use datafusion::optimizer::eliminate_outer_join::EliminateOuterJoin;
-use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::optimize_projections::OptimizeProjections;
 use datafusion::optimizer::optimize_unions::OptimizeUnions;
 use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::replace_distinct_aggregate::ReplaceDistinctWithAggregate;
-use datafusion::optimizer::rewrite_set_comparison::RewriteSetComparison;
-use datafusion::optimizer::scalar_subquery_to_join::ScalarSubqueryToJoin;
 use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
 use datafusion::optimizer::{Analyzer, ApplyOrder, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
 
@@ -43,6 +39,10 @@ use crate::time::Zone;
 pub(super) fn analyze(plan: LogicalPlan, config: &ConfigOptions, zone: Zone) -> Result<LogicalPlan> {
     let mut rules = super::coercion::analyzer_rules();
     rules.push(Arc::new(TimeRules { zone }));
+    if super::join::rules::has_subqueries(&plan) {
+        // The analyzer would refuse the subqueries that DataFusion can't turn into joins; ours are checked when we do.
+        return rules.iter().try_fold(plan, |plan, rule| rule.analyze(plan, config));
+    }
     Analyzer::with_rules(rules).execute_and_check(plan, config, |_, _| {})
 }
 
@@ -51,16 +51,14 @@ pub(super) fn analyze(plan: LogicalPlan, config: &ConfigOptions, zone: Zone) -> 
 /// `keeps_columns`: columns that the query does not use stay, for late rows are shown with all of them.
 pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_columns: bool) -> Result<LogicalPlan> {
     let plan = super::time_join::lift(plan)?;
+    let plan = super::join::rules::lower(plan)?;
     let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
-        Arc::new(RewriteSetComparison::new()),
         Arc::new(OptimizeUnions::new()),
         Arc::new(CheckConstants),
         Arc::new(SimplifyExpressions::new()),
         Arc::new(ReplaceDistinctWithAggregate::new()),
         Arc::new(EliminateJoin::new()),
-        Arc::new(DecorrelatePredicateSubquery::new()),
-        Arc::new(ScalarSubqueryToJoin::new()),
-        Arc::new(ExtractEquijoinPredicate::new()),
+        Arc::new(super::join::rules::ExtractKeys),
         Arc::new(EliminateDuplicatedExpr::new()),
         Arc::new(EliminateFilter::new()),
         Arc::new(EliminateCrossJoin::new()),

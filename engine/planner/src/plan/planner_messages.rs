@@ -344,14 +344,14 @@ fn shape(line: &str) -> Option<Diagnostic> {
     }
     if lower.contains("scalarsubquery") || lower.contains("scalar subquery") {
         return Some(
-            Diagnostic::new(Code::UnsupportedJoin, "scalar subqueries can't be run yet")
-                .hint("write what can be said without a join; joins come next"),
+            Diagnostic::new(Code::UnsupportedJoin, "a scalar subquery can't be run in this place")
+                .hint("compute it as a column first, in FROM"),
         );
     }
     if lower.contains("subquery") {
         return Some(
             Diagnostic::new(Code::UnsupportedJoin, "a subquery in this place can't be run yet")
-                .hint("write what can be said without a join; joins come next"),
+                .hint("compute it as a column first, in FROM"),
         );
     }
     if lower.contains("inconsistent data length across values") {

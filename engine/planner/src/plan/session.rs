@@ -254,6 +254,11 @@ impl ContextProvider for Session {
     }
 }
 
+/// One of our aggregate functions, for a plan that no SQL text has.
+pub(super) fn planned_aggregate(function: AggregateFunction) -> AggregateUDF {
+    AggregateUDF::from(PlannedAggregate::new(function, &[]))
+}
+
 /// An aggregate function as the planner sees it: types only. It runs in `operators::aggregate`, never by DataFusion.
 struct PlannedAggregate {
     function: AggregateFunction,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::join::settings::JoinSettings;
 use super::shared_views::ViewSharing;
 use crate::connect::{OptionSpec, OptionType, parse_bytes, parse_duration};
 use crate::error::{Code, Diagnostic, Result, Span};
@@ -68,6 +69,27 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("10 s"),
         required: false,
         doc: "How long EXPLAIN ANALYZE reads input that doesn't end before.",
+    },
+    OptionSpec {
+        key: "join.cross.max-rows",
+        kind: OptionType::Integer,
+        default: Some("10000"),
+        required: false,
+        doc: "A join without an equality compares each row with each. The job fails when both of its sides have more rows than this.",
+    },
+    OptionSpec {
+        key: "join.state-ttl",
+        kind: OptionType::Duration,
+        default: None,
+        required: false,
+        doc: "For how long a regular join keeps a row, in the job's time. The hint STATE_TTL wins. Left out, or 0: until the row is deleted.",
+    },
+    OptionSpec {
+        key: "join.state-ttl.retract",
+        kind: OptionType::Bool,
+        default: Some("true"),
+        required: false,
+        doc: "Whether a join retracts the results of a row that expires. false: they stay, as in Flink.",
     },
     OptionSpec {
         key: "source.project",
@@ -162,6 +184,8 @@ pub struct Settings {
     pub checkpoint_interval: Duration,
     /// `engine.aggregate-phases`.
     pub phases: AggregatePhases,
+    /// `join.*`.
+    pub joins: JoinSettings,
     /// `engine.share-views`.
     pub view_sharing: ViewSharing,
     /// `explain.duration`.
@@ -204,6 +228,7 @@ impl Default for Settings {
             checkpoint_directory: None,
             checkpoint_interval: Duration::from_secs(10),
             phases: AggregatePhases::Auto,
+            joins: JoinSettings::default(),
             view_sharing: ViewSharing::Auto,
             explain_duration: Duration::from_secs(10),
             projects_sources: true,
@@ -334,6 +359,9 @@ impl Settings {
             }
             "explain.duration" => {
                 self.explain_duration = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?
+            }
+            "join.cross.max-rows" | "join.state-ttl" | "join.state-ttl.retract" => {
+                self.joins.set(spec.key, value).map_err(wrong)?
             }
             "engine.aggregate-phases" => {
                 self.phases = match value.to_ascii_lowercase().as_str() {

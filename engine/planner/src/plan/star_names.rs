@@ -10,6 +10,7 @@ use sqlparser::ast::{
     SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, WildcardAdditionalOptions,
 };
 
+use super::join::using;
 use super::session::Session;
 use super::wide_select::WIDE;
 use crate::sql::unique_names::{numbered, of_expr};
@@ -61,12 +62,17 @@ impl Names<'_> {
     }
 
     fn select(&mut self, select: &mut Select) -> Columns {
+        let has_using = using::prepare(select);
         let mut relations = Vec::new();
         for from in &mut select.from {
             relations.push(self.relation(&mut from.relation));
             for join in &mut from.joins {
                 relations.push(self.relation(&mut join.relation));
             }
+        }
+        if has_using {
+            let tables: Option<Vec<_>> = relations.iter().map(|one| one.name.as_ref().zip(one.columns.as_ref())).collect();
+            *select = using::written_out(select, &tables?)?;
         }
         let items: Vec<Vec<String>> = select.projection.iter().map(|item| names_of(item, &relations)).collect::<Option<_>>()?;
         let all: HashSet<&String> = items.iter().flatten().collect();

@@ -682,6 +682,7 @@ impl Planner<'_> {
         builder.program = self.program;
         builder.consistency = self.settings.consistency;
         builder.allowed_future_us = self.settings.max_future_us;
+        builder.joins = self.settings.joins.for_queries(outputs.iter().map(|output| &output.plan));
         builder.phases = self.settings.phases;
         builder.lengths = self.settings.lengths;
         let mut done = Assembled::default();
@@ -750,7 +751,11 @@ impl Planner<'_> {
         let needs_window = matches!(emission.mode, super::emission::EmissionMode::OnWindowClose)
             || emission.lateness_us > 0
             || (emission.wants_late && builder.late_outputs.is_empty());
-        if needs_window && !reaches_window(&output.plan) && !super::rank::heeds(builder, &output.plan, &stream, &emission) {
+        if needs_window
+            && builder.infos[stream.node.0 as usize].kind != "WindowJoin"
+            && !reaches_window(&output.plan)
+            && !super::rank::heeds(builder, &output.plan, &stream, &emission)
+        {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
                 "this EMIT clause needs an aggregation over a window, and the query has none",

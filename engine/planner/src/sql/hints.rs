@@ -11,11 +11,11 @@ use crate::error::{Code, Diagnostic};
 const KNOWN: &[(&str, &str)] = &[
     ("BROADCAST", "it names no table"),
     ("LOOKUP", "lookups are always asynchronous and in order, and a key without rows isn't asked for again"),
-    ("MULTI_JOIN", "it is about joins, which can't be run yet"),
-    ("NEST_LOOP", "it is about joins, which can't be run yet"),
-    ("SHUFFLE_HASH", "it is about joins, which can't be run yet"),
-    ("SHUFFLE_MERGE", "it is about joins, which can't be run yet"),
-    ("STATE_TTL", "state has no time to live yet; group by a window, whose state ends with it"),
+    ("MULTI_JOIN", "tables are joined two at a time"),
+    ("NEST_LOOP", "streams are always joined by the hash of their keys"),
+    ("SHUFFLE_HASH", "streams are always joined by the hash of their keys"),
+    ("SHUFFLE_MERGE", "streams are always joined by the hash of their keys"),
+    ("STATE_TTL", "it names no table"),
     ("OPTIONS", "options of a table belong into its WITH (…)"),
     ("PARALLELISM", "the whole job runs on as many cores as --cores or the manifest says"),
     ("UID", "state is kept by what an operator does"),
@@ -30,7 +30,7 @@ fn body(set: &SetExpr, errors: &mut Vec<Diagnostic>) {
     match set {
         SetExpr::Select(select) => {
             for hint in &select.optimizer_hints {
-                for name in names(hint) {
+                for name in names(hint).into_iter().filter(|name| !name.eq_ignore_ascii_case(super::state_ttl::NAME)) {
                     errors.push(refuse(&name).at(span_of_node(select.as_ref())));
                 }
             }

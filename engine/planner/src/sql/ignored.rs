@@ -174,7 +174,7 @@ pub(super) fn check_expr(expr: &Expr, errors: &mut Vec<Diagnostic>) {
     }
     let found = match expr {
         Expr::Collate { .. } => ("COLLATE can't be run: strings compare as bytes", "compare lower(…) or upper(…) instead"),
-        Expr::OuterJoin(_) => ("(+) of Oracle can't be run", "joins come next"),
+        Expr::OuterJoin(_) => ("(+) of Oracle can't be run", "write LEFT JOIN or RIGHT JOIN"),
         Expr::Prior(_) => ("PRIOR can't be run", "there is no CONNECT BY"),
         Expr::MatchAgainst { .. } => ("MATCH … AGAINST can't be run", "use LIKE, or regexp_like(text, pattern)"),
         Expr::MemberOf(_) => ("MEMBER OF can't be run", "write value = ANY(list), or array_has(list, value)"),

@@ -28,6 +28,7 @@ mod parser;
 pub(crate) mod query;
 mod rewrite;
 mod spelling;
+pub(crate) mod state_ttl;
 mod statement;
 mod syntax_error;
 mod table;

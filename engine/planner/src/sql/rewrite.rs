@@ -77,6 +77,7 @@ impl VisitorMut for Rewriter<'_> {
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         hints::check(query, self.errors);
         ignored::check(query, self.errors);
+        self.errors.extend(super::state_ttl::rewrite(query).err());
         unique_names::make(query);
         if let Err(error) = unnest::rewrite(query) {
             self.errors.push(error);

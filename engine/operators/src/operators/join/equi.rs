@@ -1,0 +1,309 @@
+//! The operator: takes each delta through its stages.
+
+use arrow::array::{Array, UInt32Array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::take_record_batch;
+use tiderace_storage::{Entry, RecordRef, TableId};
+
+use super::delta::{Delta, Origin};
+use super::internal;
+use super::output::{Parts, Singles};
+use super::plan::{Alone, JoinKind, JoinPlan};
+use super::probe::Probe;
+use super::side::{HEADS_BYTES, Side, read_heads};
+use super::window::Windows;
+use crate::batch::{DeltaBatch, Weights};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::NodeId;
+use crate::key::Keys;
+use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, SLICE_ROWS};
+use crate::state::Tables;
+use crate::state::row_table::{Head, LAYOUT_VERSION};
+
+/// With a device, each row of a delta may bring pages of this size into memory.
+const PAGES_OF_A_ROW_BYTES: usize = 128 << 10;
+
+/// How many rows or keys are taken at once.
+pub(super) fn step_rows(cx: &OpCx<'_>) -> usize {
+    if cx.shard.has_device() { (cx.shard.budget_bytes() / PAGES_OF_A_ROW_BYTES).clamp(16, SLICE_ROWS) } else { SLICE_ROWS }
+}
+
+/// What is done next with the delta.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Idle,
+    Admit,
+    Probe,
+}
+
+/// Joins two inputs on equal keys. Both are routed by their keys.
+#[derive(Debug)]
+pub struct EquiJoin {
+    plan: JoinPlan,
+    tables: Tables,
+    heads: TableId,
+    sides: [Side; 2],
+    windows: Option<Windows>,
+    stage: Stage,
+    delta: Delta,
+    probe: Probe,
+    names: Keys,
+    records: Vec<Option<RecordRef>>,
+    entries: Vec<Entry>,
+}
+
+impl EquiJoin {
+    /// The operator of one core. Refuses columns that can't be compared or stored.
+    pub fn new(plan: &JoinPlan, node: NodeId) -> Result<Self> {
+        let mut tables = Tables::of(node);
+        let heads = tables.point("keys", LAYOUT_VERSION, HEADS_BYTES);
+        Ok(Self {
+            plan: plan.clone(),
+            heads,
+            sides: [Side::new(plan, 0, &mut tables)?, Side::new(plan, 1, &mut tables)?],
+            windows: plan.window.clone().map(|window| Windows::new(window, heads, &mut tables)),
+            tables,
+            stage: Stage::Idle,
+            delta: Delta::default(),
+            probe: Probe::default(),
+            names: Keys::default(),
+            records: Vec::new(),
+            entries: Vec::new(),
+        })
+    }
+
+    /// Makes rows of an input the delta.
+    fn begin(&mut self, side: usize, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        if let Some(windows) = &self.windows {
+            batch = windows.in_time(side, batch, cx, out)?;
+        }
+        let strict = batch.rows.columns().iter().zip(&self.plan.null_safe).filter(|(_, is_null_safe)| !**is_null_safe);
+        let nulls = strict.fold(None, |all, (key, _)| NullBuffer::union(all.as_ref(), key.logical_nulls().as_ref()));
+        let mut nulls = nulls.filter(|nulls| nulls.null_count() > 0);
+        // A row with NULL in its key never matches. It is only kept if it comes out and may have to be retracted.
+        let own = &self.plan.sides[side];
+        if let Some(nulls) = nulls.take_if(|_| !own.alone.is_provisional() || (own.append_only && own.ttl_us.is_none())) {
+            batch = self.without_null_keys(side, &batch, &nulls, out)?;
+        }
+        if batch.num_rows() == 0 {
+            return Ok(());
+        }
+        let (keys, values) = batch.rows.columns().split_at(self.plan.null_safe.len());
+        (self.delta.side, self.delta.key_columns, self.delta.value_columns) = (side, keys.to_vec(), values.to_vec());
+        self.sides[side].encode(&batch.rows, cx.time_us, &mut self.delta)?;
+        if let Some(nulls) = nulls {
+            self.delta.set_apart(&nulls);
+        }
+        self.group(Origin::Input, &batch.weights);
+        Ok(())
+    }
+
+    /// Makes the next deletes that are due at a mark the delta, if there are any.
+    fn begin_deletes(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>) -> Result<()> {
+        let most = step_rows(cx);
+        for (origin, at) in [(Origin::EarlyDeletes, 0), (Origin::EarlyDeletes, 1), (Origin::Expiry, 0), (Origin::Expiry, 1)] {
+            let (side, delta) = (&mut self.sides[at], &mut self.delta);
+            delta.side = at;
+            let weights = match origin {
+                Origin::Expiry => side.take_expired(cx.shard, self.heads, mark.time_us, most, delta),
+                Origin::EarlyDeletes | Origin::Input => side.take_early_deletes(cx.shard, most, delta),
+            };
+            if let Some(weights) = weights {
+                delta.key_columns = side.codec.decode((0..weights.len()).map(|row| delta.row_keys.key(row)))?;
+                delta.value_columns = side.format.decode_columns(delta.rows.iter())?;
+                self.group(origin, &weights);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn group(&mut self, origin: Origin, weights: &Weights) {
+        self.delta.origin = origin;
+        self.delta.group(weights, !self.sides[self.delta.side].appends());
+        self.stage = Stage::Admit;
+    }
+
+    /// Emits the rows with NULL in their keys, if unmatched rows come out, and gives the others.
+    fn without_null_keys(&self, side: usize, batch: &DeltaBatch, nulls: &NullBuffer, out: &mut Output) -> Result<DeltaBatch> {
+        let [keyed, others] = partition(batch, |row| nulls.is_valid(row))?;
+        let mut singles = Singles::new(side, self.plan.sides[side].alone);
+        (0..others.num_rows()).for_each(|row| singles.push(row as u32, row as u32, others.weights.get(row), false));
+        let (keys, values) = others.rows.columns().split_at(self.plan.null_safe.len());
+        singles.emit(&self.plan, keys, values, out)?;
+        Ok(keyed)
+    }
+
+    /// Goes on with the delta for about a slice.
+    fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if self.stage == Stage::Admit {
+            if !self.look_up(cx) {
+                return Ok(Progress::Waiting);
+            }
+            self.sides[self.delta.side].admit(&mut self.delta, cx)?;
+            self.stage = Stage::Probe;
+        }
+        if self.stage == Stage::Probe {
+            if self.delta.origin != Origin::Expiry || self.plan.retracts_expired {
+                let other = &mut self.sides[1 - self.delta.side];
+                let progress = self.probe.run(&self.plan, &mut self.delta, other, cx, out)?;
+                if progress != Progress::Done {
+                    return Ok(progress);
+                }
+                match self.plan.kind {
+                    JoinKind::Pairs | JoinKind::Existence => self.emit_singles(out)?,
+                    JoinKind::Intersect { .. } | JoinKind::Except { .. } => self.emit_keys(out)?,
+                }
+            }
+            self.store(cx);
+            self.check_cross_join()?;
+            self.stage = Stage::Idle;
+        }
+        Ok(Progress::Done)
+    }
+
+    /// Reads the heads of the delta's keys; `false` while they, or the chunks that will change, are on their way from the device.
+    fn look_up(&mut self, cx: &mut OpCx<'_>) -> bool {
+        let keys = self.delta.keys.as_batch();
+        if !cx.fetch(self.heads, HEADS_BYTES, &keys) {
+            return false;
+        }
+        let table = cx.shard.point(self.heads, HEADS_BYTES);
+        self.records.clear();
+        table.find(&keys, &mut self.records);
+        for (group, record) in self.delta.groups.iter_mut().zip(&self.records) {
+            group.heads = read_heads(record.map(|record| table.value(record)));
+        }
+        let side = &mut self.sides[self.delta.side];
+        side.chunks_of(&self.delta, &mut self.names);
+        if !cx.fetch(side.rows.id(), 0, &self.names.as_batch()) {
+            return false;
+        }
+        // Only to bring the chunks into the cache: a batched lookup overlaps its misses, the single ones that follow would not.
+        self.records.clear();
+        side.rows.open(cx.shard).find(&self.names.as_batch(), &mut self.records);
+        true
+    }
+
+    /// Emits the delta's own rows that come out alone.
+    fn emit_singles(&self, out: &mut Output) -> Result<()> {
+        let delta = &self.delta;
+        let (alone, counts_matches) = (self.plan.alone_at_once(delta.side), self.plan.counts_matches(delta.side));
+        if alone == Alone::Never {
+            return Ok(());
+        }
+        let mut singles = Singles::new(delta.side, alone);
+        for group in &delta.groups {
+            for change in &delta.changes[group.changes.clone()] {
+                let matches = if counts_matches { change.stored.matches } else { group.heads[1 - delta.side].weight };
+                singles.push(change.row, change.row, change.weight, matches > 0);
+            }
+        }
+        singles.emit(&self.plan, &delta.key_columns, &delta.value_columns, out)
+    }
+
+    /// Emits what the delta changes in the result of a set operation.
+    fn emit_keys(&self, out: &mut Output) -> Result<()> {
+        let (mut keys, mut weights) = (Vec::new(), Vec::new());
+        for (at, group) in self.delta.groups.iter().enumerate() {
+            let before = group.heads.map(|head| head.weight);
+            let mut after = before;
+            after[self.delta.side] += group.weight;
+            let weight = self.plan.kind.copies(after) - self.plan.kind.copies(before);
+            if weight != 0 {
+                keys.push(self.delta.keys.key(at));
+                weights.push(weight);
+            }
+        }
+        // From the canonical keys, so that −0.0 retracts what 0.0 has added.
+        let columns = self.sides[0].codec.decode(keys.into_iter())?;
+        let rows = UInt32Array::from_iter_values(0..weights.len() as u32);
+        Parts { keys: (&columns, &rows), values: [Some((&[], &rows)), None], marks: &[] }.emit(&self.plan, weights, out)
+    }
+
+    fn store(&mut self, cx: &mut OpCx<'_>) {
+        let delta = &mut self.delta;
+        if let Some(windows) = &mut self.windows {
+            windows.open(delta, cx.shard);
+        }
+        self.sides[delta.side].store(delta, cx);
+        let table = cx.shard.point(self.heads, HEADS_BYTES);
+        self.entries.clear();
+        table.entries(&delta.keys.as_batch(), &mut self.entries);
+        for (group, entry) in delta.groups.iter().zip(&self.entries) {
+            group.heads[delta.side].write(&mut table.value_mut(entry.record)[delta.side * Head::BYTES..]);
+        }
+        for (at, _) in delta.groups.iter().enumerate().filter(|(_, group)| group.heads == [Head::default(); 2]) {
+            table.remove(delta.keys.hashes[at], delta.keys.key(at));
+        }
+        delta.key_columns.clear();
+        delta.value_columns.clear();
+    }
+
+    fn check_cross_join(&self) -> Result<()> {
+        let (Some(all), true) = (self.delta.groups.first(), self.plan.null_safe.is_empty()) else { return Ok(()) };
+        let most = self.plan.cross_rows_max;
+        if self.sides.iter().zip(all.heads).any(|(side, head)| side.rows.layout().entries(head) <= most) {
+            return Ok(());
+        }
+        Err(Diagnostic::new(Code::CrossJoinTooLarge, format!("both sides of a join without a key have more than {most} rows"))
+            .hint("add an equality between the sides to its condition, or raise 'join.cross.max-rows'"))
+    }
+}
+
+impl Operator for EquiJoin {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
+    fn waits_for_time(&self) -> bool {
+        self.windows.is_some() && self.plan.sides.iter().any(|side| side.alone.is_provisional())
+    }
+
+    fn on_delta(&mut self, port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        cx.may_wait = false;
+        while self.on_part(port, &mut batch, cx, out)? != Progress::Done {}
+        Ok(())
+    }
+
+    fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if self.stage == Stage::Idle {
+            let batch = rest.take_front(front_rows(rest, step_rows(cx)));
+            self.begin(port, batch, cx, out)?;
+        }
+        Ok(match self.advance(cx, out)? {
+            Progress::Done if rest.num_rows() > 0 => Progress::More,
+            progress => progress,
+        })
+    }
+
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if self.stage == Stage::Idle {
+            self.begin_deletes(mark, cx)?;
+        }
+        if self.stage != Stage::Idle {
+            return Ok(if self.advance(cx, out)? == Progress::Waiting { Progress::Waiting } else { Progress::More });
+        }
+        match &mut self.windows {
+            Some(windows) => windows.close(&self.plan, &mut self.sides, mark, cx, out),
+            None => Ok(Progress::Done),
+        }
+    }
+}
+
+/// How many rows are taken from the front of a batch: `most`, or fewer long ones. Views of one text may be gigabytes when encoded.
+fn front_rows(batch: &DeltaBatch, most: usize) -> usize {
+    let count = batch.num_rows().min(most);
+    let bytes: usize = batch.rows.columns().iter().map(|column| crate::batch::values_bytes(column, 0, count)).sum();
+    count.div_ceil(bytes.div_ceil(2 * SLICE_BYTES).max(1))
+}
+
+/// The rows for which `is_first` holds, and the others.
+pub(super) fn partition(batch: &DeltaBatch, is_first: impl Fn(usize) -> bool) -> Result<[DeltaBatch; 2]> {
+    let (first, second) = (0..batch.num_rows() as u32).partition(|row| is_first(*row as usize));
+    let take = |rows: Vec<u32>| -> Result<DeltaBatch> {
+        let weights = batch.weights.take(&rows);
+        Ok(DeltaBatch::new(take_record_batch(&batch.rows, &UInt32Array::from(rows)).map_err(internal)?, weights))
+    };
+    Ok([take(first)?, take(second)?])
+}

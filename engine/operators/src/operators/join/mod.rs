@@ -1,0 +1,38 @@
+//! The equi-join in all its kinds, the window join, INTERSECT and EXCEPT: one symmetric hash join.
+//!
+//! A batch of one side is joined with the current state of the other, and then added to its own.
+//! ```text
+//! batch ─▶ delta: grouped by key, netted ─▶ admit: are the deleted rows there? ─▶ probe the other side, in slices ─▶ store
+//!            ▲                                 │ no
+//! mark ──────┴── early deletes ◀───────────────┘        expired rows come the same way; closed windows are swept
+//! ```
+//! `docs/design/joins.md` has the reasons.
+
+mod delta;
+mod equi;
+mod net;
+mod output;
+mod plan;
+mod probe;
+mod side;
+mod window;
+
+pub use equi::EquiJoin;
+pub use net::NetChanges;
+pub use plan::{Alone, JoinColumn, JoinKind, JoinPlan, JoinSide, JoinWindow, LateRows, Residual};
+
+use crate::error::{Code, Diagnostic};
+
+fn internal(error: impl std::fmt::Display) -> Diagnostic {
+    Diagnostic::new(Code::Internal, error.to_string())
+}
+
+/// The most often that a join emits one row. Far enough below the end of `i64` that weights can be added up.
+const WEIGHT_MAX: u64 = 1 << 48;
+
+fn product(a: i64, b: i64) -> crate::error::Result<i64> {
+    a.checked_mul(b).filter(|weight| weight.unsigned_abs() <= WEIGHT_MAX).ok_or_else(|| {
+        Diagnostic::new(Code::Overflow, format!("a join gives one row more than {WEIGHT_MAX} times"))
+            .hint("join on more columns, or aggregate each side first")
+    })
+}

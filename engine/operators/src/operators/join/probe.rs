@@ -1,0 +1,258 @@
+//! Joins a delta with the rows of the other side, a slice at a time.
+//!
+//! Stored rows are loaded by chunks, and decoded once however many changes they meet. Pairs are two lists of row numbers, from which
+//! columns are gathered: first those that the residual condition reads, then the result's for the pairs that are left.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, UInt32Array};
+use arrow::datatypes::UInt32Type;
+use tiderace_storage::RecordRef;
+
+use super::delta::{Delta, Group};
+use super::output::{Parts, Singles, batch};
+use super::plan::{Alone, JoinKind, JoinPlan, Residual};
+use super::product;
+use super::side::Side;
+use crate::batch::Weights;
+use crate::error::Result;
+use crate::key::Keys;
+use crate::operators::chain::ChainCx;
+use crate::operators::{OpCx, Output, Progress, SLICE_BYTES, SLICE_ROWS};
+use crate::state::row_table::Key;
+
+/// How many chunks are looked up at once.
+const LOADED_CHUNKS_MAX: usize = 1024;
+/// The same where each may bring a page from the device.
+const FETCHED_CHUNKS_MAX: usize = 32;
+
+/// A loaded row of the other side.
+#[derive(Clone, Copy, Debug)]
+struct Partner {
+    group: u32,
+    /// Its chunk in [`Probe::names`], and where its entry ends there.
+    chunk: u32,
+    end: u32,
+    /// Its size with the key.
+    bytes: u32,
+    weight: i64,
+    matches: i64,
+    /// What the delta adds to `matches`.
+    gained: i64,
+}
+
+/// The position of a delta in the other side's rows.
+#[derive(Debug, Default)]
+pub(super) struct Probe {
+    /// The group and chunk that are loaded next.
+    next: (usize, u32),
+    names: Keys,
+    places: Vec<(usize, u32)>,
+    records: Vec<Option<RecordRef>>,
+    partners: Vec<Partner>,
+    columns: Vec<ArrayRef>,
+    /// The partner that is paired next, and how many changes of its group it has met.
+    paired: (usize, usize),
+    /// Partner and change.
+    pairs: Vec<(u32, u32)>,
+}
+
+impl Probe {
+    /// Goes on for about a slice. After [`Progress::Done`] it is ready for the next delta.
+    pub(super) fn run(
+        &mut self,
+        plan: &JoinPlan,
+        delta: &mut Delta,
+        other: &mut Side,
+        cx: &mut OpCx<'_>,
+        out: &mut Output,
+    ) -> Result<Progress> {
+        if self.partners.is_empty() && !self.load(plan, delta, other, cx)? {
+            return Ok(Progress::Waiting);
+        }
+        if plan.visits_pairs() {
+            self.next_pairs(delta);
+            if let Some(residual) = &plan.residual {
+                self.keep_matches(residual, delta, cx)?;
+            }
+            self.join_pairs(plan, delta, out)?;
+            if self.paired.0 < self.partners.len() {
+                return Ok(Progress::More);
+            }
+        }
+        self.update_partners(plan, delta, other, cx, out)?;
+        self.partners.clear();
+        self.columns.clear();
+        if self.next.0 < delta.groups.len() {
+            return Ok(Progress::More);
+        }
+        self.next = (0, 0);
+        Ok(Progress::Done)
+    }
+
+    /// Loads the next partners; `false` while they are on their way from the device.
+    fn load(&mut self, plan: &JoinPlan, delta: &Delta, other: &mut Side, cx: &mut OpCx<'_>) -> Result<bool> {
+        let side = 1 - delta.side;
+        let most = if cx.shard.has_device() { FETCHED_CHUNKS_MAX } else { LOADED_CHUNKS_MAX };
+        self.names.clear();
+        self.places.clear();
+        let mut next = self.next;
+        while let Some(group) = delta.groups.get(next.0) {
+            if next.1 == group.heads[side].chunks || (next.1 == 0 && !concerns_partners(plan, delta, group)) {
+                next = (next.0 + 1, 0);
+            } else if self.places.len() == most || self.names.bytes.len() > SLICE_BYTES {
+                break;
+            } else {
+                other.rows.push_name(Key::of(&delta.keys, next.0), next.1, &mut self.names);
+                self.places.push(next);
+                next.1 += 1;
+            }
+        }
+        if !cx.fetch(other.rows.id(), 0, &self.names.as_batch()) {
+            return Ok(false);
+        }
+        let table = other.rows.open(cx.shard);
+        self.records.clear();
+        table.find(&self.names.as_batch(), &mut self.records);
+        let (layout, is_witness) = (other.rows.layout(), plan.is_witness(side));
+        let (mut rows, mut loaded_bytes) = (Vec::with_capacity(self.places.len()), 0);
+        for (chunk, (place, record)) in self.places.iter().zip(&self.records).enumerate() {
+            if rows.len() >= SLICE_ROWS || loaded_bytes >= SLICE_BYTES {
+                next = *place;
+                break;
+            }
+            let Some(record) = record else { continue };
+            let (group, key_bytes) = (&delta.groups[place.0], delta.keys.key(place.0).len());
+            for row in layout.rows(table.value(*record)) {
+                let (matches, gained) =
+                    if layout.counts_matches { (row.counts.matches, 0) } else { (group.heads[delta.side].weight, group.weight) };
+                let bytes = key_bytes + row.bytes.len();
+                self.partners.push(Partner {
+                    group: place.0 as u32,
+                    chunk: chunk as u32,
+                    end: row.end as u32,
+                    bytes: bytes as u32,
+                    weight: if is_witness { 1 } else { row.counts.weight },
+                    matches,
+                    gained,
+                });
+                rows.push(row.bytes);
+                loaded_bytes += bytes;
+            }
+        }
+        if !rows.is_empty() {
+            self.columns = other.format.decode_columns(rows)?;
+        }
+        (self.next, self.paired) = (next, (0, 0));
+        Ok(true)
+    }
+
+    fn next_pairs(&mut self, delta: &Delta) {
+        self.pairs.clear();
+        let (mut visited, mut bytes) = (0, 0);
+        while let Some(partner) = self.partners.get(self.paired.0) {
+            let changes = &delta.groups[partner.group as usize].changes;
+            for at in changes.start + self.paired.1..changes.end {
+                if visited == SLICE_ROWS || bytes >= SLICE_BYTES {
+                    self.paired.1 = at - changes.start;
+                    return;
+                }
+                visited += 1;
+                let change = &delta.changes[at];
+                if change.effect != 0 {
+                    bytes += partner.bytes as usize + delta.rows.row(change.row as usize).len();
+                    self.pairs.push((self.paired.0 as u32, at as u32));
+                }
+            }
+            self.paired = (self.paired.0 + 1, 0);
+        }
+    }
+
+    fn with_parts<T>(&self, delta: &Delta, work: impl FnOnce(&Parts<'_>) -> T) -> T {
+        let partners = UInt32Array::from_iter_values(self.pairs.iter().map(|pair| pair.0));
+        let own = UInt32Array::from_iter_values(self.pairs.iter().map(|pair| delta.changes[pair.1 as usize].row));
+        let mut values = [Some((self.columns.as_slice(), &partners)); 2];
+        values[delta.side] = Some((delta.value_columns.as_slice(), &own));
+        work(&Parts { keys: (&delta.key_columns, &own), values, marks: &[] })
+    }
+
+    /// A pair for which the condition fails with an error goes to the row policy, and is no match.
+    fn keep_matches(&mut self, residual: &Residual, delta: &Delta, cx: &mut OpCx<'_>) -> Result<()> {
+        if self.pairs.is_empty() {
+            return Ok(());
+        }
+        let mut columns = self.with_parts(delta, |parts| parts.columns(&residual.columns, &residual.input))?;
+        columns.push(Arc::new(UInt32Array::from_iter_values(0..self.pairs.len() as u32)));
+        let pairs = batch(&residual.input, columns, Weights::Ones(self.pairs.len()))?;
+        let mut kept = 0;
+        for part in residual.filter.apply(pairs, &mut ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows })? {
+            for at in part.rows.column(0).as_primitive::<UInt32Type>().values() {
+                self.pairs[kept] = self.pairs[*at as usize];
+                kept += 1;
+            }
+        }
+        self.pairs.truncate(kept);
+        Ok(())
+    }
+
+    fn join_pairs(&mut self, plan: &JoinPlan, delta: &mut Delta, out: &mut Output) -> Result<()> {
+        let (counts_own, counts_partners) = (plan.counts_matches(delta.side), plan.counts_matches(1 - delta.side));
+        let mut weights = Vec::with_capacity(self.pairs.len());
+        for (partner, change) in &self.pairs {
+            let (partner, change) = (&mut self.partners[*partner as usize], &mut delta.changes[*change as usize]);
+            if counts_partners {
+                partner.gained += change.effect;
+            }
+            if counts_own && change.stored.weight == 0 {
+                change.stored.matches += partner.weight;
+            }
+            weights.push(product(partner.weight, change.effect)?);
+        }
+        if plan.kind != JoinKind::Pairs {
+            return Ok(());
+        }
+        self.with_parts(delta, |parts| parts.emit(plan, weights, out))
+    }
+
+    /// Stores the partners' match counts, and emits those that got their first match or lost their last one.
+    fn update_partners(&self, plan: &JoinPlan, delta: &Delta, other: &Side, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let (side, layout) = (1 - delta.side, other.rows.layout());
+        if plan.sides[side].alone == Alone::Never {
+            return Ok(());
+        }
+        if layout.counts_matches {
+            let table = other.rows.open(cx.shard);
+            let chunks = self.partners.chunk_by(|a, b| a.chunk == b.chunk);
+            for partners in chunks.filter(|partners| partners.iter().any(|partner| partner.gained != 0)) {
+                // By name: records may have moved since they were loaded.
+                let name = Key::of(&self.names, partners[0].chunk as usize);
+                table.change(name.hash, name.bytes, |chunk, is_new| {
+                    // Only a failed device loses a chunk, and that ends the job after this call.
+                    for partner in partners.iter().filter(|_| !is_new) {
+                        layout.set_matches(chunk, partner.end as usize, partner.matches + partner.gained);
+                    }
+                });
+            }
+        }
+        let mut singles = Singles::new(side, plan.alone_at_once(side));
+        for (at, partner) in self.partners.iter().enumerate() {
+            let (before, after) = (partner.matches > 0, partner.matches + partner.gained > 0);
+            if before != after {
+                let key_row = delta.groups[partner.group as usize].row;
+                singles.push(key_row, at as u32, -partner.weight, before);
+                singles.push(key_row, at as u32, partner.weight, after);
+            }
+        }
+        singles.emit(plan, &delta.key_columns, &self.columns, out)
+    }
+}
+
+/// Whether the other side's rows of a key must be read. A semi or anti join without a residual condition reads them only when the key
+/// gets its first row or loses its last one.
+fn concerns_partners(plan: &JoinPlan, delta: &Delta, group: &Group) -> bool {
+    if plan.visits_pairs() {
+        return delta.changes[group.changes.clone()].iter().any(|change| change.effect != 0);
+    }
+    let before = group.heads[delta.side].weight;
+    plan.alone_at_once(1 - delta.side) != Alone::Never && (before > 0) != (before + group.weight > 0)
+}

@@ -1,0 +1,229 @@
+//! The state of one side of a join: its rows, when they expire, and deletes that came before their rows.
+
+use arrow::array::RecordBatch;
+use tiderace_storage::{Shard, TableId};
+
+use super::delta::{Delta, Origin};
+use super::plan::JoinPlan;
+use crate::batch::Weights;
+use crate::error::Result;
+use crate::key::{self, KeyCodec, Keys};
+use crate::operators::{OpCx, SLICE_BYTES};
+use crate::state::row_table::{Counts, Head, Key, LAYOUT_VERSION, Placement, RowTable};
+use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+
+/// A key's record holds the heads of both sides, so that one lookup serves probing and storing.
+pub(super) const HEADS_BYTES: usize = 2 * Head::BYTES;
+
+pub(super) fn read_heads(record: Option<&[u8]>) -> [Head; 2] {
+    record.map(|bytes| [Head::read(bytes), Head::read(&bytes[Head::BYTES..])]).unwrap_or_default()
+}
+
+#[derive(Debug)]
+pub(super) struct Side {
+    pub codec: KeyCodec,
+    pub format: RowFormat,
+    pub rows: RowTable,
+    /// Length of the key (u64 LE) ‖ key ‖ row → weight (i64 LE). Empty between epochs.
+    early_deletes: Timers,
+    /// A timer for each row: its hash (u64 LE) ‖ key.
+    expiry: Timers,
+    ttl_us: Option<i64>,
+    /// Whether the time of arrival stands behind a row's values, so that equal rows expire one by one. A delete couldn't find such a row.
+    stamps_rows: bool,
+    is_witness: bool,
+    consistency: Consistency,
+    name: Vec<u8>,
+    unstamped: Rows,
+    due: Due,
+}
+
+impl Side {
+    pub(super) fn new(plan: &JoinPlan, at: usize, tables: &mut Tables) -> Result<Self> {
+        let (side, name) = (&plan.sides[at], ["left", "right"][at]);
+        let columns: Vec<usize> = (0..plan.null_safe.len() + side.values).collect();
+        let (keys, values) = columns.split_at(plan.null_safe.len());
+        Ok(Self {
+            codec: KeyCodec::new(&side.input, keys)?,
+            format: RowFormat::of_columns(&side.input, values)?,
+            rows: RowTable::new(tables, &format!("{name} rows"), plan.layout(at)),
+            early_deletes: tables.timers(&format!("{name} early deletes"), LAYOUT_VERSION),
+            expiry: tables.timers(&format!("{name} expiry"), LAYOUT_VERSION),
+            ttl_us: side.ttl_us,
+            stamps_rows: side.ttl_us.is_some() && side.append_only && !plan.is_witness(at),
+            is_witness: plan.is_witness(at),
+            // A missing row may have expired.
+            consistency: if side.ttl_us.is_some() { Consistency::Lenient } else { plan.consistency },
+            name: Vec::new(),
+            unstamped: Rows::default(),
+            due: Due::default(),
+        })
+    }
+
+    pub(super) fn appends(&self) -> bool {
+        self.rows.layout().placement == Placement::Appended
+    }
+
+    pub(super) fn encode(&mut self, batch: &RecordBatch, time_us: i64, delta: &mut Delta) -> Result<()> {
+        self.codec.encode(batch, &mut delta.row_keys)?;
+        if !self.stamps_rows {
+            return self.format.encode(batch, &mut delta.rows);
+        }
+        self.format.encode(batch, &mut self.unstamped)?;
+        delta.rows.clear();
+        for row in self.unstamped.iter() {
+            delta.rows.push(concat(&mut self.name, &[row, &time_us.to_le_bytes()]));
+        }
+        Ok(())
+    }
+
+    /// The chunks that admitting and storing `delta` reads.
+    pub(super) fn chunks_of(&mut self, delta: &Delta, names: &mut Keys) {
+        names.clear();
+        let most = if self.appends() { 1 } else { usize::MAX };
+        for (at, group) in delta.groups.iter().enumerate() {
+            let key = Key::of(&delta.keys, at);
+            for change in delta.changes[group.changes.clone()].iter().take(most) {
+                if let Some(chunk) = self.rows.chunk_for(key, group.heads[delta.side], delta.rows.row(change.row as usize)) {
+                    self.rows.push_name(key, chunk, names);
+                }
+            }
+        }
+    }
+
+    /// Looks up each changed row. A delete whose row isn't there waits for the end of the epoch, inside which order has no meaning.
+    pub(super) fn admit(&mut self, delta: &mut Delta, cx: &mut OpCx<'_>) -> Result<()> {
+        if self.appends() {
+            return Ok(());
+        }
+        for (at, group) in delta.groups.iter_mut().enumerate() {
+            let key = Key::of(&delta.keys, at);
+            let mut end = group.changes.start;
+            for place in group.changes.clone() {
+                let mut change = delta.changes[place];
+                let row = delta.rows.row(change.row as usize);
+                let table = self.rows.open(cx.shard);
+                change.stored = self.rows.get(table, key, group.heads[delta.side], row);
+                let missing = -(change.stored.weight + change.weight);
+                if missing > 0 {
+                    change.weight += missing;
+                    group.weight += missing;
+                    match delta.origin {
+                        Origin::Input => self.defer(cx.shard, key, row, missing),
+                        Origin::EarlyDeletes | Origin::Expiry => self.consistency.missing_row(cx.rows, missing as u64)?,
+                    }
+                }
+                let (before, after) = (change.stored.weight, change.stored.weight + change.weight);
+                change.effect = if self.is_witness { after.min(1) - before.min(1) } else { change.weight };
+                if change.weight != 0 {
+                    delta.changes[end] = change;
+                    end += 1;
+                }
+            }
+            group.changes.end = end;
+        }
+        Ok(())
+    }
+
+    fn defer(&mut self, shard: &mut Shard, key: Key<'_>, row: &[u8], count: i64) {
+        let name = concat(&mut self.name, &[&(key.bytes.len() as u64).to_le_bytes(), key.bytes, row]);
+        let before = self.early_deletes.get(shard, 0, key.hash, name).map_or(0, |value| split_number(value).0 as i64);
+        self.early_deletes.set(shard, 0, key.hash, name, &(before - count).to_le_bytes());
+    }
+
+    /// Applies the changes to the rows, and to the heads in `delta`.
+    pub(super) fn store(&mut self, delta: &mut Delta, cx: &mut OpCx<'_>) {
+        let groups = delta.groups.iter_mut().enumerate().filter(|(_, group)| !group.changes.is_empty());
+        if self.appends() {
+            let table = self.rows.open(cx.shard);
+            for (at, group) in groups {
+                let changes = delta.changes[group.changes.clone()].iter();
+                let rows = changes.map(|new| (delta.rows.row(new.row as usize), Counts { weight: new.weight, ..new.stored }));
+                self.rows.append(table, Key::of(&delta.keys, at), &mut group.heads[delta.side], rows);
+            }
+            return;
+        }
+        for (at, group) in groups {
+            let key = Key::of(&delta.keys, at);
+            for change in &delta.changes[group.changes.clone()] {
+                let row = delta.rows.row(change.row as usize);
+                let mut counts = Counts { weight: change.stored.weight + change.weight, ..change.stored };
+                if let Some(ttl_us) = self.ttl_us
+                    && (change.weight > 0 || counts.weight == 0)
+                {
+                    let name = concat(&mut self.name, &[&key::hash(row).to_le_bytes(), key.bytes]);
+                    if change.stored.weight > 0 {
+                        self.expiry.cancel(cx.shard, counts.expiry_us, key.hash, name);
+                    }
+                    if counts.weight > 0 {
+                        counts.expiry_us = cx.time_us.saturating_add(ttl_us);
+                        self.expiry.set(cx.shard, counts.expiry_us, key.hash, name, &[]);
+                    }
+                }
+                let table = self.rows.open(cx.shard);
+                self.rows.set(table, key, &mut group.heads[delta.side], row, counts);
+            }
+        }
+    }
+
+    /// Moves up to `max` early deletes into `delta`; their weights, if there were any.
+    pub(super) fn take_early_deletes(&mut self, shard: &mut Shard, max: usize, delta: &mut Delta) -> Option<Weights> {
+        self.early_deletes.take_due(shard, 0, max, &mut self.due);
+        delta.row_keys.clear();
+        delta.rows.clear();
+        for at in 0..self.due.len() {
+            let (length, rest) = split_number(self.due.keys.key(at));
+            let (key, row) = rest.split_at(length as usize);
+            delta.row_keys.push(key, self.due.keys.hashes[at]);
+            delta.rows.push(row);
+        }
+        (!self.due.is_empty())
+            .then(|| Weights::Signed(self.due.values.iter().map(|value| split_number(value).0 as i64).collect()))
+    }
+
+    /// Puts deletes of up to `max` expired rows into `delta`; their weights, if any timer was due.
+    pub(super) fn take_expired(
+        &mut self,
+        shard: &mut Shard,
+        heads: TableId,
+        now_us: i64,
+        max: usize,
+        delta: &mut Delta,
+    ) -> Option<Weights> {
+        /// Timers are taken few at a time, as they don't say how long their rows are.
+        const STEP: usize = 32;
+        self.expiry.earliest(shard).filter(|earliest| *earliest <= now_us)?;
+        delta.row_keys.clear();
+        delta.rows.clear();
+        let (mut weights, mut more) = (Vec::new(), true);
+        while more && weights.len() < max && delta.rows.byte_len() + delta.row_keys.bytes.len() < SLICE_BYTES {
+            more = self.expiry.take_due(shard, now_us, STEP, &mut self.due);
+            for (at, time_us) in self.due.times.iter().enumerate() {
+                let (row_hash, bytes) = split_number(self.due.keys.key(at));
+                let key = Key { bytes, hash: self.due.keys.hashes[at] };
+                let head = read_heads(shard.point(heads, HEADS_BYTES).get(key.hash, bytes))[delta.side];
+                let table = self.rows.open(shard);
+                let bucket = self.rows.bucket(table, key, head, row_hash);
+                for row in self.rows.layout().rows(bucket) {
+                    if row.counts.expiry_us == *time_us && key::hash(row.bytes) == row_hash {
+                        delta.row_keys.push(bytes, key.hash);
+                        delta.rows.push(row.bytes);
+                        weights.push(-row.counts.weight);
+                    }
+                }
+            }
+        }
+        Some(Weights::from_vec(weights))
+    }
+}
+
+fn concat<'b>(buffer: &'b mut Vec<u8>, parts: &[&[u8]]) -> &'b [u8] {
+    buffer.clear();
+    parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    buffer
+}
+
+/// The number that `bytes` begin with, and the rest.
+pub(super) fn split_number(bytes: &[u8]) -> (u64, &[u8]) {
+    bytes.split_first_chunk().map_or((0, bytes), |(number, rest)| (u64::from_le_bytes(*number), rest))
+}

@@ -1,0 +1,128 @@
+//! What a window adds to a join: late rows, and keys that go when their window closes.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, TimestampMicrosecondArray, new_null_array};
+use arrow::datatypes::TimestampMicrosecondType;
+use tiderace_storage::{Shard, TableId};
+
+use super::delta::Delta;
+use super::equi::{partition, step_rows};
+use super::output::{Singles, batch};
+use super::plan::{JoinPlan, JoinWindow};
+use super::side::{HEADS_BYTES, Side, read_heads};
+use crate::batch::DeltaBatch;
+use crate::error::Result;
+use crate::operators::{EpochMark, OpCx, Output, PORT_LATE, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
+use crate::state::row_table::{Head, Key, LAYOUT_VERSION};
+use crate::state::{Due, Rows, Tables, Timers};
+
+/// The keys of the open windows. A window's end is part of the join's key.
+#[derive(Debug)]
+pub(super) struct Windows {
+    window: JoinWindow,
+    heads: TableId,
+    ends: Timers,
+    closing: Due,
+    /// How many keys of `closing` are gone, and the heads of the next one if it is partly gone.
+    closed: usize,
+    rest: Option<[Head; 2]>,
+}
+
+impl Windows {
+    pub(super) fn new(window: JoinWindow, heads: TableId, tables: &mut Tables) -> Self {
+        Self { window, heads, ends: tables.timers("window ends", LAYOUT_VERSION), closing: Due::default(), closed: 0, rest: None }
+    }
+
+    fn now(&self, watermark: Watermark, time_us: i64) -> i64 {
+        if self.window.is_processing && watermark != Watermark::MAX { time_us } else { watermark.0 }
+    }
+
+    /// Counts the rows whose window is closed, and gives the others.
+    pub(super) fn in_time(&self, side: usize, rows: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<DeltaBatch> {
+        let now_us = self.now(cx.watermark, cx.time_us);
+        let ends = rows.rows.column(self.window.end).as_primitive::<TimestampMicrosecondType>();
+        if ends.values().iter().all(|end| *end > now_us) {
+            return Ok(rows);
+        }
+        let [in_time, late] = partition(&rows, |row| ends.value(row) > now_us)?;
+        let count = late.num_rows();
+        cx.rows.late += (0..count).map(|row| late.weights.get(row).unsigned_abs()).sum::<u64>();
+        if let Some(wanted) = &self.window.late {
+            let columns = wanted.columns.iter().zip(wanted.schema.fields()).map(|(places, field)| match places[side] {
+                Some(at) => late.rows.column(at).clone(),
+                None => new_null_array(field.data_type(), count),
+            });
+            let watermark: ArrayRef =
+                Arc::new(TimestampMicrosecondArray::from_value(now_us, count).with_data_type(ends.data_type().clone()));
+            out.emit(PORT_LATE, batch(&wanted.schema, columns.chain([watermark]).collect(), late.weights)?);
+        }
+        Ok(in_time)
+    }
+
+    /// Notes the keys that get their first rows.
+    pub(super) fn open(&mut self, delta: &Delta, shard: &mut Shard) {
+        let ends = delta.key_columns[self.window.end].as_primitive::<TimestampMicrosecondType>();
+        for (at, group) in delta.groups.iter().enumerate().filter(|(_, group)| group.heads == [Head::default(); 2]) {
+            self.ends.set(shard, ends.value(group.row as usize), delta.keys.hashes[at], delta.keys.key(at), &[]);
+        }
+    }
+
+    /// Removes a slice of the rows of closed windows, and emits those that have waited for a match.
+    pub(super) fn close(
+        &mut self,
+        plan: &JoinPlan,
+        sides: &mut [Side; 2],
+        mark: &EpochMark,
+        cx: &mut OpCx<'_>,
+        out: &mut Output,
+    ) -> Result<Progress> {
+        if self.closed == self.closing.len() {
+            let (now_us, most) = (self.now(mark.watermark, mark.time_us), step_rows(cx));
+            self.ends.take_due(cx.shard, now_us, most, &mut self.closing);
+            self.closed = 0;
+            if self.closing.is_empty() {
+                return Ok(Progress::Done);
+            }
+        }
+        if !cx.fetch(self.heads, HEADS_BYTES, &self.closing.keys.as_batch()) {
+            return Ok(Progress::Waiting);
+        }
+        let mut waited = [0, 1].map(|side| (Singles::new(side, plan.sides[side].alone), Rows::default()));
+        let (first, mut visited, mut bytes) = (self.closed, 0, 0);
+        while self.closed < self.closing.len() && visited < SLICE_ROWS && bytes < SLICE_BYTES {
+            let key = Key::of(&self.closing.keys, self.closed);
+            let heads = self.rest.get_or_insert_with(|| {
+                let table = cx.shard.point(self.heads, HEADS_BYTES);
+                let heads = read_heads(table.get(key.hash, key.bytes));
+                table.remove(key.hash, key.bytes);
+                heads
+            });
+            let Some(side) = heads.iter().position(|head| head.chunks > 0) else {
+                (self.closed, self.rest) = (self.closed + 1, None);
+                continue;
+            };
+            heads[side].chunks -= 1;
+            let (stored, alone, (singles, rows)) = (&mut sides[side].rows, plan.sides[side].alone, &mut waited[side]);
+            let (table, layout) = (stored.open(cx.shard), stored.layout());
+            let chunk = stored.read(table, key, heads[side].chunks);
+            (visited, bytes) = (visited + 1, bytes + chunk.len());
+            if alone.is_provisional() {
+                for row in layout.rows(chunk) {
+                    let matches = if layout.counts_matches { row.counts.matches } else { heads[1 - side].weight };
+                    if alone.shows(matches > 0) {
+                        singles.push((self.closed - first) as u32, rows.len() as u32, row.counts.weight, matches > 0);
+                        rows.push(row.bytes);
+                    }
+                    (visited, bytes) = (visited + 1, bytes + key.bytes.len());
+                }
+            }
+            stored.remove(table, key, heads[side].chunks);
+        }
+        for (side, (singles, rows)) in sides.iter().zip(waited).filter(|(_, (_, rows))| !rows.is_empty()) {
+            let keys = (first..self.closing.len().min(self.closed + 1)).map(|at| self.closing.keys.key(at));
+            singles.emit(plan, &side.codec.decode(keys)?, &side.format.decode_columns(rows.iter())?, out)?;
+        }
+        Ok(Progress::More)
+    }
+}

@@ -1,0 +1,282 @@
+//! Pulls what a subquery reads of the outer query up to its top, so that the rest can be joined.
+//!
+//! An aggregation below such a condition gets more keys: the inner sides of equalities, or else the different values of the outer columns
+//! (Neumann and Kemper, "Unnesting Arbitrary Queries", BTW 2015). Every column of a subquery gets a name that no other has.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DataFusionError, NullEquality, Result};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion::logical_expr::{
+    Aggregate, Distinct, Expr, Join, JoinConstraint, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection,
+    binary_expr, lit, when,
+};
+
+use super::condition::equality;
+use crate::error::{Code, Diagnostic};
+use crate::operators::aggregate::AggregateFunction;
+use crate::plan::diagnose::external;
+
+/// Gives out names that no other table or column of a query has.
+#[derive(Default)]
+pub(super) struct Fresh(Cell<usize>);
+
+impl Fresh {
+    pub(super) fn name(&self) -> String {
+        format!("__sub{}", self.0.replace(self.0.get() + 1))
+    }
+
+    /// `exprs` over `input` as new columns.
+    pub(super) fn project(&self, input: LogicalPlan, exprs: Vec<Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
+        let plan = project(input, self.named(exprs))?;
+        let columns = columns_of(plan.schema());
+        Ok((plan, columns))
+    }
+
+    /// `input` with one more column.
+    pub(super) fn extend(&self, input: LogicalPlan, expr: Expr) -> Result<(LogicalPlan, Expr)> {
+        let (name, mut columns) = (self.name(), columns_of(input.schema()));
+        columns.push(expr.alias(&name));
+        Ok((project(input, columns)?, Expr::Column(Column::new_unqualified(name))))
+    }
+
+    fn named(&self, exprs: Vec<Expr>) -> Vec<Expr> {
+        exprs.into_iter().map(|expr| expr.unalias_nested().data.alias(self.name())).collect()
+    }
+
+    /// An aggregation and its columns: the keys, then the calls.
+    fn aggregate(&self, input: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
+        let (mut input, mut columns) = (input, Vec::new());
+        for key in keys {
+            let (extended, column) = self.extend(input, key)?;
+            input = extended;
+            columns.push(column);
+        }
+        let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), columns, self.named(calls))?);
+        let columns = columns_of(plan.schema());
+        Ok((plan, columns))
+    }
+}
+
+/// A subquery as `SELECT columns FROM rows WHERE conditions`. Only columns and conditions read the outer query.
+#[derive(Clone)]
+pub(super) struct Flat {
+    /// `None`: one row without columns.
+    pub rows: Option<LogicalPlan>,
+    pub conditions: Vec<Expr>,
+    pub columns: Vec<Expr>,
+}
+
+/// The query that subqueries are joined to.
+pub(super) struct Outer<'f> {
+    /// Its rows, with the columns that subqueries have added.
+    pub plan: LogicalPlan,
+    pub fresh: &'f Fresh,
+}
+
+impl Outer<'_> {
+    pub(super) fn join(&mut self, rows: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> Result<()> {
+        self.plan = join(std::mem::take(&mut self.plan), rows, kind, conditions)?;
+        Ok(())
+    }
+
+    pub(super) fn flatten(&mut self, plan: &LogicalPlan) -> Result<Flat> {
+        if !is_correlated(plan)? && !is_single_row(plan) {
+            return self.independent(plan);
+        }
+        match plan {
+            LogicalPlan::Subquery(subquery) => self.flatten(&subquery.subquery),
+            LogicalPlan::SubqueryAlias(alias) => self.flatten(&alias.input),
+            LogicalPlan::EmptyRelation(_) => Ok(Flat { rows: None, conditions: Vec::new(), columns: Vec::new() }),
+            LogicalPlan::Projection(projection) => {
+                let flat = self.flatten(&projection.input)?;
+                Ok(Flat { columns: self.bind(&projection.expr, projection.input.schema(), &flat)?, ..flat })
+            }
+            LogicalPlan::Filter(filter) => {
+                let flat = self.flatten(&filter.input)?;
+                self.filter(flat, std::slice::from_ref(&filter.predicate), filter.input.schema())
+            }
+            LogicalPlan::Distinct(Distinct::All(input)) => {
+                let flat = self.flatten(input)?;
+                self.aggregate(flat.columns.clone(), Vec::new(), flat)
+            }
+            LogicalPlan::Aggregate(aggregate) if !matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)]) => {
+                let (input, schema) = (&aggregate.input, aggregate.input.schema());
+                let flat = if is_correlated(input)? { self.flatten(input)? } else { self.independent(input)? };
+                self.aggregate(
+                    self.bind(&aggregate.group_expr, schema, &flat)?,
+                    self.bind(&aggregate.aggr_expr, schema, &flat)?,
+                    flat,
+                )
+            }
+            LogicalPlan::Join(inner) if inner.join_type == JoinType::Inner => {
+                let (left, right) = (self.flatten(&inner.left)?, self.flatten(&inner.right)?);
+                let rows = match (left.rows, right.rows) {
+                    (Some(left), Some(right)) => Some(join(left, right, JoinType::Inner, Vec::new())?),
+                    (left, right) => left.or(right),
+                };
+                let (conditions, columns) =
+                    ([left.conditions, right.conditions].concat(), [left.columns, right.columns].concat());
+                let on: Vec<Expr> = inner.on.iter().map(|(a, b)| a.clone().eq(b.clone())).chain(inner.filter.clone()).collect();
+                self.filter(Flat { rows, conditions, columns }, &on, &inner.schema)
+            }
+            other => {
+                let place = match other {
+                    LogicalPlan::Limit(_) | LogicalPlan::Sort(_) => "ORDER BY or LIMIT",
+                    LogicalPlan::Union(_) => "UNION",
+                    LogicalPlan::Unnest(_) => "UNNEST",
+                    LogicalPlan::Join(_) => "an outer join or another subquery",
+                    _ => "a window, a set operation, DISTINCT ON or grouping sets",
+                };
+                Err(unsupported(
+                    &format!("a subquery reads a column of the outer query below {place}"),
+                    "compute that part for all keys, in a view, and join the view",
+                ))
+            }
+        }
+    }
+
+    fn independent(&self, plan: &LogicalPlan) -> Result<Flat> {
+        let (rows, columns) = self.fresh.project(plan.clone(), columns_of(plan.schema()))?;
+        Ok(Flat { rows: Some(rows), conditions: Vec::new(), columns })
+    }
+
+    /// Expressions over `schema`, whose columns are those of `flat`, as expressions over its rows and the outer query.
+    fn bind(&self, exprs: &[Expr], schema: &DFSchema, flat: &Flat) -> Result<Vec<Expr>> {
+        let bind = |part| match part {
+            Expr::Column(column) => Ok(Transformed::yes(flat.columns[schema.index_of_column(&column)?].clone())),
+            Expr::OuterReferenceColumn(_, column) if self.plan.schema().has_column(&column) => {
+                Ok(Transformed::yes(Expr::Column(column)))
+            }
+            Expr::OuterReferenceColumn(_, column) => Err(unsupported(
+                &format!("a subquery reads `{}` of a query that is not the one right around it", column.name),
+                "compare with a column of the query in between, or write a join",
+            )),
+            other => Ok(Transformed::no(other)),
+        };
+        exprs.iter().map(|expr| expr.clone().unalias_nested().data.transform_up(bind).data()).collect()
+    }
+
+    fn filter(&self, mut flat: Flat, conditions: &[Expr], schema: &DFSchema) -> Result<Flat> {
+        for condition in self.bind(conditions, schema, &flat)?.into_iter().flat_map(split_conjunction_owned) {
+            match flat.rows.take_if(|rows| reads_only(&condition, rows)) {
+                Some(rows) => flat.rows = Some(LogicalPlanBuilder::from(rows).filter(condition)?.build()?),
+                None => flat.conditions.push(condition),
+            }
+        }
+        Ok(flat)
+    }
+
+    /// Aggregates the rows that `input` has for each outer row.
+    pub(super) fn aggregate(&mut self, mut keys: Vec<Expr>, mut calls: Vec<Expr>, input: Flat) -> Result<Flat> {
+        let mut rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
+        let links = input.conditions.iter().map(|condition| {
+            let (a, b, is_null_safe) = equality(condition)?;
+            let (inner, outer) = [(a, b), (b, a)].into_iter().find(|(a, b)| reads_only(a, &rows) && reads_only(b, &self.plan))?;
+            Some((inner.clone(), if is_null_safe { Operator::IsNotDistinctFrom } else { Operator::Eq }, outer.clone()))
+        });
+        let links: Option<Vec<(Expr, Operator, Expr)>> = links.collect();
+        let links = match links.filter(|_| keys.iter().chain(&calls).all(|expr| reads_only(expr, &rows))) {
+            Some(links) => links,
+            None => {
+                let read = keys.iter().chain(&calls).chain(&input.conditions).flat_map(Expr::column_refs);
+                let read: BTreeSet<&Column> = read.filter(|column| !rows.schema().has_column(column)).collect();
+                let outer: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
+                let (values, inner) = match outer.is_empty() {
+                    true => (LogicalPlanBuilder::empty(true).build()?, Vec::new()),
+                    false => self.fresh.aggregate(self.plan.clone(), outer.clone(), Vec::new())?,
+                };
+                (keys, calls) = (replaced(keys, &outer, &inner)?, replaced(calls, &outer, &inner)?);
+                rows = join(values, rows, JoinType::Inner, replaced(input.conditions, &outer, &inner)?)?;
+                inner.into_iter().zip(outer).map(|(inner, outer)| (inner, Operator::IsNotDistinctFrom, outer)).collect()
+            }
+        };
+        let is_grouped = !keys.is_empty();
+        let all_keys = links.iter().map(|link| link.0.clone()).chain(keys).collect();
+        let (rows, mut linked) = self.fresh.aggregate(rows, all_keys, calls.clone())?;
+        let mut columns = linked.split_off(links.len());
+        let conditions: Vec<Expr> =
+            links.into_iter().zip(linked).map(|((_, op, outer), key)| binary_expr(outer, op, key)).collect();
+        if is_grouped {
+            return Ok(Flat { rows: Some(rows), conditions, columns });
+        }
+        // Without GROUP BY each outer row has exactly one result, also where there is nothing to aggregate.
+        if conditions.is_empty() {
+            self.join(rows, JoinType::Inner, conditions)?;
+        } else {
+            self.join(rows, JoinType::Left, conditions)?;
+            for (column, _) in columns.iter_mut().zip(&calls).filter(|(_, call)| counts(call)) {
+                *column = when(column.clone().is_null(), lit(0_i64)).otherwise(column.clone())?;
+            }
+        }
+        Ok(Flat { rows: None, conditions: Vec::new(), columns })
+    }
+}
+
+/// Whether an aggregate is 0 over no rows. All others are NULL.
+fn counts(call: &Expr) -> bool {
+    let Expr::AggregateFunction(call) = call else { return false };
+    matches!(AggregateFunction::from_name(call.func.name()), Some(AggregateFunction::Count | AggregateFunction::ApproxDistinct))
+}
+
+fn is_correlated(plan: &LogicalPlan) -> Result<bool> {
+    let walked = plan.apply_with_subqueries(|node| {
+        Ok(if node.contains_outer_reference() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(walked == TreeNodeRecursion::Stop)
+}
+
+/// Whether a plan computes with one row: that of an aggregation without keys, or of a SELECT without FROM.
+fn is_single_row(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty(),
+        LogicalPlan::EmptyRelation(empty) => empty.produce_one_row && empty.schema.fields().is_empty(),
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
+            plan.inputs().into_iter().all(is_single_row)
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn reads_only(expr: &Expr, plan: &LogicalPlan) -> bool {
+    expr.column_refs().into_iter().all(|column| plan.schema().has_column(column))
+}
+
+/// `exprs` with each column of `old` replaced by its counterpart.
+pub(super) fn replaced(exprs: Vec<Expr>, old: &[Expr], new: &[Expr]) -> Result<Vec<Expr>> {
+    let replace = |part: Expr| match old.iter().position(|column| *column == part) {
+        Some(at) => Ok(Transformed::yes(new[at].clone())),
+        None => Ok(Transformed::no(part)),
+    };
+    exprs.into_iter().map(|expr| expr.transform_up(replace).data()).collect()
+}
+
+fn join(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+    let (left, right, filter) = (Arc::new(left), Arc::new(right), conjunction(conditions));
+    Join::try_new(left, right, Vec::new(), filter, kind, JoinConstraint::On, NullEquality::NullEqualsNothing, false)
+        .map(LogicalPlan::Join)
+}
+
+pub(super) fn project(input: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    Projection::try_new(exprs, Arc::new(input)).map(LogicalPlan::Projection)
+}
+
+/// `exprs` over `input`, under these names.
+pub(super) fn named_as(input: LogicalPlan, exprs: Vec<Expr>, names: Vec<Column>) -> Result<LogicalPlan> {
+    let named = exprs.into_iter().zip(names).map(|(expr, name)| match expr.try_as_col() == Some(&name) {
+        true => expr,
+        false => expr.alias_qualified(name.relation, name.name),
+    });
+    project(input, named.collect())
+}
+
+pub(super) fn columns_of(schema: &DFSchema) -> Vec<Expr> {
+    schema.columns().into_iter().map(Expr::Column).collect()
+}
+
+pub(super) fn unsupported(what: &str, hint: &str) -> DataFusionError {
+    external(Diagnostic::new(Code::UnsupportedJoin, what).hint(hint))
+}

@@ -1,0 +1,65 @@
+//! The settings `join.*`, and the hint STATE_TTL as a join finds it.
+
+use datafusion::logical_expr::{Join, LogicalPlan};
+
+use crate::error::{Code, Result};
+use crate::plan::build::Builder;
+use crate::sql::state_ttl;
+
+/// What holds for all joins of a job.
+#[derive(Clone, Copy, Debug)]
+pub struct JoinSettings {
+    /// `join.state-ttl`; 0 keeps rows for ever.
+    ttl_us: i64,
+    /// `join.state-ttl.retract`.
+    pub(super) retracts_expired: bool,
+    /// `join.cross.max-rows`.
+    pub(super) cross_rows_max: u64,
+    /// Whether the job has an expression that may fail for half an update.
+    pub(super) nets_changes: bool,
+}
+
+impl Default for JoinSettings {
+    fn default() -> Self {
+        Self { ttl_us: 0, retracts_expired: true, cross_rows_max: 10_000, nets_changes: false }
+    }
+}
+
+impl JoinSettings {
+    /// Takes a setting; the error says what its value must be.
+    pub(in crate::plan) fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        match key {
+            "join.state-ttl" => self.ttl_us = state_ttl::parse_us(value).ok_or("a duration such as '1 d'")?,
+            "join.state-ttl.retract" => self.retracts_expired = value.to_ascii_lowercase().parse().or(Err("true or false"))?,
+            _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a number above 0")?,
+        }
+        Ok(())
+    }
+
+    /// The settings for a job of these queries.
+    pub(in crate::plan) fn for_queries<'p>(self, mut queries: impl Iterator<Item = &'p LogicalPlan>) -> Self {
+        Self { nets_changes: queries.any(super::rules::may_fail_behind_a_join), ..self }
+    }
+
+    pub(super) fn ttl_us_of(&self, input: &LogicalPlan) -> Option<i64> {
+        Some(hinted_us(input).unwrap_or(self.ttl_us)).filter(|us| *us > 0)
+    }
+}
+
+fn hinted_us(input: &LogicalPlan) -> Option<i64> {
+    match input {
+        LogicalPlan::SubqueryAlias(alias) => state_ttl::of_alias(alias.alias.table()).or_else(|| hinted_us(&alias.input)),
+        LogicalPlan::Projection(projection) => hinted_us(&projection.input),
+        LogicalPlan::Filter(filter) => hinted_us(&filter.input),
+        _ => None,
+    }
+}
+
+/// For a join whose state time cleans by itself.
+pub(in crate::plan) fn refuse_hints(builder: &Builder<'_>, join: &Join) -> Result<()> {
+    if hinted_us(&join.left).or(hinted_us(&join.right)).is_none() {
+        return Ok(());
+    }
+    let what = "the hint STATE_TTL has no effect here: this join forgets its rows when they can no longer match";
+    Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"))
+}

@@ -1,0 +1,240 @@
+//! Subqueries as joins: EXISTS, IN, ANY, ALL, scalar and LATERAL ones.
+//!
+//! DataFusion's rules are not used. They make `IN` false where it is NULL, lose the row that an aggregation has over no input, and don't
+//! notice a second row of a scalar subquery.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, Result, ScalarValue};
+use datafusion::functions_aggregate::count::count;
+use datafusion::logical_expr::expr::SetQuantifier;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{conjunction, disjunction, split_conjunction_owned};
+use datafusion::logical_expr::{
+    Distinct, Expr, ExprSchemable, FetchType, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr,
+    col, lit, when,
+};
+
+use super::decorrelate::{Flat, Fresh, Outer, columns_of, named_as, project, reads_only, replaced, unsupported};
+use super::rules::any_expression;
+use super::single_value;
+use crate::error::{Code, Diagnostic};
+use crate::operators::aggregate::AggregateFunction;
+use crate::plan::compile::column_at;
+use crate::plan::diagnose::external;
+use crate::plan::kept_names::keep_names;
+use crate::plan::session::planned_aggregate;
+
+/// Whether a subquery stands in `expr`.
+pub(super) fn is_in(expr: &Expr) -> bool {
+    let is_one = |e: &Expr| matches!(e, Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_));
+    expr.exists(|part| Ok(is_one(part))).unwrap_or(false)
+}
+
+/// A node with joins in the place of its subqueries, which have none of their own any more.
+pub(super) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<LogicalPlan>> {
+    let plan = match node {
+        LogicalPlan::Join(mut join) if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(is_in) => {
+            let condition = join.filter.take().unwrap_or(lit(true));
+            filter(Outer { plan: as_joins(LogicalPlan::Join(join), fresh)?.data, fresh }, condition)?
+        }
+        LogicalPlan::Join(join) if is_lateral(&join.right) && !join.filter.as_ref().is_some_and(is_in) => lateral(&join, fresh)?,
+        node if !any_expression(&node, is_in) => return Ok(Transformed::no(node)),
+        LogicalPlan::Filter(node) => filter(Outer { plan: Arc::unwrap_or_clone(node.input), fresh }, node.predicate)?,
+        node @ (LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_)) => {
+            let mut outer = Outer { plan: node.inputs()[0].clone(), fresh };
+            let names = NamePreserver::new(&node);
+            let node = node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| outer.values(expr)))?.data;
+            node.map_children(|_| Ok(Transformed::yes(outer.plan.clone())))?.data.recompute_schema()?
+        }
+        _ => {
+            let what = "a subquery can stand in SELECT, WHERE, GROUP BY, HAVING and the ON of an inner join, not here";
+            return Err(unsupported(what, "compute it as a column first, in FROM"));
+        }
+    };
+    Ok(Transformed::yes(plan))
+}
+
+fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
+    let columns = columns_of(outer.plan.schema());
+    let (later, first): (Vec<Expr>, Vec<Expr>) =
+        split_conjunction_owned(condition).into_iter().partition(|part| is_in(part) || part.contains_outer());
+    outer.plan = filtered(outer.plan, first)?;
+    let mut rest = Vec::new();
+    for part in later {
+        let Some(test) = outer.test(&part)? else {
+            rest.push(outer.values(part)?.data);
+            continue;
+        };
+        // WHERE drops a row for NULL as for false.
+        let (kind, unknown) = if test.is_negated { (JoinType::LeftAnti, test.unknown) } else { (JoinType::LeftSemi, None) };
+        for flat in std::iter::once(test.found).chain(unknown) {
+            match flat.rows {
+                Some(rows) => outer.join(rows, kind, flat.conditions)?,
+                None => rest.push(negated_if(test.is_negated, outer.has_rows(flat)?)),
+            }
+        }
+    }
+    project(filtered(outer.plan, rest)?, columns)
+}
+
+fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+    match conjunction(conditions) {
+        Some(condition) => Filter::try_new(condition, Arc::new(plan)).map(LogicalPlan::Filter),
+        None => Ok(plan),
+    }
+}
+
+fn is_lateral(side: &LogicalPlan) -> bool {
+    match side {
+        LogicalPlan::SubqueryAlias(alias) => is_lateral(&alias.input),
+        other => matches!(other, LogicalPlan::Subquery(_)),
+    }
+}
+
+fn lateral(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
+    let mut outer = Outer { plan: join.left.as_ref().clone(), fresh };
+    let Flat { rows, mut conditions, mut columns } = outer.flatten(&join.right)?;
+    let on = join.on.iter().map(|(a, b)| a.clone().eq(b.clone())).chain(join.filter.clone()).collect();
+    conditions.extend(replaced(on, &columns_of(join.right.schema()), &columns)?);
+    let mut is_there = None;
+    match (join.join_type, rows) {
+        (JoinType::Inner, Some(rows)) => outer.join(rows, JoinType::Inner, conditions)?,
+        (JoinType::Inner, None) => outer.plan = filtered(outer.plan, conditions)?,
+        (JoinType::Left, Some(rows)) => {
+            let (rows, marker) = fresh.extend(rows, lit(true))?;
+            outer.join(rows, JoinType::Left, conditions)?;
+            is_there = Some(marker);
+        }
+        (JoinType::Left, None) => is_there = conjunction(conditions),
+        _ => return Err(unsupported("LATERAL goes with an inner or a LEFT join only", "write LEFT JOIN LATERAL (…) ON true")),
+    }
+    if let Some(is_there) = is_there {
+        columns = columns.into_iter().map(|column| when(is_there.clone(), column).end()).collect::<Result<_>>()?;
+    }
+    named_as(outer.plan, [columns_of(join.left.schema()), columns].concat(), join.schema.columns())
+}
+
+/// EXISTS, IN, ANY or ALL: true if `found` has a row, else NULL if `unknown` has one, else false.
+struct Test {
+    found: Flat,
+    unknown: Option<Flat>,
+    is_negated: bool,
+}
+
+impl Outer<'_> {
+    /// `expr` with columns of joins in the place of its subqueries.
+    fn values(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
+        expr.transform_up(|part| {
+            if let Expr::ScalarSubquery(subquery) = &part {
+                return self.scalar(&subquery.subquery).map(Transformed::yes);
+            }
+            let Some(test) = self.test(&part)? else { return Ok(Transformed::no(part)) };
+            let mut value = self.has_rows(test.found)?;
+            if let Some(unknown) = test.unknown {
+                value = value.or(self.has_rows(unknown)?.and(lit(ScalarValue::Boolean(None))));
+            }
+            Ok(Transformed::yes(negated_if(test.is_negated, value)))
+        })
+    }
+
+    fn scalar(&mut self, subquery: &LogicalPlan) -> Result<Expr> {
+        let flat = self.flatten(subquery)?;
+        let value = only_column(&flat)?;
+        if flat.rows.is_none() {
+            return conjunction(flat.conditions).map_or(Ok(value.clone()), |is_there| when(is_there, value).end());
+        }
+        let calls = vec![planned_aggregate(AggregateFunction::Min).call(vec![value]), count(lit(1_i64))];
+        let columns = self.aggregate(Vec::new(), calls, flat)?.columns;
+        Ok(single_value::call(columns[0].clone(), columns[1].clone()))
+    }
+
+    fn test(&mut self, expr: &Expr) -> Result<Option<Test>> {
+        let (value, op, subquery, is_negated) = match expr {
+            Expr::Not(inner) => return Ok(self.test(inner)?.map(|test| Test { is_negated: !test.is_negated, ..test })),
+            Expr::Exists(exists) => {
+                let found = self.flatten(as_set(&exists.subquery.subquery, true))?;
+                return Ok(Some(Test { found, unknown: None, is_negated: exists.negated }));
+            }
+            Expr::InSubquery(within) => (&within.expr, Some(Operator::Eq), &within.subquery, within.negated),
+            Expr::SetComparison(set) => match set.quantifier {
+                SetQuantifier::Any => (&set.expr, Some(set.op), &set.subquery, false),
+                SetQuantifier::All => (&set.expr, set.op.negate(), &set.subquery, true),
+            },
+            _ => return Ok(None),
+        };
+        let op = op.ok_or_else(|| unsupported("ALL can't be run with this operator", "write NOT EXISTS"))?;
+        let value = self.values(value.as_ref().clone())?.data;
+        let mut found = self.flatten(as_set(&subquery.subquery, false))?;
+        let (member, mut unknown, mut nulls) = (only_column(&found)?, found.clone(), Vec::new());
+        if value.nullable(self.plan.schema())? {
+            nulls.push(value.clone().is_null());
+        }
+        if subquery.subquery.schema().field(0).is_nullable() {
+            // As a column, so that the join keeps two different rows, not every member.
+            match unknown.rows.take_if(|rows| reads_only(&member, rows)) {
+                Some(rows) => {
+                    let (rows, is_null) = self.fresh.extend(rows, member.clone().is_null())?;
+                    unknown.rows = Some(rows);
+                    nulls.push(is_null);
+                }
+                None => nulls.push(member.clone().is_null()),
+            }
+        }
+        found.conditions.push(binary_expr(value, op, member));
+        let unknown = disjunction(nulls).map(|any_is_null| {
+            unknown.conditions.push(any_is_null);
+            unknown
+        });
+        Ok(Some(Test { found, unknown, is_negated }))
+    }
+
+    /// Whether a subquery has a row; never NULL.
+    fn has_rows(&mut self, flat: Flat) -> Result<Expr> {
+        let Some(rows) = flat.rows else { return Ok(conjunction(flat.conditions).map_or(lit(true), Expr::is_true)) };
+        // The mark is named after the table of the right side's columns, so there must be one of each.
+        let (rows, _) = self.fresh.extend(rows, lit(true))?;
+        let before = columns_of(rows.schema());
+        let rows = LogicalPlanBuilder::from(rows).alias(self.fresh.name())?.build()?;
+        let conditions = replaced(flat.conditions, &before, &columns_of(rows.schema()))?;
+        // It is called `mark`, as a column of the outer query may be: that one goes by another name meanwhile.
+        let mut names = self.plan.schema().columns();
+        let before = columns_of(self.plan.schema());
+        let hide = |column: &Expr| if *column == col("mark") { column.clone().alias(self.fresh.name()) } else { column.clone() };
+        self.plan = project(self.plan.clone(), before.iter().map(hide).collect())?;
+        self.join(rows, JoinType::LeftMark, replaced(conditions, &before, &columns_of(self.plan.schema()))?)?;
+        names.push(Column::new_unqualified(self.fresh.name()));
+        self.plan = named_as(self.plan.clone(), columns_of(self.plan.schema()), names)?;
+        Ok(column_at(self.plan.schema(), before.len()))
+    }
+}
+
+/// A subquery without what only changes how often or in which order it has its rows. `any_row`: it only matters whether it has one.
+fn as_set(plan: &LogicalPlan, any_row: bool) -> &LogicalPlan {
+    match plan {
+        LogicalPlan::Distinct(Distinct::All(input)) => as_set(input, any_row),
+        LogicalPlan::Sort(sort) if sort.fetch.is_none() => as_set(&sort.input, any_row),
+        LogicalPlan::Projection(projection) if any_row => as_set(&projection.input, any_row),
+        LogicalPlan::Limit(limit)
+            if any_row && limit.skip.is_none() && matches!(limit.get_fetch_type(), Ok(FetchType::Literal(Some(1..)))) =>
+        {
+            as_set(&limit.input, any_row)
+        }
+        other => other,
+    }
+}
+
+fn only_column(subquery: &Flat) -> Result<Expr> {
+    match subquery.columns.as_slice() {
+        [one] => Ok(one.clone()),
+        all => Err(external(
+            Diagnostic::new(Code::ColumnCount, format!("a subquery has {} columns where one is needed", all.len()))
+                .hint("select one, or compare several with EXISTS"),
+        )),
+    }
+}
+
+fn negated_if(is_negated: bool, condition: Expr) -> Expr {
+    if is_negated { Expr::Not(Box::new(condition)) } else { condition }
+}

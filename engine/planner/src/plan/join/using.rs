@@ -1,0 +1,160 @@
+//! USING and NATURAL, written out with ON. The common column is that of the side whose rows all come out, in a full join whichever isn't
+//! NULL; `*` has it once, and first.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{
+    BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Query, Select, SelectItem, TableAlias, TableFactor,
+    VisitMut, VisitorMut, WildcardAdditionalOptions,
+};
+
+use crate::sql::names;
+
+/// A column of FROM.
+#[derive(Clone)]
+struct Column {
+    name: String,
+    value: Expr,
+    is_common: bool,
+}
+
+/// The constraint of a plain join, and whether all rows of its left and right side come out.
+fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool; 2])> {
+    match operator {
+        JoinOperator::Join(on) | JoinOperator::Inner(on) | JoinOperator::CrossJoin(on) => Some((on, [false, false])),
+        JoinOperator::Left(on) | JoinOperator::LeftOuter(on) => Some((on, [true, false])),
+        JoinOperator::Right(on) | JoinOperator::RightOuter(on) => Some((on, [false, true])),
+        JoinOperator::FullOuter(on) => Some((on, [true, true])),
+        _ => None,
+    }
+}
+
+/// Whether a join of `select` has common columns. If so, its subqueries without a name get one.
+pub(in crate::plan) fn prepare(select: &mut Select) -> bool {
+    let mut joins = select.from.iter_mut().flat_map(|from| &mut from.joins);
+    if !joins
+        .any(|join| matches!(constraint(&mut join.join_operator), Some((JoinConstraint::Using(_) | JoinConstraint::Natural, _))))
+    {
+        return false;
+    }
+    let relations = select
+        .from
+        .iter_mut()
+        .flat_map(|from| std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation)));
+    for (at, relation) in relations.enumerate() {
+        if let TableFactor::Derived { alias: alias @ None, .. } = relation {
+            *alias = Some(TableAlias { explicit: true, name: quoted(&format!("__from{at}")), columns: Vec::new(), at: None });
+        }
+    }
+    true
+}
+
+/// `select` without USING and NATURAL. `tables`: name and columns of each relation of its FROM. `None` leaves it to the planner, which says
+/// what is wrong with it.
+pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)]) -> Option<Select> {
+    let mut select = select.clone();
+    let mut tables = tables.iter().map(|(table, columns)| {
+        let value = |name: &str| Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]);
+        columns.iter().map(|name| Column { name: name.clone(), value: value(name), is_common: false }).collect::<Vec<_>>()
+    });
+    let (mut from, mut all) = (std::mem::take(&mut select.from), Vec::new());
+    for item in &mut from {
+        let mut left = tables.next()?;
+        for join in &mut item.joins {
+            let (on, outer) = constraint(&mut join.join_operator)?;
+            left = joined(left, tables.next()?, on, outer)?;
+        }
+        all.extend(left);
+    }
+    let item = |column: &Column| SelectItem::ExprWithAlias { expr: column.value.clone(), alias: quoted(&column.name) };
+    for old in std::mem::take(&mut select.projection) {
+        match &old {
+            SelectItem::Wildcard(more) if *more != WildcardAdditionalOptions::default() => return None,
+            SelectItem::Wildcard(_) => select.projection.extend(all.iter().map(item)),
+            SelectItem::UnnamedExpr(expr) => select.projection.push(common(expr, &all).map_or_else(|| old.clone(), item)),
+            _ => select.projection.push(old),
+        }
+    }
+    let _: ControlFlow<()> = select.visit(&mut Resolve { columns: &all, depth: 0 });
+    Some(Select { from, ..select })
+}
+
+fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint, outer: [bool; 2]) -> Option<Vec<Column>> {
+    let names: Vec<Ident> = match on {
+        JoinConstraint::Using(columns) => columns.iter().map(|name| names::last_ident(name).cloned()).collect::<Option<_>>()?,
+        JoinConstraint::Natural => {
+            let names = left.iter().map(|column| Ident::new(&column.name));
+            names.filter(|name| right.iter().any(|column| names::matches(name, &column.name))).collect()
+        }
+        JoinConstraint::On(condition) => {
+            left.extend(right);
+            let _: ControlFlow<()> = condition.visit(&mut Resolve { columns: &left, depth: 0 });
+            return Some(left);
+        }
+        JoinConstraint::None => return Some([left, right].concat()),
+    };
+    let binary = |left, op, right| Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) };
+    let (mut columns, mut equalities) = (Vec::new(), Vec::new());
+    for name in &names {
+        let (a, b) = (left.remove(position(name, &left)?), right.remove(position(name, &right)?));
+        equalities.push(binary(a.value.clone(), BinaryOperator::Eq, b.value.clone()));
+        let value = match outer {
+            [_, false] => a.value,
+            [false, true] => b.value,
+            [true, true] => Expr::Case {
+                case_token: AttachedToken::empty(),
+                end_token: AttachedToken::empty(),
+                operand: None,
+                conditions: vec![CaseWhen { condition: Expr::IsNull(Box::new(a.value.clone())), result: b.value }],
+                else_result: Some(Box::new(a.value)),
+            },
+        };
+        columns.push(Column { name: a.name, value, is_common: true });
+    }
+    let condition = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
+    *on = JoinConstraint::On(condition.unwrap_or(Expr::value(sqlparser::ast::Value::Boolean(true))));
+    Some([columns, left, right].concat())
+}
+
+/// The one column of that name.
+fn position(name: &Ident, columns: &[Column]) -> Option<usize> {
+    let at = names::position(name, columns.iter().map(|column| column.name.as_str()))?;
+    (columns.iter().filter(|column| column.name == columns[at].name).count() == 1).then_some(at)
+}
+
+fn common<'c>(expr: &Expr, columns: &'c [Column]) -> Option<&'c Column> {
+    let Expr::Identifier(name) = expr else { return None };
+    Some(&columns[position(name, columns)?]).filter(|column| column.is_common)
+}
+
+fn quoted(name: &str) -> Ident {
+    Ident::with_quote('"', name)
+}
+
+/// Puts their values in the place of the names of common columns, but not in subqueries, which have names of their own.
+struct Resolve<'c> {
+    columns: &'c [Column],
+    depth: usize,
+}
+
+impl VisitorMut for Resolve<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Some(column) = common(expr, self.columns).filter(|_| self.depth == 0) {
+            *expr = column.value.clone();
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,5 @@
+//! Equi-joins, window joins, subqueries and set operations. `tests/slt/join.slt` compares them with DataFusion.
+
+mod generated;
+mod model;
+mod steps;
