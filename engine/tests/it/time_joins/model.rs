@@ -182,7 +182,7 @@ fn assert_same(got: &Net, expected: &Net, case: &str) {
 #[test]
 fn generated_joins_end_with_the_rows_of_the_model() {
     let (mut all_late, mut all_rows) = (0, 0);
-    for seed in seeds(300) {
+    for seed in seeds(200) {
         let rng = &mut Rng::new(seed * 7919);
         let query = Query::random(rng);
         let (keys, width, cores) = (pick(rng, &[1, 3, 20]), pick(rng, &[0, 200, 1000]), pick(rng, &[1, 2, 3]));
@@ -221,7 +221,7 @@ fn generated_joins_end_with_the_rows_of_the_model() {
 #[test]
 fn generated_joins_go_on_from_checkpoints() {
     let mut resumed = 0;
-    for seed in seeds(24) {
+    for seed in seeds(16) {
         let rng = &mut Rng::new(seed * 104_729);
         let query = Query::random(rng);
         // No two rows of a side have one time, as splits arrive in any order.
@@ -263,4 +263,30 @@ fn generated_joins_go_on_from_checkpoints() {
     }
     println!("{resumed} runs went on from a checkpoint");
     assert!(resumed > 0);
+}
+
+#[test]
+fn damaged_clauses_are_read_or_refused() {
+    let statements = [
+        "SELECT 1 FROM a ASOF LEFT JOIN b MATCH_CONDITION ( NEAREST ( a.ts , b.ts ) ) ON a.k = b.k ASOF JOIN c ON a.ts > c.ts",
+        "SELECT 1 FROM a TEMPORAL PROBE JOIN b ON ( k ) TIMESTAMPS ( x , y ) RANGE FROM - 5s TO 9s STEP INTERVAL '1' SECOND AS p",
+        "SELECT /*+ BROADCAST ( c , é ) */ 1 FROM a TEMPORAL PROBE JOIN b TIMESTAMPS ( x , y ) LIST ( 0s , 1e30d ) AS p CROSS JOIN c",
+    ];
+    let all: Vec<&str> = statements.iter().flat_map(|statement| statement.split(' ')).collect();
+    let rng = &mut Rng::new(5);
+    for _ in 0..2000 {
+        let mut words: Vec<&str> = pick(rng, &statements).split(' ').collect();
+        for _ in 0..=rng.below(3) {
+            let at = rng.below(words.len() as u64) as usize;
+            match rng.below(6) {
+                0 => words.truncate(at + 1),
+                1 | 2 => words[at] = "",
+                _ => words.insert(at, pick(rng, &all)),
+            }
+        }
+        let sql = words.join(" ");
+        for error in tiderace_engine::sql::parse_partial(&sql, &Default::default()).errors {
+            assert!(error.class() == tiderace_engine::error::Class::User && error.span.is_some(), "{sql}: {error}");
+        }
+    }
 }

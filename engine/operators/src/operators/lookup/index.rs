@@ -45,6 +45,12 @@ impl Index {
         Ok(Self { rows, keys, first, next })
     }
 
+    /// Without keys: the rows of each run are chained.
+    pub(super) fn of_runs(rows: RecordBatch, runs: &[std::ops::Range<u32>]) -> Self {
+        let next = runs.iter().flat_map(|run| run.clone().map(|row| if row + 1 < run.end { row + 1 } else { END })).collect();
+        Self { rows, keys: Keys::default(), first: HashTable::new(), next }
+    }
+
     /// The first row that has key `at` of `keys`.
     #[inline]
     pub(super) fn first(&self, keys: &Keys, at: usize) -> Option<u32> {

@@ -9,13 +9,16 @@ use arrow::datatypes::SchemaRef;
 use super::asker::{Asker, BATCHES_MAX};
 use super::index::{Index, TableRows};
 use super::loader::{Loader, WholeTable};
+use super::pinned::{Answered, Pinned};
 use crate::batch::DeltaBatch;
 use crate::connect::Rejected;
 use crate::connect::lookup::{LookupOptions, LookupRef};
 use crate::error::{Code, Diagnostic, Result};
+use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
-use crate::operators::time_join::{Condition, JoinInput, assemble, internal, taken};
+use crate::operators::time_join::{Condition, JoinInput, assemble, internal, step_rows, taken};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowPolicy, SLICE_ROWS};
+use crate::state::{Consistency, Tables};
 
 /// A core takes no further batch while so many of its rows wait for answers.
 const WAITING_ROWS_MAX: usize = 2 * SLICE_ROWS;
@@ -36,13 +39,24 @@ pub enum Access {
     },
 }
 
+/// How the retraction of a left row gets the partners that the row got.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Retractions {
+    /// There are none.
+    None,
+    /// The table is fixed, and must stay the same from run to run.
+    SameTable,
+    /// Answers are stored, by these columns of the left row. The input is routed by the key.
+    Pinned(Vec<usize>, Consistency),
+}
+
 /// What a [`LookupJoin`] does.
 #[derive(Clone, Debug)]
 pub struct LookupPlan {
     /// The operator's one input.
     pub left: JoinInput,
-    /// Whether that retracts rows. The table must then be fixed, and stay the same from run to run.
-    pub retracts: bool,
+    /// What becomes of its retractions.
+    pub retractions: Retractions,
     /// The table's side.
     pub right: TableRows,
     /// How its rows are found.
@@ -81,7 +95,15 @@ enum Supplier {
     Asker(Asker, Vec<usize>),
 }
 
-/// How far the oldest batch is joined.
+/// Rows that are being joined.
+struct Probe {
+    batch: DeltaBatch,
+    index: Arc<Index>,
+    /// The first candidate of each row.
+    firsts: Vec<Option<u32>>,
+    cursor: Cursor,
+}
+
 #[derive(Default)]
 struct Cursor {
     row: usize,
@@ -98,9 +120,10 @@ pub struct LookupJoin {
     waiting: VecDeque<DeltaBatch>,
     /// With the number of batches, from the oldest, that it answers.
     index: Option<(Arc<Index>, usize)>,
-    /// Of the oldest batch; empty before its first slice.
     keys: Keys,
-    cursor: Cursor,
+    probe: Option<Probe>,
+    tables: Tables,
+    pinned: Option<Pinned>,
     /// Of the table that rows were joined with, if they may be retracted.
     digest: Option<u64>,
     counts: LookupCounts,
@@ -108,7 +131,12 @@ pub struct LookupJoin {
 
 impl LookupJoin {
     /// One core's instance, to be made on that core's thread. Begins to read a table that is held whole.
-    pub fn new(plan: &LookupPlan) -> Result<Self> {
+    pub fn new(plan: &LookupPlan, node: NodeId) -> Result<Self> {
+        let mut tables = Tables::of(node);
+        let pinned = match &plan.retractions {
+            Retractions::Pinned(columns, consistency) => Some(Pinned::new(plan, columns, *consistency, &mut tables)?),
+            Retractions::None | Retractions::SameTable => None,
+        };
         let supplier = match &plan.access {
             Access::Whole(table) => Supplier::Loader(table.loader(&plan.right, plan.options)?),
             Access::ByKey { table, found, asked } => {
@@ -122,7 +150,9 @@ impl LookupJoin {
             waiting: VecDeque::new(),
             index: None,
             keys: Keys::default(),
-            cursor: Cursor::default(),
+            probe: None,
+            tables,
+            pinned,
             digest: None,
             counts: LookupCounts::default(),
         })
@@ -135,7 +165,7 @@ impl LookupJoin {
         let rejected: Vec<Rejected> = match &self.supplier {
             Supplier::Loader(loader) => {
                 let Some((loaded, rejected)) = loader.newest().map_err(of_table)? else { return Ok(()) };
-                if self.plan.retracts && *self.digest.get_or_insert(loaded.digest) != loaded.digest {
+                if self.plan.retractions == Retractions::SameTable && *self.digest.get_or_insert(loaded.digest) != loaded.digest {
                     let message = "it has changed since the checkpoint, so rows that were joined with it can't be retracted";
                     return Err(of_table(
                         Diagnostic::new(Code::CheckpointMismatch, message).hint("put back the rows that it had"),
@@ -158,32 +188,49 @@ impl LookupJoin {
         Ok(())
     }
 
-    /// Joins a slice of the oldest batch; `Done` when no batch is left.
-    fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        let Some(batch) = self.waiting.front().cloned() else { return Ok(Progress::Done) };
+    /// The oldest rows that wait, if their answer is there.
+    fn next_probe(&mut self, cx: &mut OpCx<'_>) -> Result<Option<Probe>> {
         if self.index.is_none() {
             self.receive(cx)?;
         }
-        let Some((index, mut batches)) = self.index.take() else { return Ok(Progress::Waiting) };
-        if self.keys.hashes.is_empty() {
-            self.codec.encode(&batch.rows, &mut self.keys)?;
-        }
-        self.probe(&batch, &index, cx, out)?;
-        if self.cursor.row == batch.num_rows() {
+        let (Some(rest), Some((index, batches))) = (self.waiting.front_mut(), &mut self.index) else { return Ok(None) };
+        let (batch, index, firsts) = if let Some(pinned) = &self.pinned {
+            self.codec.encode(&rest.rows.slice(0, rest.num_rows().min(step_rows(cx))), &mut self.keys)?;
+            let Some(Answered { batch, index, firsts }) = pinned.answer(rest, &self.keys, index, cx)? else { return Ok(None) };
+            (batch, Arc::new(index), firsts)
+        } else {
+            self.codec.encode(&rest.rows, &mut self.keys)?;
+            let firsts = (0..rest.num_rows()).map(|row| index.first(&self.keys, row)).collect();
+            (rest.take(), index.clone(), firsts)
+        };
+        if rest.num_rows() == 0 {
+            *batches -= 1;
             self.waiting.pop_front();
-            self.keys.clear();
-            self.cursor = Cursor::default();
-            batches -= 1;
+            self.index.take_if(|(_, batches)| *batches == 0);
         }
-        self.index = (batches > 0).then_some((index, batches));
-        Ok(if self.waiting.is_empty() { Progress::Done } else { Progress::More })
+        Ok(Some(Probe { batch, index, firsts, cursor: Cursor::default() }))
     }
 
-    fn probe(&mut self, batch: &DeltaBatch, index: &Index, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let (cursor, count) = (&mut self.cursor, batch.num_rows());
+    /// Joins a slice of the oldest rows; `Done` when none are left.
+    fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if self.probe.is_none() {
+            if self.waiting.is_empty() {
+                return Ok(Progress::Done);
+            }
+            self.probe = self.next_probe(cx)?;
+        }
+        let Some(mut probe) = self.probe.take() else { return Ok(Progress::Waiting) };
+        self.join_slice(&mut probe, cx, out)?;
+        self.probe = (probe.cursor.row < probe.firsts.len()).then_some(probe);
+        Ok(if self.probe.is_none() && self.waiting.is_empty() { Progress::Done } else { Progress::More })
+    }
+
+    fn join_slice(&self, probe: &mut Probe, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let Probe { batch, index, firsts, cursor } = probe;
+        let count = batch.num_rows();
         let (first, mut lefts, mut rights) = (cursor.row, Vec::with_capacity(count), Vec::with_capacity(count));
         while cursor.row < count && lefts.len() < SLICE_ROWS {
-            if let Some(right) = cursor.candidate.or_else(|| index.first(&self.keys, cursor.row)) {
+            if let Some(right) = cursor.candidate.or(firsts[cursor.row]) {
                 lefts.push(cursor.row as u32);
                 rights.push(right);
                 cursor.candidate = index.next(right);
@@ -224,6 +271,10 @@ impl LookupJoin {
 }
 
 impl Operator for LookupJoin {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
     fn save(&self) -> Vec<u64> {
         self.digest.into_iter().collect()
     }
@@ -234,7 +285,7 @@ impl Operator for LookupJoin {
     }
 
     fn is_woken(&self) -> bool {
-        true
+        self.index.is_none()
     }
 
     fn lookups(&self) -> Option<LookupCounts> {
@@ -257,7 +308,8 @@ impl Operator for LookupJoin {
             self.waiting.push_back(batch);
         }
         Ok(match self.advance(cx, out)? {
-            // Rows that wait go on with the next batch or the mark.
+            Progress::Waiting if !self.is_woken() => Progress::Waiting,
+            // Rows that wait for an answer go on with the next batch or the mark.
             Progress::Done | Progress::Waiting if rest.num_rows() == 0 => Progress::Done,
             Progress::Waiting if !has_room => Progress::Waiting,
             _ => Progress::More,

@@ -11,8 +11,9 @@ mod cache;
 mod index;
 mod join;
 mod loader;
+mod pinned;
 mod retry;
 
 pub use index::TableRows;
-pub use join::{Access, LookupCounts, LookupJoin, LookupPlan};
+pub use join::{Access, LookupCounts, LookupJoin, LookupPlan, Retractions};
 pub use loader::WholeTable;

@@ -115,7 +115,7 @@ impl Side {
 }
 
 /// How many keys are looked up together. With a device each may bring a page of its own into memory.
-pub(super) fn step_rows(cx: &OpCx<'_>) -> usize {
+pub(crate) fn step_rows(cx: &OpCx<'_>) -> usize {
     const BUDGET_BYTES_A_ROW: usize = 256 << 10;
     let most = SLICE_ROWS / 2;
     if cx.shard.has_device() { (cx.shard.budget_bytes() / BUDGET_BYTES_A_ROW).clamp(64, most) } else { most }
@@ -161,6 +161,6 @@ pub(crate) fn internal(what: impl std::fmt::Display) -> Diagnostic {
     Diagnostic::new(Code::Internal, format!("a join failed: {what}"))
 }
 
-pub(super) fn damaged() -> Diagnostic {
+pub(crate) fn damaged() -> Diagnostic {
     Diagnostic::new(Code::StateCorrupt, "a record of a join is shorter than it says")
 }

@@ -34,12 +34,6 @@ struct Pick {
 /// Plans any [`TimeJoin`].
 pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emission) -> Result<Stream> {
     let left = builder.build(&join.left, &Emission::default())?;
-    if left.kind != ChangeKind::Append && join.kind != Kind::Broadcast {
-        return Err(invalid(
-            "the left side of this join retracts rows, whose partners may have changed by then",
-            "join before what retracts, or write a plain JOIN, which follows changes of both sides",
-        ));
-    }
     let is_now =
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
     let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
@@ -58,6 +52,12 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
         Kind::Broadcast => {
             let what = "only a table that ends and has no deletes can be broadcast, with filters and computed columns";
             return Err(invalid(what, "leave the hint BROADCAST out"));
+        }
+        _ if sides.streams[0].kind != ChangeKind::Append => {
+            return Err(invalid(
+                "the left side of this join retracts rows, whose partners may have changed by then",
+                "join before what retracts, or write a plain JOIN, which follows changes of both sides",
+            ));
         }
         Kind::Temporal => version(builder, join, &mut sides, is_processing)?,
         Kind::AsOf | Kind::Nearest | Kind::Probe(_) => event(join, &mut sides)?,

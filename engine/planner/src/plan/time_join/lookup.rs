@@ -10,16 +10,17 @@ use super::sides::{Sides, behind, key_position, origin, output};
 use crate::connect::lookup::{Caching, LookupOptions};
 use crate::connect::{Options, SourceRef, table_options};
 use crate::error::{Code, Result};
+use crate::ids::NodeId;
 use crate::operators::chain::FusedChain;
-use crate::operators::lookup::{Access, LookupJoin, LookupPlan, TableRows, WholeTable};
+use crate::operators::lookup::{Access, LookupJoin, LookupPlan, Retractions, TableRows, WholeTable};
 use crate::operators::time_join::JoinInput;
 use crate::operators::{Operator, RowPolicy};
 use crate::plan::build::Builder;
 use crate::plan::compile::compile;
 use crate::plan::settings::OnError;
 use crate::plan::source::in_table;
-use crate::plan::stream::{ChangeKind, StateBound, Stream};
-use crate::runtime::graph::{Input, OperatorFactory, Role, Route};
+use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::runtime::graph::{OperatorFactory, Role, Route};
 
 /// Plans `join` if its right side is a table that can be asked or read whole. Nodes from `nodes_before` on were made for that side.
 pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, nodes_before: usize) -> Result<Option<Stream>> {
@@ -45,11 +46,11 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     if stream.node.0 as usize >= nodes_before {
         builder.remove_last_source();
     }
-    let (left, edge) = sides.place(builder, 0, None)?;
+    let (left, mut edge) = sides.place(builder, 0, None)?;
     let size = StateBound::Fixed(format!("at most {} bytes, in no checkpoint", options.bytes_max));
     let operator = if is_broadcast { "BroadcastJoin" } else { "LookupJoin" };
     let info = sides.info(operator, join.join_type()).kind(sides.streams[0].kind);
-    let (access, info) = match (by_key, options.cache) {
+    let (access, mut info) = match (by_key, options.cache) {
         (Some(table), Caching::None | Caching::Partial(_)) => {
             let found = JoinInput { schema: spec.source.schema(), width: 0, keys: columns, nulls_match: false, time: None };
             let names: Vec<&str> = found.keys.iter().map(|at| found.schema.field(*at).name().as_str()).collect();
@@ -66,20 +67,26 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     };
     let schema = output(builder, &join.schema, [&left, &right.input], join.join_type())?;
     let condition = sides.condition(builder, [&left, &right.input])?;
-    let plan = LookupPlan {
-        left,
-        retracts,
-        right,
-        access,
-        options,
-        policy,
-        condition,
-        is_outer: join.is_outer,
-        output: schema.inner().clone(),
+    let retractions = if retracts && !is_broadcast {
+        if left.keys.is_empty() {
+            return Err(invalid(
+                "a lookup of rows that may be retracted needs an equality in ON",
+                "write a plain JOIN with the hint BROADCAST",
+            ));
+        }
+        let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
+        info = info.state(cache + "what each left row got", StateBound::Keys("until that row is retracted".into()));
+        // A retraction has a processing time of its own.
+        let repeated = (0..left.width).filter(|at| sides.streams[0].roles[*at] != TimeRole::Processing);
+        Retractions::Pinned(repeated.collect(), builder.consistency)
+    } else {
+        edge.route = Route::Local;
+        if retracts { Retractions::SameTable } else { Retractions::None }
     };
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(LookupJoin::new(&plan)?) as Box<dyn Operator>));
-    let edge = Input { route: Route::Local, ..edge };
-    let node = builder.operator(operator, factory, vec![edge], schema.inner().clone(), info.notes(&stream.notes));
+    let (node, output) = (NodeId(builder.graph.nodes.len() as u32), schema.inner().clone());
+    let plan = LookupPlan { left, retractions, right, access, options, policy, condition, is_outer: join.is_outer, output };
+    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(LookupJoin::new(&plan, node)?) as Box<dyn Operator>));
+    builder.operator(operator, factory, vec![edge], schema.inner().clone(), info.notes(&sides.streams[1].notes));
     // Rows of two tables meet here, so the left one's `on_error` ends.
     builder.judged_as.remove(&node);
     builder.graph.nodes[node.0 as usize].policy = builder.policy;

@@ -1,0 +1,103 @@
+//! What a table answered to each left row that may be retracted: the retraction must get the same, whatever the table has by then.
+//!
+//! A record is `left row ─▶ how often it is there (8) ‖ right rows, each behind its length (varint)`, in the vnode of the join's key.
+
+use tiderace_storage::TableId;
+
+use super::LookupPlan;
+use super::index::Index;
+use crate::batch::DeltaBatch;
+use crate::error::Result;
+use crate::key::{self, Keys};
+use crate::operators::time_join::{assemble, damaged, taken};
+use crate::operators::{OpCx, SLICE_BYTES, SLICE_ROWS};
+use crate::state::{Consistency, RowFormat, Rows, Tables, hash_under, push_varint, take_varint};
+
+/// See the module.
+pub(super) struct Pinned {
+    table: TableId,
+    left: RowFormat,
+    right: RowFormat,
+    consistency: Consistency,
+}
+
+/// Left rows with their candidates.
+pub(super) struct Answered {
+    pub batch: DeltaBatch,
+    pub index: Index,
+    /// The first candidate of each row.
+    pub firsts: Vec<Option<u32>>,
+}
+
+impl Pinned {
+    /// `columns`: those of the left side that a retraction repeats.
+    pub(super) fn new(plan: &LookupPlan, columns: &[usize], consistency: Consistency, tables: &mut Tables) -> Result<Self> {
+        let (left, right) = (RowFormat::of_columns(&plan.left.schema, columns)?, RowFormat::new(&plan.right.input.schema)?);
+        Ok(Self { table: tables.point("answers", 1, 0), left, right, consistency })
+    }
+
+    /// Takes about a slice from the front of `rest`, whose keys are `keys`. A row that is known gets what it got; others what `index` has.
+    /// `None`: state is being loaded.
+    pub(super) fn answer(
+        &self,
+        rest: &mut DeltaBatch,
+        keys: &Keys,
+        index: &Index,
+        cx: &mut OpCx<'_>,
+    ) -> Result<Option<Answered>> {
+        let (mut fresh, mut ends) = (Vec::new(), vec![0]);
+        while ends.len() <= keys.hashes.len() && fresh.len() < SLICE_ROWS {
+            fresh.extend(std::iter::successors(index.first(keys, ends.len() - 1), |row| index.next(*row)));
+            ends.push(fresh.len());
+        }
+        let (mut encoded, mut records) = (Rows::default(), Keys::default());
+        self.left.encode(&rest.rows.slice(0, ends.len() - 1), &mut encoded)?;
+        encoded.iter().zip(&keys.hashes).for_each(|(row, hash)| records.push(row, hash_under(*hash, key::hash(row))));
+        if !cx.fetch(self.table, 0, &records.as_batch()) {
+            return Ok(None);
+        }
+        let count = fresh.len();
+        self.right.encode(&assemble(&index.rows.schema(), taken(index.rows.columns(), &fresh.into())?, count)?, &mut encoded)?;
+        let table = cx.shard.point(self.table, 0);
+        let (mut value, mut answers, mut kept, mut runs, mut done) = (Vec::new(), Rows::default(), Vec::new(), Vec::new(), 0);
+        while done < records.hashes.len() && answers.byte_len() < SLICE_BYTES {
+            let (row, hash, record) = (done, records.hashes[done], records.key(done));
+            done += 1;
+            value.clear();
+            if let Some(known) = table.get(hash, record) {
+                value.extend_from_slice(known);
+            } else {
+                value.extend_from_slice(&[0; 8]);
+                for right in (ends[row]..ends[row + 1]).map(|at| encoded.row(at)) {
+                    push_varint(&mut value, right.len() as u64);
+                    value.extend_from_slice(right);
+                }
+            }
+            let weight = i64::from_le_bytes(*value.first_chunk().ok_or_else(damaged)?).saturating_add(rest.weights.get(row));
+            value[..8].copy_from_slice(&weight.to_le_bytes());
+            match weight {
+                ..0 => {
+                    self.consistency.missing_row(cx.rows, 1)?;
+                    continue;
+                }
+                0 => _ = table.remove(hash, record),
+                _ => _ = table.put(hash, record, &value),
+            }
+            let (first, mut rights) = (answers.len() as u32, &value[8..]);
+            while let Some(length) = take_varint(&mut rights) {
+                answers.push(rights.split_off(..length as usize).ok_or_else(damaged)?);
+            }
+            kept.push(row as u32);
+            runs.push(first..answers.len() as u32);
+        }
+        let front = rest.take_front(done);
+        let weights = front.weights.take(&kept);
+        let rows = assemble(&front.rows.schema(), taken(front.rows.columns(), &kept.into())?, weights.len())?;
+        let index = Index::of_runs(self.right.decode(answers.iter())?, &runs);
+        Ok(Some(Answered {
+            batch: DeltaBatch::new(rows, weights),
+            index,
+            firsts: runs.into_iter().map(|mut run| run.next()).collect(),
+        }))
+    }
+}
