@@ -1,5 +1,6 @@
 //! Interval, ASOF, temporal and lookup joins. What batch SQL can say of them stands in `tests/slt/time_joins.slt`.
 
+mod database;
 mod lookup;
 mod model;
 mod steps;

@@ -40,9 +40,9 @@ pub enum Direction {
 pub enum Versions {
     /// Events: late ones are left out.
     Events,
-    /// New rows of a table's keys. A late one counts from now on, as its key would stay wrong without it.
+    /// New rows of a table's keys, and tombstones. A late one counts from now on, as its key would stay wrong without it.
     Upserts,
-    /// The same with retractions.
+    /// New rows, and retractions of the old ones.
     Changes(Consistency),
 }
 
@@ -272,8 +272,10 @@ impl AsOfJoin {
                 }
             }
             self.bytes.clear();
-            self.bytes.extend_from_slice(&time_bytes(entry.time_us));
-            self.bytes.extend_from_slice(self.encoded.row(row));
+            if arrival.batch.weights.get(row) > 0 {
+                self.bytes.extend_from_slice(&time_bytes(entry.time_us));
+                self.bytes.extend_from_slice(self.encoded.row(row));
+            }
             self.queue.put(cx.shard, entry, &self.bytes);
         }
         Ok(())
@@ -288,11 +290,12 @@ impl AsOfJoin {
                     return false;
                 }
                 let current = shard.point(self.current, 0);
+                if self.plan.direction == Direction::Forward || current.get(hash, key).is_some_and(|newer| time_of(newer) > time_us) {
+                    return true;
+                }
                 if value.is_empty() {
                     current.remove(hash, key);
-                } else if self.plan.direction != Direction::Forward
-                    && current.get(hash, key).is_none_or(|old| time_of(old) <= time_us)
-                {
+                } else {
                     current.put(hash, key, value);
                 }
             }

@@ -8,12 +8,13 @@ use super::bounds::Bounds;
 use super::node::{Kind, TimeJoin};
 use super::sides::{Sides, behind, clock_of, key_position, late_rows, origin, output, position, roles_behind};
 use super::{invalid, length, lookup};
+use crate::catalog::ColumnSource;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::operators::time_join::{AsOfJoin, AsOfPlan, Clock, Direction, Untimed, Versions};
 use crate::operators::{Operator, PORT_MAIN};
 use crate::plan::build::Builder;
-use crate::plan::compile::is_proctime;
+use crate::plan::compile::{LogicalStep, is_proctime};
 use crate::plan::emission::Emission;
 use crate::plan::explain::NodeInfo;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
@@ -50,7 +51,7 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
     }
     let pick = match join.kind {
         Kind::Broadcast => {
-            let what = "only a table that ends and has no deletes can be broadcast, with filters and computed columns";
+            let what = "only a table that ends and has no deletes can be broadcast, such as files or a database, with filters and computed columns";
             return Err(invalid(what, "leave the hint BROADCAST out"));
         }
         _ if sides.streams[0].kind != ChangeKind::Append => {
@@ -144,7 +145,14 @@ fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_process
         let valid_from = right.roles.iter().position(|role| *role == TimeRole::Event);
         times = Some([asked, valid_from.ok_or_else(|| no_time("the right side of FOR SYSTEM_TIME AS OF has"))?]);
     }
-    let versions = if right.kind == ChangeKind::Append { Versions::Upserts } else { Versions::Changes(builder.consistency) };
+    let versions = match times.and_then(|[_, time]| upserts(builder, join, right, time)) {
+        Some(source) => {
+            sides.streams[1].node = source;
+            Versions::Upserts
+        }
+        None if right.kind == ChangeKind::Append => Versions::Upserts,
+        None => Versions::Changes(builder.consistency),
+    };
     for ([left, right], column) in std::mem::take(&mut sides.keys).into_iter().zip(columns) {
         if column.is_some_and(|at| key.contains(&at)) {
             sides.keys.push([left, right])
@@ -154,6 +162,15 @@ fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_process
     }
     let told = if is_processing { "the newest version" } else { "the version at the left row's time" }.to_owned();
     Ok(Pick { operator: "TemporalJoin", times, direction: Direction::Backward, offsets_us: vec![0], versions, told })
+}
+
+/// The source of the upserts that `right` is made of, if its tombstones have a time. The retractions that they become have lost it.
+fn upserts(builder: &Builder<'_>, join: &TimeJoin, right: &Stream, time: usize) -> Option<NodeId> {
+    let (table, name) = origin(&join.right, time)?;
+    let column = builder.tables.planned.get(table)?.def.columns.iter().find(|column| column.field.name() == name)?;
+    let (node, is_filtered) = (right.node.0 as usize, right.steps.iter().any(|step| matches!(step, LogicalStep::Filter(_))));
+    (builder.infos[node].kind == "UpsertNormalize" && matches!(column.source, ColumnSource::Metadata { .. }) && !is_filtered)
+        .then(|| builder.graph.nodes[node].inputs[0].from)
 }
 
 fn no_time(subject: &str) -> Diagnostic {

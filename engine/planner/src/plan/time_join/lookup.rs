@@ -30,7 +30,8 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let (name, is_broadcast) = (node.name, join.kind == Kind::Broadcast);
     let (asked, columns) = asked_keys(join, sides, &spec.source);
     let by_key = if columns.is_empty() || is_broadcast { None } else { spec.source.lookup(&columns)? };
-    let can_be_held = spec.source.is_bounded() && spec.source.is_append_only();
+    // A source that follows checkpoints belongs to a run, and can't be opened beside it.
+    let can_be_held = spec.source.is_bounded() && spec.source.is_append_only() && !spec.source.follows_checkpoints();
     if by_key.is_none() && !can_be_held {
         return Ok(None);
     }
