@@ -70,7 +70,12 @@ pub fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
     let sql = std::fs::read_to_string(script).unwrap();
     assert!(sql.contains("'connector' = 'blackhole'"), "{query}");
     let sql = sql.replace("'connector' = 'blackhole'", &format!("'connector' = 'memory', 'name' = '{name}'"));
-    let text = tables() + &sql;
+    let side = tempfile::tempdir().unwrap();
+    if query == "q13" {
+        let rows: String = (0..10_000).map(|key| format!("{key},value-{key}\n")).collect();
+        std::fs::write(side.path().join("side_input.txt"), rows).unwrap();
+    }
+    let text = tables() + &sql.replace("${NEXMARK_DIR}", side.path().to_str().unwrap());
     let job = plan(&text, &PlanOptions { cores, ..PlanOptions::default() }).unwrap_or_else(|e| panic!("{query}: {e}"));
     Job::start(job.graph, JobOptions { cores, pin: false, interval_ms: 5, ..JobOptions::default() })
         .wait()

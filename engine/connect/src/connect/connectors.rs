@@ -139,7 +139,8 @@ impl Connectors {
     pub fn is_of_running(&self, connector: &str, key: &str) -> bool {
         let Some(connector) = self.connector(connector) else { return false };
         let of_format = key.strip_prefix("key.").or_else(|| key.strip_prefix("value.")).unwrap_or(key);
-        is_among(connector.of_running, key) && !is_among(connector.of_results, key)
+        key.starts_with("lookup.")
+            || is_among(connector.of_running, key) && !is_among(connector.of_results, key)
             || connector.takes_records && self.formats().any(|format| is_among(format.of_running, of_format))
     }
 }

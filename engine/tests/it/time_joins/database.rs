@@ -7,7 +7,9 @@ use arrow::array::{Array, AsArray, Int32Array, Int64Array, RecordBatch};
 use arrow::datatypes::{Int32Type, SchemaRef};
 use tiderace_engine::connect::lookup::{KEYS_MAX, LookupClient, LookupRef, LookupTable};
 use tiderace_engine::connect::memory::Timeline;
-use tiderace_engine::connect::{Connector, ConnectorSpec, Connectors, CoreInit, OptionSpec, OptionType, Ring, Source, SourceReader};
+use tiderace_engine::connect::{
+    Connector, ConnectorSpec, Connectors, CoreInit, OptionSpec, OptionType, Ring, Source, SourceReader,
+};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::{Edition, JobPlan, PlanOptions, plan_with};
 use tiderace_engine::runtime::JobOptions;
@@ -78,7 +80,8 @@ impl LookupClient for Database {
             self.failures.fetch_sub(1, Ordering::SeqCst);
             return Err(Diagnostic::new(Code::SourceUnavailable, "it is away"));
         }
-        let found = Int32Array::from_iter_values(keys.column(0).as_primitive::<Int32Type>().iter().flatten().rev().filter(|k| *k > 0));
+        let found =
+            Int32Array::from_iter_values(keys.column(0).as_primitive::<Int32Type>().iter().flatten().rev().filter(|k| *k > 0));
         let answer = Int64Array::from_value(self.answers.fetch_add(1, Ordering::SeqCst) + 1, found.len());
         Ok(RecordBatch::try_new(self.schema.clone(), vec![Arc::new(found), Arc::new(answer)]).unwrap())
     }
@@ -86,7 +89,8 @@ impl LookupClient for Database {
 
 fn planned(connector: Connector, sql: &str) -> JobPlan {
     let options = PlanOptions { collect_results: true, ..PlanOptions::default() };
-    plan_with(&Connectors::default().with_connector(connector), Edition::default(), &(tables() + sql), &options).unwrap_or_else(|e| panic!("{e}"))
+    plan_with(&Connectors::default().with_connector(connector), Edition::default(), &(tables() + sql), &options)
+        .unwrap_or_else(|e| panic!("{e}"))
 }
 
 /// Joins epochs of keys, each epoch with its weight. The rows, hits and misses.

@@ -17,6 +17,7 @@ use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::{Job, JobOptions, JobReport};
 
 use crate::data::net_rows;
+use crate::golden::{answered, expected};
 
 /// Rows as text, with how often each is there.
 type Net = BTreeMap<String, i64>;
@@ -99,4 +100,18 @@ fn until(mut is_so: impl FnMut() -> bool) {
 
 fn late_rows(report: &JobReport) -> u64 {
     report.progress.nodes.iter().map(|node| node.late_rows).sum()
+}
+
+#[test]
+fn nexmark_q7_and_q13_answer_as_flink_does() {
+    // The recorded rows of q7 have the price before the bidder.
+    let reordered = |(row, count): (String, i64)| {
+        let mut columns: Vec<&str> = row.split('\t').collect();
+        columns.swap(1, 2);
+        (columns.join("\t"), count)
+    };
+    for cores in [1, 2] {
+        assert_eq!(answered("q7", cores), expected("q7").into_iter().map(reordered).collect());
+        assert!(answered("q13", cores) == expected("q13"), "q13 at {cores} cores");
+    }
 }

@@ -290,7 +290,9 @@ impl AsOfJoin {
                     return false;
                 }
                 let current = shard.point(self.current, 0);
-                if self.plan.direction == Direction::Forward || current.get(hash, key).is_some_and(|newer| time_of(newer) > time_us) {
+                if self.plan.direction == Direction::Forward
+                    || current.get(hash, key).is_some_and(|newer| time_of(newer) > time_us)
+                {
                     return true;
                 }
                 if value.is_empty() {
