@@ -9,6 +9,8 @@ use crate::progress::silence_text;
 const BUSY_SHARE: f64 = 0.85;
 /// A core has time to spare below this share.
 const SPARE_SHARE: f64 = 0.5;
+/// A shorter queue is rows on their way, not a backlog.
+const BACKLOG_BYTES: u64 = 128 << 10;
 
 /// Counts are totals since the job's start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -103,7 +105,12 @@ impl Sample {
             None => {}
         }
         // Cores with time to spare leave rows in a queue only if its reader waits for something outside.
-        let waiting = self.nodes.iter().zip(&before.nodes).rev().find(|(now, then)| now.queued_bytes.min(then.queued_bytes) > 0);
+        let waiting = self
+            .nodes
+            .iter()
+            .zip(&before.nodes)
+            .rev()
+            .find(|(now, then)| now.queued_bytes.min(then.queued_bytes) >= BACKLOG_BYTES);
         match waiting {
             Some((node, _)) if node.is_sink => format!("the sink `{}`", node.name),
             Some((node, _)) => format!("`{}`", node.name),
@@ -128,7 +135,8 @@ mod tests {
         assert_eq!(bottleneck([990, 950], 0, [9, 9]), "CPU");
         assert!(bottleneck([100, 990], 0, [0, 0]).starts_with("core 1"));
         assert!(bottleneck([990, 990], 5, [0, 0]).starts_with("state on disk"));
-        assert_eq!(bottleneck([10, 10], 0, [9, 9]), "the sink `out`");
-        assert_eq!(bottleneck([10, 10], 0, [0, 9]), "its input");
+        assert_eq!(bottleneck([10, 10], 0, [BACKLOG_BYTES; 2]), "the sink `out`");
+        assert_eq!(bottleneck([10, 10], 0, [9, 9]), "its input");
+        assert_eq!(bottleneck([10, 10], 0, [0, BACKLOG_BYTES]), "its input");
     }
 }
