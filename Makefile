@@ -15,7 +15,7 @@ export RUST_BACKTRACE ?= 0
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: help run test compat mistakes soak miri e2e bench bench-query bench-storage bench-operator demo-k8s demo-k8s-down package doc setup update
+.PHONY: help run test compat mistakes soak miri e2e bench bench-kafka bench-query bench-storage bench-operator demo-k8s demo-k8s-down package doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -23,13 +23,17 @@ help: ## Show this list
 setup: ## Check for compiler and tools; as root, install the Debian packages that are missing
 	@.ci/setup
 
+services: ## The same, and what the tests of connectors run: Java, and Kafka from Maven
+	@.ci/setup services
+	@e2e/services/kafka.sh install
+
 run: setup ## Build in release and run an example job on real input
 	cargo build --release --locked --bin tiderace
 	@echo
 	$(TIDERACE) run examples/bids-by-channel.yaml -D events=$(EVENTS)
 	@examples/what-next $(TIDERACE)
 
-test: setup ## All that CI asks: format, lints, tests, documentation, generated files
+test: services ## All that CI asks: format, lints, tests, documentation, generated files
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	cargo test --workspace --locked --quiet
@@ -59,10 +63,11 @@ demo-k8s-down: ## Remove it, without a trace but the build cache
 mistakes: ## Storage with mistakes made on purpose: each must make its tests fail (MISTAKES=all runs all tests with each)
 	TIDERACE_MISTAKES=$(MISTAKES) cargo test --locked --quiet --workspace --features tiderace-storage/bugs --test crash_points -- mistakes:: --nocapture
 
-soak: setup ## Storage for hours: millions of crash points, kills and interleavings (SEED=1 ROUNDS=5000)
+soak: services ## Storage and Kafka for hours: millions of crash points, kills and interleavings (SEED=1 ROUNDS=5000)
 	TIDERACE_CRASH_SEED=$(or $(SEED),1) TIDERACE_CRASH_ROUNDS=$(or $(ROUNDS),5000) TIDERACE_KILL_ROUNDS=300 TIDERACE_INTERLEAVINGS=20000 \
 	cargo test --locked -p tiderace-storage --test crash_points --test processes --test interleavings -- --nocapture
 	$(MAKE) --no-print-directory mistakes MISTAKES=all
+	TIDERACE_KILL_ROUNDS=200 TIDERACE_OUTAGE_SECONDS=330 cargo test --locked -p tiderace-kafka -p tiderace-compat --lib
 
 miri: ## Storage's tables, shards and devices in memory under Miri: needs a nightly toolchain with it (rustup +nightly component add miri)
 	PROPTEST_CASES=$(or $(CASES),4) MIRIFLAGS="-Zmiri-disable-isolation -Zmiri-tree-borrows" CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/miri \
@@ -88,6 +93,10 @@ bench-query: setup ## Questions about files beside DuckDB's shell, which pip fet
 bench-storage: setup ## The concurrent store under YCSB beside a plain hash map, appends to the log (YCSB="--keys 250000 --threads 1")
 	cargo bench --locked -p tiderace-storage --bench ycsb -- $(YCSB)
 	$(if $(YCSB),,cargo bench --locked -p tiderace-storage --bench checkpoints)
+
+bench-kafka: services ## From a broker on this machine: records a second, CPU of all threads, memory (KAFKA="--records 500000")
+	cargo build --release --locked --bin tiderace
+	engine/connectors/kafka/bench $(TIDERACE) $(KAFKA)
 
 JOBS ?= 1000
 bench-operator: ## One operator with 1000 jobs on a real API server, pods faked: memory, CPU, writes, reaction (JOBS=100)

@@ -1,1 +1,42 @@
-//! Kafka as a source and a sink.
+//! Kafka as a source and a sink: the connectors `kafka` and `upsert-kafka`.
+//!
+//! ```text
+//! broker ─▶ one client ─▶ a queue a core ─▶ reader ─▶ rows          dealer: lists partitions, checks that nothing is gone
+//! rows ─▶ writer ─┬─ at least once ─────────────────────────────▶ producer ─▶ broker
+//!                 └─ exactly once ─▶ outbox ─ checkpoint counts ─▶ one transaction with the checkpoint's number
+//! ```
+//! A program hands `tiderace_kafka::register(Connectors::default())` to `PipelineBuilder::connectors`.
+
+mod client;
+mod ffi;
+mod frame;
+mod layout;
+mod login;
+mod options;
+mod sink;
+mod source;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tiderace_base::error;
+use tiderace_connect::connect::{self, Connector, Connectors};
+use tiderace_connect::format;
+
+/// Adds `kafka` and `upsert-kafka`.
+#[must_use]
+pub fn register(connectors: Connectors) -> Connectors {
+    let connector = |spec| Connector::new(spec).with_records().of_running(options::OF_RUNNING).of_results(options::OF_RESULTS);
+    connectors.with_connector(connector(&options::KAFKA)).with_connector(connector(&options::UPSERT_KAFKA).upserts_if(|_| true))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic under a lock ends the job, whose last threads only clean up.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn internal(what: impl std::fmt::Display) -> error::Diagnostic {
+    error::Diagnostic::new(error::Code::Internal, what.to_string())
+}
+
+#[cfg(test)]
+mod tests;

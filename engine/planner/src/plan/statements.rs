@@ -720,7 +720,9 @@ impl Planner<'_> {
                 }
             } else {
                 // Nobody has planned it: what no table of this kind can have is refused all the same.
-                let unknown = table_options::unknown_options(&planned.def.options);
+                let mut unknown = table_options::unknown_options(&planned.def.options);
+                // An option that its connector has refused has the better reason.
+                unknown.retain(|one| !errors.iter().chain(&self.errors).any(|told| told.span == one.span));
                 errors.extend(unknown.into_iter().map(|e| super::source::in_table(e, name, planned.def.span)));
             }
         }

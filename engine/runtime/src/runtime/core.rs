@@ -740,6 +740,7 @@ impl Core {
         snapshot.queue.used_bytes = self.inboxes.iter().map(|inbox| inbox.queued_bytes() as u64).sum();
         snapshot.queue.budget_bytes = (self.lane_bytes_max * self.exchange.lane_count()) as u64;
         snapshot.silent.clear();
+        snapshot.idle.clear();
         self.count_state();
         snapshot.core.clone_from(&self.progress);
         if snapshot.nodes.is_empty() {
@@ -783,6 +784,7 @@ impl Core {
                 if let Some((split, us)) = source.silence().filter(|_| node.waits_for_time) {
                     snapshot.silent.push(SilentSource::new(&node.name, split, self.id, micros(us), source.watermark()));
                 }
+                snapshot.idle.extend(source.is_idle().then_some(at));
                 // It isn't behind: there is nothing to read.
                 to.lag_us = to.lag_us.map(|us| if source.is_quiet() { 0 } else { us });
             }

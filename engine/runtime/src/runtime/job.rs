@@ -16,7 +16,7 @@ use super::graph::{Graph, Role};
 use super::options::JobOptions;
 use super::profile::Profile;
 use super::progress::{
-    JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources,
+    JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources, without_idle,
 };
 use super::pulse::Pulse;
 use super::state::BUDGET_BYTES_MIN;
@@ -255,7 +255,7 @@ impl Job {
     /// The job's progress, as of each core's last mark.
     #[must_use]
     pub fn progress(&self) -> JobProgress {
-        let snapshots = self.control.snapshots();
+        let snapshots = without_idle(self.control.snapshots());
         let mut nodes = Vec::with_capacity(self.graph.nodes.len());
         for (at, node) in self.graph.nodes.iter().enumerate() {
             let kind = match node.role {
@@ -328,7 +328,7 @@ impl Job {
     /// Sources that have had no rows for some seconds while a node behind them waits for event time, so that windows stay open.
     #[must_use]
     pub fn silent_sources(&self) -> Vec<SilentSource> {
-        if self.is_finished() { Vec::new() } else { silent_sources(&self.control.snapshots()) }
+        if self.is_finished() { Vec::new() } else { silent_sources(&without_idle(self.control.snapshots())) }
     }
 
     /// The queues of each core's nodes.

@@ -183,8 +183,24 @@ pub struct CoreSnapshot {
     pub nodes: Vec<NodeProgress>,
     /// Its sources on which nodes wait in vain.
     pub silent: Vec<SilentSource>,
+    /// Its sources that hold no watermark back, as indexes of nodes.
+    pub idle: Vec<usize>,
     /// What waits in front of its nodes.
     pub queue: QueueUse,
+}
+
+/// Lets the watermark of a source that is idle on a core, such as one without a partition there, follow that of the other cores.
+pub(super) fn without_idle(mut snapshots: Vec<CoreSnapshot>) -> Vec<CoreSnapshot> {
+    for core in 0..snapshots.len() {
+        for at in snapshots[core].idle.clone() {
+            let others = snapshots.iter().filter(|other| !other.idle.contains(&at)).filter_map(|other| other.nodes.get(at));
+            if let Some(least) = others.map(|node| node.watermark).filter(|watermark| *watermark < Watermark::MAX).min() {
+                let own = &mut snapshots[core].nodes[at].watermark;
+                *own = least.max(*own);
+            }
+        }
+    }
+    snapshots
 }
 
 /// Over all cores, of each source the one that is furthest behind, if that is silent: the others don't hold anything then.

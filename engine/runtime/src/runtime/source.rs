@@ -75,6 +75,8 @@ pub struct SourceStage {
     epoch: Epoch,
     time_us: i64,
     watermark: Watermark,
+    /// Whether that mark said that nobody needs to wait for it.
+    is_idle: bool,
     /// Whether the reader says when epochs end, not the schedule; and when the running one does, once it has.
     keeps_time: bool,
     told_end_us: Option<i64>,
@@ -166,6 +168,7 @@ impl SourceStage {
             schedule,
             watermark,
             keeps_time,
+            is_idle: false,
             told_end_us: None,
             starved: false,
             held_back: false,
@@ -206,6 +209,11 @@ impl SourceStage {
     /// The watermark of the last mark.
     pub fn watermark(&self) -> Watermark {
         self.watermark
+    }
+
+    /// Whether it holds no watermark back, as of the last mark.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle
     }
 
     /// Whether the last mark was cut.
@@ -440,7 +448,8 @@ impl SourceStage {
         self.epoch = self.epoch.next();
         self.time_us = mark.time_us;
         self.watermark = mark.watermark;
-        LaneMark { mark, idle: idle && self.watermark_spec.is_some() }
+        self.is_idle = idle && self.watermark_spec.is_some();
+        LaneMark { mark, idle: self.is_idle }
     }
 }
 

@@ -1,0 +1,234 @@
+//! What the rdkafka crate doesn't wrap: a queue for several partitions, records in batches, topic ids.
+#![allow(unsafe_code, reason = "calls of librdkafka")]
+
+use std::ffi::{CStr, CString, c_void};
+use std::ptr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::bindings as c;
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+
+use crate::client::Client;
+
+/// How many records are taken from a queue at once: few enough to be still in the cache when they are freed.
+pub const BATCH: usize = 256;
+
+/// A queue of a client, which it keeps alive.
+pub struct Queue {
+    queue: *mut c::rd_kafka_queue_t,
+    partitions: Vec<*mut c::rd_kafka_queue_t>,
+    client: Arc<Client>,
+}
+
+// SAFETY: librdkafka's queues have locks of their own and belong to no thread.
+unsafe impl Send for Queue {}
+
+impl Queue {
+    pub fn new(client: &Arc<Client>) -> Self {
+        // SAFETY: the client is alive.
+        Self { queue: unsafe { c::rd_kafka_queue_new(client.native()) }, partitions: Vec::new(), client: client.clone() }
+    }
+
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// Leads a partition's records here. Comes before the partition is assigned, so that none goes elsewhere.
+    pub fn attach(&mut self, topic: &str, partition: i32) -> KafkaResult<()> {
+        let topic = CString::new(topic)?;
+        // SAFETY: client, name and both queues are alive; the partition's handle is ours until `drop`.
+        unsafe {
+            let own = c::rd_kafka_queue_get_partition(self.client.native(), topic.as_ptr(), partition);
+            if own.is_null() {
+                return Err(KafkaError::Global(RDKafkaErrorCode::UnknownPartition));
+            }
+            c::rd_kafka_queue_forward(own, self.queue);
+            self.partitions.push(own);
+        }
+        Ok(())
+    }
+
+    /// Takes up to `count` messages, at most [`BATCH`], and waits for that many.
+    pub fn take(&self, count: usize, wait: Duration) -> Vec<Message<'_>> {
+        let mut messages = [ptr::null_mut(); BATCH];
+        // SAFETY: the array has room for as many as are asked for.
+        let taken = unsafe { c::rd_kafka_consume_batch_queue(self.queue, millis(wait), messages.as_mut_ptr(), count.min(BATCH)) };
+        messages[..taken.max(0) as usize].iter().map(|raw| Message { raw: *raw, _queue: self }).collect()
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        // SAFETY: each handle is ours and destroyed once, before the client.
+        unsafe {
+            for partition in &self.partitions {
+                c::rd_kafka_queue_forward(*partition, ptr::null_mut());
+                c::rd_kafka_queue_destroy(*partition);
+            }
+            c::rd_kafka_queue_destroy(self.queue);
+        }
+    }
+}
+
+fn millis(time: Duration) -> i32 {
+    i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// A record, or news of a partition. It keeps the whole answer of the broker in memory.
+pub struct Message<'a> {
+    raw: *mut c::rd_kafka_message_t,
+    _queue: &'a Queue,
+}
+
+impl Message<'_> {
+    fn fields(&self) -> &c::rd_kafka_message_t {
+        // SAFETY: the message is ours until `drop`, and its public fields don't change.
+        unsafe { &*self.raw }
+    }
+
+    /// # Safety
+    /// `start` is null, or `length` bytes from it belong to this message.
+    unsafe fn bytes(&self, start: *const c_void, length: usize) -> Option<&[u8]> {
+        // SAFETY: the caller's.
+        (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), length) })
+    }
+
+    pub fn error(&self) -> Option<RDKafkaErrorCode> {
+        let error = self.fields().err;
+        (error != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| error.into())
+    }
+
+    pub fn is_of_same_partition(&self, other: &Self) -> bool {
+        (self.fields().rkt, self.partition()) == (other.fields().rkt, other.partition())
+    }
+
+    pub fn topic(&self) -> &str {
+        let topic = self.fields().rkt;
+        if topic.is_null() {
+            return "";
+        }
+        // SAFETY: the message holds a reference to its topic, whose name ends with a zero.
+        unsafe { CStr::from_ptr(c::rd_kafka_topic_name(topic)) }.to_str().unwrap_or_default()
+    }
+
+    pub fn partition(&self) -> i32 {
+        self.fields().partition
+    }
+
+    pub fn offset(&self) -> i64 {
+        self.fields().offset
+    }
+
+    pub fn key(&self) -> Option<&[u8]> {
+        // SAFETY: they are the message's.
+        unsafe { self.bytes(self.fields().key, self.fields().key_len) }
+    }
+
+    pub fn value(&self) -> Option<&[u8]> {
+        // SAFETY: they are the message's.
+        unsafe { self.bytes(self.fields().payload, self.fields().len) }
+    }
+
+    /// Milliseconds since 1970, −1 without one; and whether the broker has set it.
+    pub fn timestamp(&self) -> (i64, bool) {
+        let mut kind = c::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
+        // SAFETY: the message is alive.
+        let time = unsafe { c::rd_kafka_message_timestamp(self.raw, &mut kind) };
+        (time, kind == c::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_LOG_APPEND_TIME)
+    }
+
+    /// −1 without one.
+    pub fn leader_epoch(&self) -> i32 {
+        // SAFETY: the message is alive.
+        unsafe { c::rd_kafka_message_leader_epoch(self.raw) }
+    }
+
+    /// Calls `each` with the name and value of each header.
+    pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) {
+        const FINE: c::rd_kafka_resp_err_t = c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
+        let (mut headers, mut at, mut name, mut value, mut length) = (ptr::null_mut(), 0, ptr::null(), ptr::null(), 0);
+        // SAFETY: the headers belong to the message, and are only read after librdkafka has said that they are there.
+        unsafe {
+            if c::rd_kafka_message_headers(self.raw, &mut headers) != FINE {
+                return;
+            }
+            while c::rd_kafka_header_get_all(headers, at, &mut name, &mut value, &mut length) == FINE {
+                each(CStr::from_ptr(name).to_bytes(), self.bytes(value, length));
+                at += 1;
+            }
+        }
+    }
+}
+
+impl Drop for Message<'_> {
+    fn drop(&mut self) {
+        // SAFETY: it is ours, and nothing that was borrowed from it is left.
+        unsafe { c::rd_kafka_message_destroy(self.raw) }
+    }
+}
+
+/// A topic as the broker describes it.
+#[derive(Clone, Debug)]
+pub struct Topic {
+    pub name: String,
+    /// Differs when a topic of that name is created anew. Empty from brokers older than 2.8.
+    pub id: String,
+    pub partitions: i32,
+}
+
+/// Those of the topics that exist.
+pub fn describe(client: &Arc<Client>, names: &[String], timeout: Duration) -> KafkaResult<Vec<Topic>> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names = names.iter().map(|name| CString::new(name.as_str())).collect::<Result<Vec<_>, _>>()?;
+    let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+    let (answers, mut message) = (Queue::new(client), [0; 128]);
+    // SAFETY: the request copies names and options. The event is read before it is destroyed.
+    unsafe {
+        let topics = c::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
+        let options = c::rd_kafka_AdminOptions_new(client.native(), c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS);
+        c::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), message.as_mut_ptr(), message.len());
+        c::rd_kafka_DescribeTopics(client.native(), topics, options, answers.queue);
+        c::rd_kafka_AdminOptions_destroy(options);
+        c::rd_kafka_TopicCollection_destroy(topics);
+        let event = c::rd_kafka_queue_poll(answers.queue, millis(2 * timeout));
+        if event.is_null() {
+            return Err(KafkaError::MetadataFetch(RDKafkaErrorCode::OperationTimedOut));
+        }
+        let described = described(event);
+        c::rd_kafka_event_destroy(event);
+        described.map_err(KafkaError::MetadataFetch)
+    }
+}
+
+/// # Safety
+/// `event` is a living answer to `DescribeTopics`.
+unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKafkaErrorCode> {
+    // SAFETY: all that is read belongs to the event; `rd_kafka_error_code` takes null.
+    unsafe {
+        match RDKafkaErrorCode::from(c::rd_kafka_event_error(event)) {
+            RDKafkaErrorCode::NoError => {}
+            error => return Err(error),
+        }
+        let (mut count, mut topics) = (0, Vec::new());
+        let all = c::rd_kafka_DescribeTopics_result_topics(c::rd_kafka_event_DescribeTopics_result(event), &mut count);
+        for topic in (0..count).map(|at| *all.add(at)) {
+            match RDKafkaErrorCode::from(c::rd_kafka_error_code(c::rd_kafka_TopicDescription_error(topic))) {
+                RDKafkaErrorCode::NoError => {}
+                RDKafkaErrorCode::UnknownTopicOrPartition => continue,
+                error => return Err(error),
+            }
+            let (id, mut partitions) = (c::rd_kafka_TopicDescription_topic_id(topic), 0);
+            c::rd_kafka_TopicDescription_partitions(topic, &mut partitions);
+            let id = match (c::rd_kafka_Uuid_most_significant_bits(id), c::rd_kafka_Uuid_least_significant_bits(id)) {
+                (0, 0) => String::new(),
+                (high, low) => format!("{high:016x}{low:016x}"),
+            };
+            let name = CStr::from_ptr(c::rd_kafka_TopicDescription_name(topic)).to_string_lossy().into_owned();
+            topics.push(Topic { name, id, partitions: partitions as i32 });
+        }
+        Ok(topics)
+    }
+}

@@ -1,0 +1,308 @@
+//! `properties.*`: the settings of Java's client, translated for librdkafka.
+
+pub mod aws;
+pub mod jaas;
+pub mod token;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use rdkafka::ClientConfig;
+use rdkafka::error::KafkaError;
+
+use crate::connect::Options;
+use crate::error::{Code, Diagnostic, Result};
+use crate::lock;
+use jaas::Jaas;
+use token::Tokens;
+
+const PREFIX: &str = "properties.";
+
+/// Settings that mean the same in both clients, and some that only librdkafka has.
+const OF_ALL: &[&str] = &[
+    "bootstrap.servers",
+    "client.id",
+    "client.rack",
+    "client.dns.lookup",
+    "security.protocol",
+    "metadata.max.age.ms",
+    "connections.max.idle.ms",
+    "reconnect.backoff.ms",
+    "reconnect.backoff.max.ms",
+    "retry.backoff.ms",
+    "retry.backoff.max.ms",
+    "socket.connection.setup.timeout.ms",
+    "sasl.username",
+    "sasl.password",
+    "ssl.key.password",
+    "ssl.ca.location",
+    "ssl.ca.pem",
+    "ssl.certificate.location",
+    "ssl.certificate.pem",
+    "ssl.key.location",
+    "ssl.key.pem",
+    "allow.auto.create.topics",
+];
+const OF_CONSUMERS: &[&str] =
+    &["fetch.min.bytes", "fetch.max.bytes", "max.partition.fetch.bytes", "check.crcs", "isolation.level"];
+const OF_PRODUCERS: &[&str] =
+    &["linger.ms", "batch.size", "compression.type", "transaction.timeout.ms", "max.in.flight.requests.per.connection"];
+/// Java's name, and librdkafka's.
+const RENAMED: &[(&str, &str)] = &[
+    ("request.timeout.ms", "socket.timeout.ms"),
+    ("send.buffer.bytes", "socket.send.buffer.bytes"),
+    ("receive.buffer.bytes", "socket.receive.buffer.bytes"),
+    ("ssl.truststore.certificates", "ssl.ca.pem"),
+    ("ssl.keystore.certificate.chain", "ssl.certificate.pem"),
+    ("ssl.keystore.key", "ssl.key.pem"),
+];
+/// Settings that are ours, with the values that say the same, and why.
+const FIXED: &[(&str, &[&str], &str)] = &[
+    ("enable.auto.commit", &["false"], "offsets are committed after each checkpoint"),
+    ("auto.commit.interval.ms", &[], "offsets are committed after each checkpoint"),
+    ("transactional.id", &[], "it is made of 'sink.transactional-id-prefix' and the job"),
+    ("acks", &["all", "-1"], "a record counts as written when all replicas in sync have it"),
+    ("enable.idempotence", &["true"], "a retry must not repeat or reorder records"),
+    ("retries", &[], "a sink tries until the broker is back"),
+    ("delivery.timeout.ms", &[], "a sink tries until the broker is back"),
+];
+/// The source reads these itself.
+const OF_SOURCE: &[&str] = &["group.id", "auto.offset.reset"];
+
+type Settings = BTreeMap<String, String>;
+
+/// The `properties.*` of a table. A job may be planned without the values of its secrets, so they are translated again when it runs.
+#[derive(Debug)]
+pub struct Properties(Mutex<Options>);
+
+impl Properties {
+    pub fn read(options: &Options) -> Result<Self> {
+        options.required("properties.bootstrap.servers")?;
+        Login::translate(options, false)?;
+        Ok(Self(Mutex::new(options.clone())))
+    }
+
+    pub fn login(&self) -> Result<Arc<Login>> {
+        Login::translate(&lock(&self.0), true).map(Arc::new)
+    }
+}
+
+/// How clients reach the brokers. Not `Debug`: it holds passwords.
+#[derive(Default)]
+pub struct Login {
+    all: Settings,
+    consumers: Settings,
+    producers: Settings,
+    pub tokens: Option<Arc<Tokens>>,
+}
+
+/// The properties that are not translated yet.
+struct Given<'a> {
+    options: &'a Options,
+    rest: BTreeMap<&'a str, &'a str>,
+    knows_secrets: bool,
+}
+
+impl<'a> Given<'a> {
+    fn take(&mut self, name: &str) -> Option<&'a str> {
+        self.rest.remove(name)
+    }
+
+    fn is_known(&self, name: &str) -> bool {
+        self.knows_secrets || self.options.secret_name(&format!("{PREFIX}{name}")).is_none()
+    }
+
+    fn invalid(&self, name: &str, reason: impl std::fmt::Display) -> Diagnostic {
+        self.options.invalid(&format!("{PREFIX}{name}"), reason)
+    }
+}
+
+fn missing(name: &str, needed_by: &str) -> Diagnostic {
+    Diagnostic::new(Code::MissingOption, format!("option '{PREFIX}{name}' is missing: {needed_by} needs it"))
+}
+
+impl Login {
+    pub fn servers(&self) -> &str {
+        self.all.get("bootstrap.servers").map_or("", String::as_str)
+    }
+
+    /// For a consumer; the user's settings win over `defaults`.
+    pub fn consumer(&self, defaults: &[(&str, &str)]) -> ClientConfig {
+        self.config(defaults, &self.consumers)
+    }
+
+    /// The same for a producer.
+    pub fn producer(&self, defaults: &[(&str, &str)]) -> ClientConfig {
+        self.config(defaults, &self.producers)
+    }
+
+    /// A number that the user has set for producers.
+    pub fn of_producers(&self, name: &str) -> Option<u64> {
+        self.producers.get(name)?.parse().ok()
+    }
+
+    fn config(&self, defaults: &[(&str, &str)], own: &Settings) -> ClientConfig {
+        // Some clouds drop a connection after four silent minutes.
+        let common = [
+            ("client.id", "tiderace"),
+            ("socket.keepalive.enable", "true"),
+            ("topic.metadata.refresh.interval.ms", "180000"),
+            ("reconnect.backoff.max.ms", "1000"),
+        ];
+        let defaults = common.iter().chain(defaults).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let mut config = ClientConfig::new();
+        config.extend(defaults.chain(self.all.clone()).chain(own.clone()));
+        config
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.all.insert(name.to_owned(), value.to_owned());
+    }
+
+    fn translate(options: &Options, knows_secrets: bool) -> Result<Self> {
+        let rest = options.iter().filter_map(|(key, _)| Some((key.strip_prefix(PREFIX)?, options.text(key)?))).collect();
+        let (mut given, mut login) = (Given { options, rest, knows_secrets }, Self::default());
+        let protocol = options
+            .choice("properties.security.protocol", &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"])?
+            .unwrap_or("PLAINTEXT");
+        for (family, part) in [("ssl.", "SSL"), ("sasl.", "SASL")] {
+            if let Some(name) = given.rest.keys().find(|name| name.starts_with(family) && !protocol.contains(part)) {
+                return Err(given.invalid(name, format!("has no effect with 'properties.security.protocol' = '{protocol}'")));
+            }
+        }
+        login.tls(&mut given)?;
+        if protocol.contains("SASL") {
+            login.sasl(&mut given)?;
+        }
+        for (name, value) in std::mem::take(&mut given.rest) {
+            login.other(&given, name, value)?;
+        }
+        Ok(login)
+    }
+
+    fn other(&mut self, given: &Given<'_>, name: &str, value: &str) -> Result<()> {
+        if let Some((_, same, because)) = FIXED.iter().find(|(fixed, ..)| *fixed == name) {
+            return if same.contains(&value) {
+                Ok(())
+            } else {
+                Err(given.invalid(name, format!("can't be set: {because}")).hint("leave it out"))
+            };
+        }
+        let (settings, own) = match (name, RENAMED.iter().find(|(java, _)| *java == name)) {
+            (_, Some((_, own))) => (&mut self.all, *own),
+            ("fetch.max.wait.ms", _) => (&mut self.consumers, "fetch.wait.max.ms"),
+            ("max.request.size", _) => (&mut self.producers, "message.max.bytes"),
+            _ if OF_ALL.contains(&name) => (&mut self.all, name),
+            _ if OF_CONSUMERS.contains(&name) => (&mut self.consumers, name),
+            _ if OF_PRODUCERS.contains(&name) => (&mut self.producers, name),
+            _ if OF_SOURCE.contains(&name) => return Ok(()),
+            _ => {
+                let error = given
+                    .invalid(name, "would have no effect: the client has no such setting, or doesn't use it with the others");
+                return Err(error.hint("leave it out; the guide's page on Kafka lists the settings"));
+            }
+        };
+        match ClientConfig::new().set(own, value).create_native_config() {
+            Err(KafkaError::ClientConfig(_, because, ..)) if given.is_known(name) => {
+                Err(given.invalid(name, format!("is not valid: {because}")))
+            }
+            _ => {
+                settings.insert(own.to_owned(), value.to_owned());
+                Ok(())
+            }
+        }
+    }
+
+    fn tls(&mut self, given: &mut Given<'_>) -> Result<()> {
+        if let Some(algorithm) = given.take("ssl.endpoint.identification.algorithm") {
+            self.set("ssl.endpoint.identification.algorithm", if algorithm.is_empty() { "none" } else { algorithm });
+        }
+        match store(given, "ssl.truststore") {
+            None => {}
+            Some((path, Store::Pem)) => self.set("ssl.ca.location", path),
+            Some(_) => {
+                return Err(given
+                    .invalid("ssl.truststore.location", "must be a PEM file")
+                    .hint("keytool -list -rfc -keystore STORE > ca.pem"));
+            }
+        }
+        match store(given, "ssl.keystore") {
+            None => {}
+            Some((path, Store::Pem)) => {
+                self.set("ssl.certificate.location", path);
+                self.set("ssl.key.location", path);
+            }
+            Some((path, Store::Pkcs12)) => {
+                self.set("ssl.keystore.location", path);
+                self.set("ssl.keystore.password", given.take("ssl.keystore.password").unwrap_or_default());
+            }
+            Some((_, Store::Java)) => {
+                let error = given.invalid("ssl.keystore.location", "must be a PEM or PKCS12 file");
+                return Err(
+                    error.hint("keytool -importkeystore -srckeystore STORE -destkeystore client.p12 -deststoretype PKCS12")
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn sasl(&mut self, given: &mut Given<'_>) -> Result<()> {
+        const JAAS: &str = "sasl.jaas.config";
+        let mechanism = given.take("sasl.mechanism").ok_or_else(|| missing("sasl.mechanism", "SASL"))?.to_ascii_uppercase();
+        let is_known = given.is_known(JAAS);
+        let mut jaas = match given.take(JAAS).filter(|_| is_known) {
+            Some(text) => Jaas::parse(text)
+                .ok_or_else(|| given.invalid(JAAS, "must have the form: LoginModule required name=\"value\" …;"))?,
+            None => Jaas::default(),
+        };
+        let mut is_aws = mechanism == "AWS_MSK_IAM";
+        for name in ["sasl.login.callback.handler.class", "sasl.client.callback.handler.class"] {
+            match given.take(name).and_then(|class| class.rsplit('.').next()) {
+                None | Some("OAuthBearerLoginCallbackHandler") => {}
+                Some("IAMClientCallbackHandler" | "IAMOAuthBearerLoginCallbackHandler") => is_aws = true,
+                Some(_) => return Err(given.invalid(name, "names a Java class, which can't run here")),
+            }
+        }
+        match mechanism.as_str() {
+            "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => {
+                for (field, name) in [("username", "sasl.username"), ("password", "sasl.password")] {
+                    match jaas.take(field) {
+                        Some(value) => self.set(name, &value),
+                        None if is_known && !given.rest.contains_key(name) => {
+                            return Err(missing(name, &format!("without {field} in '{JAAS}', {mechanism}")));
+                        }
+                        None => {}
+                    }
+                }
+            }
+            "AWS_MSK_IAM" | "OAUTHBEARER" if is_aws => self.tokens = Some(Arc::new(Tokens::Aws(aws::Signer::read(given)?))),
+            "OAUTHBEARER" => self.tokens = Some(Arc::new(Tokens::read(given, &mut jaas, is_known)?)),
+            _ => {
+                return Err(
+                    given.invalid("sasl.mechanism", "must be PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AWS_MSK_IAM")
+                );
+            }
+        }
+        self.set("sasl.mechanism", if self.tokens.is_some() { "OAUTHBEARER" } else { &mechanism });
+        jaas.unused()
+            .map_or(Ok(()), |field| Err(given.invalid(JAAS, format!("has `{field}`, which is not supported with {mechanism}"))))
+    }
+}
+
+enum Store {
+    Pem,
+    Pkcs12,
+    Java,
+}
+
+/// The file of a key store or trust store. Without a type its name tells.
+fn store<'a>(given: &mut Given<'a>, name: &str) -> Option<(&'a str, Store)> {
+    let kind = given.take(&format!("{name}.type"));
+    let path = given.take(&format!("{name}.location"))?;
+    let kind = match kind.or(path.rsplit('.').next()).unwrap_or_default().to_ascii_lowercase().as_str() {
+        "pem" | "crt" => Store::Pem,
+        "pkcs12" | "p12" | "pfx" => Store::Pkcs12,
+        _ => Store::Java,
+    };
+    Some((path, kind))
+}

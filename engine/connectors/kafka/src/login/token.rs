@@ -1,0 +1,102 @@
+//! Tokens for OAUTHBEARER. librdkafka asks for the next one before the last expires.
+
+use std::io::Read;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rdkafka::client::OAuthToken;
+use serde_json::Value;
+
+use super::aws::Signer;
+use super::jaas::Jaas;
+use super::{Given, missing};
+use crate::error::Result;
+
+/// The longest file or answer with a token.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a token is used that doesn't say when it expires.
+const UNKNOWN_LIFETIME_S: i64 = 300;
+
+/// Where they come from.
+pub enum Tokens {
+    /// OAuth's client credentials grant.
+    Endpoint {
+        url: String,
+        id: String,
+        secret: String,
+        scope: Option<String>,
+    },
+    /// A file that somebody else renews.
+    File(String),
+    Aws(Signer),
+}
+
+impl Tokens {
+    pub(super) fn read(given: &mut Given<'_>, jaas: &mut Jaas, knows_jaas: bool) -> Result<Self> {
+        const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+        let url = given.take(URL).ok_or_else(|| missing(URL, "OAUTHBEARER"))?;
+        if let Some(path) = url.strip_prefix("file:") {
+            return Ok(Self::File(path.to_owned()));
+        }
+        let mut either = |name: &str, field| given.take(name).map(str::to_owned).or_else(|| jaas.take(field));
+        let scope = either("sasl.oauthbearer.scope", "scope");
+        let mut needed = |name: &str, field| {
+            either(name, field).or((!knows_jaas).then(String::new)).ok_or_else(|| missing(name, "the token endpoint"))
+        };
+        let id = needed("sasl.oauthbearer.client.credentials.client.id", "clientId")?;
+        let secret = needed("sasl.oauthbearer.client.credentials.client.secret", "clientSecret")?;
+        Ok(Self::Endpoint { url: url.to_owned(), id, secret, scope })
+    }
+
+    /// A new token, or why there is none.
+    pub fn fetch(&self) -> Result<OAuthToken, String> {
+        let now = chrono::Utc::now();
+        let (token, lifetime_s) = match self {
+            Self::File(path) => (read_file(path)?, None),
+            Self::Aws(signer) => (signer.token(now, &|name| std::env::var(name).ok())?, Some(Signer::LIFETIME_S)),
+            Self::Endpoint { url, id, secret, scope } => {
+                let mut form = vec![("grant_type", "client_credentials")];
+                form.extend(scope.as_deref().map(|scope| ("scope", scope)));
+                let answer: Value = serde_json::from_str(&post(url, &form, Some((id, secret)))?).unwrap_or_default();
+                let token = answer["access_token"].as_str().ok_or("the token endpoint's answer has no access_token")?;
+                (token.to_owned(), answer["expires_in"].as_i64())
+            }
+        };
+        let claims = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+        let claims: Value = claims.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+        let expires_s =
+            claims["exp"].as_i64().unwrap_or(now.timestamp().saturating_add(lifetime_s.unwrap_or(UNKNOWN_LIFETIME_S)));
+        let principal_name = claims["sub"].as_str().unwrap_or("tiderace").to_owned();
+        Ok(OAuthToken { token, principal_name, lifetime_ms: expires_s.saturating_mul(1000) })
+    }
+}
+
+pub(super) fn read_file(path: &str) -> Result<String, String> {
+    let mut text = String::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(ANSWER_BYTES_MAX as u64).read_to_string(&mut text));
+    read.map(|_| text.trim().to_owned()).map_err(|error| format!("the token file {path} can't be read: {error}"))
+}
+
+/// Posts a form. Redirects aren't followed, as it holds credentials.
+pub(super) fn post(url: &str, form: &[(&str, &str)], basic: Option<(&str, &str)>) -> Result<String, String> {
+    let failed = |error: reqwest::Error| format!("the request for a token failed: {}", error.without_url());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    runtime.block_on(async {
+        let client = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
+        let mut request = client.map_err(failed)?.post(url).form(form);
+        if let Some((id, secret)) = basic {
+            request = request.basic_auth(id, Some(secret));
+        }
+        let mut response = request.send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            if body.len() + chunk.len() > ANSWER_BYTES_MAX {
+                return Err(format!("the answer with a token is longer than {ANSWER_BYTES_MAX} bytes"));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(String::from_utf8_lossy(&body).into_owned())
+    })
+}

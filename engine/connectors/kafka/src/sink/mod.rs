@@ -1,0 +1,197 @@
+//! The sink: a [`Writer`] a core, and one [`Sender`] or one [`Committer`] a table.
+
+mod committer;
+mod letter;
+mod sender;
+mod writer;
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use arrow::datatypes::SchemaRef;
+
+use crate::client::at_start;
+use crate::connect::outbox::Outbox;
+use crate::connect::{
+    ChangelogMode, ConnectorStatus, CoreInit, JobRun, Ring, RunCheckpoints, Sink, SinkRef, SinkWriter, TableSpec,
+};
+use crate::error::{Code, Diagnostic, Result};
+use crate::layout::Layout;
+use crate::login::{Login, Properties};
+use crate::options::{self, GUARANTEES, Kind, ON_UNKNOWN_COMMIT};
+use crate::{internal, lock};
+use committer::{Address, Committer, OnUnknown};
+use sender::{Receipts, Sender};
+use writer::{Target, WritePlan, Writer};
+
+pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
+    let options = table.options;
+    options::check(options, kind, "scan.")?;
+    if options.text("topic-pattern").is_some() {
+        return Err(options.invalid("topic-pattern", "is for sources: a sink writes to one 'topic'"));
+    }
+    let Ok([topic]) = <[String; 1]>::try_from(options::topics(options)?) else {
+        return Err(options.invalid("topic", "must be one name for a sink").hint("write a table and an INSERT for each topic"));
+    };
+    let (properties, layout) = (Properties::read(options)?, Layout::read(table, kind)?);
+    let has_old_name = kind == Kind::Plain && options.text("sink.delivery-guarantee").is_none();
+    let guarantee = options.choice(if has_old_name { "sink.semantic" } else { "sink.delivery-guarantee" }, GUARANTEES)?;
+    let prefix = (guarantee == Some("exactly-once")).then(|| options.text("sink.transactional-id-prefix").unwrap_or("tiderace"));
+    Ok(Arc::new(KafkaSink {
+        table: table.name.to_owned(),
+        plan: Arc::new(WritePlan::new(table, &layout, kind, &topic)?),
+        takes: match kind {
+            Kind::Upsert => ChangelogMode::Upsert,
+            Kind::Plain if layout.value.format.spec.is_append_only => ChangelogMode::Append,
+            Kind::Plain => ChangelogMode::Retract,
+        },
+        prefix: prefix.map(str::to_owned),
+        on_unknown: match options.choice("sink.on-unknown-commit", ON_UNKNOWN_COMMIT)? {
+            Some("send-again") => OnUnknown::SendAgain,
+            Some("was-sent") => OnUnknown::WasSent,
+            _ => OnUnknown::Fail,
+        },
+        topic,
+        properties,
+        session: Mutex::default(),
+        delivery: Mutex::default(),
+    }))
+}
+
+/// What all parts of a sink share in one run.
+pub struct Session {
+    run: JobRun,
+    login: Arc<Login>,
+    /// Records that writers have taken and the broker has not.
+    unsent: AtomicU64,
+    waits_for: Mutex<Option<String>>,
+}
+
+impl Session {
+    fn check_abort(&self) -> Result<()> {
+        if self.run.is_aborted() {
+            Err(Diagnostic::new(Code::SinkUnavailable, "the job was aborted while the sink waited"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn note_wait(&self, what: Option<String>) {
+        *lock(&self.waits_for) = what;
+    }
+}
+
+#[derive(Clone)]
+enum Delivery {
+    AtLeastOnce(Arc<Sender>),
+    ExactlyOnce { outbox: Outbox, address: Address, committer: Arc<Mutex<Committer>> },
+}
+
+struct KafkaSink {
+    table: String,
+    topic: String,
+    properties: Properties,
+    plan: Arc<WritePlan>,
+    takes: ChangelogMode,
+    /// Of the transactional id; `None`: at least once.
+    prefix: Option<String>,
+    on_unknown: OnUnknown,
+    /// Of the last run.
+    session: Mutex<Option<Arc<Session>>>,
+    /// While a job runs.
+    delivery: Mutex<Option<Delivery>>,
+}
+
+impl fmt::Debug for KafkaSink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KafkaSink").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}
+
+impl KafkaSink {
+    fn running(&self) -> Result<(Arc<Session>, Delivery)> {
+        let session = lock(&self.session).clone();
+        session.zip(lock(&self.delivery).clone()).ok_or_else(|| internal("a Kafka sink is used outside of a job"))
+    }
+
+    fn with_committer(&self, work: impl FnOnce(&mut Committer) -> Result<()>) -> Result<()> {
+        match self.running()?.1 {
+            Delivery::AtLeastOnce(_) => Ok(()),
+            Delivery::ExactlyOnce { committer, .. } => work(&mut lock(&committer)),
+        }
+    }
+}
+
+impl Sink for KafkaSink {
+    fn accepts(&self, mode: ChangelogMode) -> bool {
+        mode == ChangelogMode::Append || mode == self.takes
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        let session = Arc::new(Session {
+            run: run.clone(),
+            login: self.properties.login()?,
+            unsent: 0.into(),
+            waits_for: Mutex::default(),
+        });
+        let delivery = match (&self.prefix, &run.checkpoints) {
+            (None, _) => Delivery::AtLeastOnce(Arc::new(at_start(|| Sender::connect(&session, &self.topic, None))?)),
+            (Some(prefix), Some(checkpoints)) => {
+                let address = Address { topic: self.topic.clone(), id: format!("{prefix}-{}-{}", checkpoints.job, self.table) };
+                let outbox = Outbox::open(&checkpoints.folder)?;
+                let committer = Committer::new(&session, address.clone(), outbox.clone(), self.on_unknown)?;
+                Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
+            }
+            (Some(_), None) => {
+                let error = Diagnostic::new(Code::InvalidOption, "'exactly-once' needs checkpoints, and the job keeps none");
+                return Err(error.hint("name a directory for them: SET 'checkpoint.directory' = '…'"));
+            }
+        };
+        *lock(&self.session) = Some(session);
+        *lock(&self.delivery) = Some(delivery);
+        Ok(())
+    }
+
+    fn end(&self) {
+        *lock(&self.delivery) = None;
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        let Some(session) = lock(&self.session).clone() else { return ConnectorStatus::default() };
+        let waits_for = lock(&session.waits_for).clone();
+        ConnectorStatus { behind: Some(session.unsent.load(Relaxed)), waits_for, counts: Vec::new() }
+    }
+
+    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
+        Ok(self.prefix.is_some())
+    }
+
+    fn commit_version(&self, version: u64, pieces: &[String]) -> Result<()> {
+        self.with_committer(|committer| committer.commit(version, pieces))
+    }
+
+    fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
+        let address = pieces.iter().find_map(|piece| Address::of_piece(piece));
+        let Some(address) = address.filter(|_| Outbox::records_in(&earlier.folder, pieces) > 0) else { return Ok(()) };
+        Committer::new(&self.running()?.0, address, Outbox::open(&earlier.folder)?, self.on_unknown)?
+            .commit(earlier.version, pieces)
+    }
+
+    fn remove_uncommitted(&self) -> Result<()> {
+        self.with_committer(Committer::open)
+    }
+
+    fn open(&self, init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
+        let (session, delivery) = self.running()?;
+        let target = match delivery {
+            Delivery::AtLeastOnce(sender) => Target::Broker { sender, receipts: Arc::new(Receipts::default()), counted: 0 },
+            Delivery::ExactlyOnce { outbox, address, .. } => Target::Outbox(outbox.writer(), address),
+        };
+        Ok(Box::new(Writer::new(&self.plan, session, target, init.core.0)?))
+    }
+}

@@ -1,0 +1,319 @@
+//! One core's writer: makes records of changes, for the broker or for the outbox.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType};
+use tiderace_base::ids::Epoch;
+
+use super::Session;
+use super::committer::{Address, step};
+use super::letter::Letter;
+use super::sender::{Receipts, Sender, request_bytes_max};
+use crate::client::RETRY;
+use crate::connect::outbox::OutboxWriter;
+use crate::connect::{Changes, Options, RowKind, SinkWriter, TableSpec};
+use crate::error::{Code, Diagnostic, Result};
+use crate::format::records::{Encoders, RecordEncoder, RecordTable, Records};
+use crate::layout::{Layout, Part, header_entry, wrong_metadata};
+use crate::options::{self, Kind};
+use crate::{frame, internal};
+
+/// What a batch of one record needs beside the record.
+const BATCH_OVERHEAD_BYTES: usize = 128;
+/// `sink.buffer-flush.*` holds back no more than this a core.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Clone, Copy)]
+enum Partitioner {
+    ByKey,
+    Fixed,
+    RoundRobin,
+}
+
+#[derive(Clone)]
+struct PartPlan {
+    /// Indexes in the table.
+    columns: Vec<usize>,
+    schema: SchemaRef,
+    encoders: Encoders,
+}
+
+pub struct WritePlan {
+    kind: Kind,
+    key: Option<PartPlan>,
+    value: PartPlan,
+    time: Option<usize>,
+    headers: Option<usize>,
+    partitioner: Partitioner,
+    /// How many keys are held back, and how long.
+    buffer: Option<(usize, Duration)>,
+}
+
+impl WritePlan {
+    pub fn new(table: &TableSpec<'_>, layout: &Layout, kind: Kind, topic: &str) -> Result<Self> {
+        let (mut time, mut headers) = (None, None);
+        for (at, key) in &table.metadata {
+            let field = &table.schema.fields()[*at];
+            match (key.as_str(), field.data_type()) {
+                ("timestamp", DataType::Timestamp(TimeUnit::Microsecond, _)) if time.is_none() => time = Some(*at),
+                ("headers" | "header-list", kind) if header_entry(kind).is_some() && headers.is_none() => headers = Some(*at),
+                ("timestamp", _) if time.is_none() => return Err(wrong_metadata(field, key)),
+                ("headers" | "header-list", _) if headers.is_none() => return Err(wrong_metadata(field, key)),
+                _ => {
+                    let message = format!("column `{}`: the metadata '{key}' can't be written, or not twice", field.name());
+                    return Err(Diagnostic::new(Code::UnsupportedSchema, message).hint("write VIRTUAL behind it"));
+                }
+            }
+        }
+        let part = |part: &Part, is_key| {
+            let schema = part.schema(&part.columns);
+            let encoders = table.options.below(part.options_prefix, |options| {
+                let (schema, declared) = (schema.clone(), schema.clone());
+                (part.format.encoders)(&RecordTable {
+                    schema,
+                    declared,
+                    metadata: Vec::new(),
+                    is_key,
+                    topic: Some(topic),
+                    options,
+                })
+            });
+            let columns = part.columns.iter().filter_map(|column| table.schema.index_of(column.name()).ok()).collect();
+            encoders.map(|encoders| PartPlan { columns, schema, encoders })
+        };
+        let key = layout.key.as_ref().map(|key| part(key, true)).transpose()?;
+        let (partitioner, buffer) = match kind {
+            Kind::Plain => (partitioner(table.options, key.is_some())?, None),
+            Kind::Upsert => (Partitioner::ByKey, buffer(table.options)?),
+        };
+        Ok(Self { kind, key, value: part(&layout.value, false)?, time, headers, partitioner, buffer })
+    }
+}
+
+fn partitioner(options: &Options, has_key: bool) -> Result<Partitioner> {
+    const KEY: &str = "sink.partitioner";
+    match options.choice(KEY, &["default", "fixed", "round-robin"]).map_err(|error| error.hint("a Java class can't run here"))? {
+        Some("fixed") => Ok(Partitioner::Fixed),
+        Some("round-robin") if has_key => Err(options.invalid(KEY, "can't be 'round-robin' for records with a key")),
+        Some("round-robin") => Ok(Partitioner::RoundRobin),
+        _ => Ok(Partitioner::ByKey),
+    }
+}
+
+fn buffer(options: &Options) -> Result<Option<(usize, Duration)>> {
+    let rows = options.integer("sink.buffer-flush.max-rows")?.unwrap_or(0) as usize;
+    let interval = options::duration(options, "sink.buffer-flush.interval")?.unwrap_or_default();
+    if (rows == 0) != interval.is_zero() {
+        return Err(
+            options.invalid("sink.buffer-flush.max-rows", "and 'sink.buffer-flush.interval' must both be above 0, or neither")
+        );
+    }
+    Ok((rows > 0).then_some((rows, interval)))
+}
+
+/// Encodes keys or values.
+struct PartWriter {
+    plan: PartPlan,
+    encoder: Box<dyn RecordEncoder>,
+    records: Records,
+}
+
+impl PartWriter {
+    fn new(plan: &PartPlan) -> Result<Self> {
+        Ok(Self { encoder: (plan.encoders)()?, plan: plan.clone(), records: Records::default() })
+    }
+
+    fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, session: &Session) -> Result<()> {
+        while let Some(what) = self.encoder.waits_for()? {
+            session.note_wait(Some(what));
+            session.check_abort()?;
+            std::thread::sleep(RETRY);
+            session.note_wait(None);
+        }
+        let columns: Vec<ArrayRef> = self.plan.columns.iter().map(|at| rows.column(*at).clone()).collect();
+        let fields = self
+            .plan
+            .schema
+            .fields()
+            .iter()
+            .zip(&columns)
+            .map(|(field, column)| field.as_ref().clone().with_data_type(column.data_type().clone()));
+        let (schema, options) =
+            (Schema::new(fields.collect::<Vec<_>>()), RecordBatchOptions::new().with_row_count(Some(rows.num_rows())));
+        let own = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options).map_err(internal)?;
+        self.records.clear();
+        self.encoder.encode(&own, kinds, &mut self.records)
+    }
+}
+
+/// The headers of each row, for [`frame::headers`].
+fn encode_headers(column: &ArrayRef, out: &mut Records) -> Result<()> {
+    let (offsets, entries) = match column.as_map_opt() {
+        Some(maps) => (maps.value_offsets(), maps.entries()),
+        None => (column.as_list::<i32>().value_offsets(), column.as_list::<i32>().values().as_struct()),
+    };
+    let bytes = |at| cast(entries.column(at), &DataType::Binary).map(|all| all.as_binary::<i32>().clone()).map_err(internal);
+    let (names, values) = (bytes(0)?, bytes(1)?);
+    out.clear();
+    for (row, ends) in offsets.windows(2).enumerate() {
+        for at in (ends[0] as usize..ends[1] as usize).filter(|at| column.is_valid(row) && entries.is_valid(*at)) {
+            frame::push(&mut out.bytes, names.is_valid(at).then(|| names.value(at)));
+            frame::push(&mut out.bytes, values.is_valid(at).then(|| values.value(at)));
+        }
+        out.end(row);
+    }
+    Ok(())
+}
+
+pub enum Target {
+    /// `counted`: the deliveries that were taken off the session's unsent records.
+    Broker {
+        sender: Arc<Sender>,
+        receipts: Arc<Receipts>,
+        counted: u64,
+    },
+    Outbox(OutboxWriter, Address),
+}
+
+impl Target {
+    fn put(&mut self, letter: &[u8]) -> Result<()> {
+        match self {
+            Self::Broker { sender, receipts, .. } => sender.send(letter, receipts),
+            Self::Outbox(outbox, _) => outbox.append(&[letter]),
+        }
+    }
+
+    fn count_deliveries(&mut self, session: &Session) -> Result<()> {
+        let Self::Broker { sender, receipts, counted } = self else { return Ok(()) };
+        let delivered = receipts.delivered.load(Relaxed);
+        session.unsent.fetch_sub(delivered - std::mem::replace(counted, delivered), Relaxed);
+        sender.check(receipts)
+    }
+}
+
+/// The last record of each key, for `sink.buffer-flush.*`.
+#[derive(Default)]
+struct Buffer {
+    letters: HashMap<Vec<u8>, Vec<u8>>,
+    bytes: usize,
+    since: Option<Instant>,
+}
+
+impl Buffer {
+    /// Whether the record replaces another.
+    fn put(&mut self, key: &[u8], letter: &[u8]) -> bool {
+        self.since.get_or_insert_with(Instant::now);
+        self.bytes += key.len() + letter.len();
+        let old = self.letters.insert(key.to_vec(), letter.to_vec());
+        self.bytes -= old.as_ref().map_or(0, |old| key.len() + old.len());
+        old.is_some()
+    }
+
+    fn flush(&mut self, target: &mut Target) -> Result<()> {
+        std::mem::take(self).letters.values().try_for_each(|letter| target.put(letter))
+    }
+}
+
+pub struct Writer {
+    plan: Arc<WritePlan>,
+    session: Arc<Session>,
+    target: Target,
+    keys: Option<PartWriter>,
+    values: PartWriter,
+    headers: Records,
+    buffer: Buffer,
+    slot: i32,
+    letter: Vec<u8>,
+}
+
+impl Writer {
+    pub fn new(plan: &Arc<WritePlan>, session: Arc<Session>, target: Target, core: u16) -> Result<Self> {
+        let (keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
+        let (headers, buffer, letter) = Default::default();
+        Ok(Self { plan: plan.clone(), session, target, keys, values, headers, buffer, slot: core.into(), letter })
+    }
+}
+
+impl SinkWriter for Writer {
+    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+        let (rows, kinds, is_upsert) = (&changes.rows, changes.kinds.as_deref(), self.plan.kind == Kind::Upsert);
+        self.keys.iter_mut().try_for_each(|keys| keys.encode(rows, None, &self.session))?;
+        self.values.encode(rows, kinds.filter(|_| !is_upsert), &self.session)?;
+        self.plan.headers.map_or(Ok(()), |at| encode_headers(rows.column(at), &mut self.headers))?;
+        let times = self.plan.time.map(|at| rows.column(at).as_primitive::<TimestampMicrosecondType>());
+        let (bytes_max, mut replaced) = (request_bytes_max(&self.session.login), 0);
+        self.session.unsent.fetch_add(self.values.records.iter().count() as u64, Relaxed);
+        for (row, value) in self.values.records.iter() {
+            let deletes = is_upsert && kinds.is_some_and(|kinds| kinds[row] == RowKind::Delete);
+            let letter = Letter {
+                slot: match self.plan.partitioner {
+                    Partitioner::ByKey => None,
+                    Partitioner::Fixed => Some(self.slot),
+                    Partitioner::RoundRobin => {
+                        self.slot = self.slot.checked_add(1).unwrap_or(0);
+                        Some(self.slot)
+                    }
+                },
+                time_ms: times.filter(|times| times.is_valid(row)).map(|times| times.value(row).div_euclid(1000)),
+                key: self.keys.as_ref().and_then(|keys| keys.records.get(row)),
+                value: value.filter(|_| !deletes),
+                headers: self.headers.get(row).unwrap_or_default(),
+            };
+            letter.write(&mut self.letter);
+            // Refused here, where no checkpoint counts on the record yet.
+            if self.letter.len() + BATCH_OVERHEAD_BYTES > bytes_max {
+                let message = format!(
+                    "a record needs {} bytes, and a request may have {bytes_max}",
+                    self.letter.len() + BATCH_OVERHEAD_BYTES
+                );
+                return Err(Diagnostic::new(Code::RecordTooLong, message)
+                    .hint("raise 'properties.max.request.size' and the topic's max.message.bytes"));
+            }
+            if letter.time_ms.is_some_and(|time| time < 0) {
+                return Err(Diagnostic::new(Code::FieldRange, "a record's timestamp is before 1970, which Kafka can't store"));
+            }
+            let Some((keys_max, _)) = self.plan.buffer else {
+                self.target.put(&self.letter)?;
+                continue;
+            };
+            replaced += u64::from(self.buffer.put(letter.key.unwrap_or_default(), &self.letter));
+            if self.buffer.letters.len() >= keys_max || self.buffer.bytes >= BUFFER_BYTES_MAX {
+                self.buffer.flush(&mut self.target)?;
+            }
+        }
+        self.session.unsent.fetch_sub(replaced, Relaxed);
+        Ok(())
+    }
+
+    fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
+        if self.plan.buffer.zip(self.buffer.since).is_some_and(|((_, interval), since)| since.elapsed() >= interval) {
+            self.buffer.flush(&mut self.target)?;
+        }
+        self.target.count_deliveries(&self.session)
+    }
+
+    fn prepare(&mut self) -> Result<Vec<String>> {
+        self.buffer.flush(&mut self.target)?;
+        let mut pieces = Vec::new();
+        match &mut self.target {
+            Target::Broker { sender, receipts, .. } => sender.flush(receipts)?,
+            Target::Outbox(outbox, address) => {
+                pieces = outbox.prepare()?;
+                if !pieces.is_empty() {
+                    pieces.push(address.piece());
+                    step("prepared");
+                }
+            }
+        }
+        self.target.count_deliveries(&self.session).map(|()| pieces)
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        self.prepare().map(drop)
+    }
+}

@@ -1,0 +1,414 @@
+//! Lists partitions for all cores, deals them out, and checks that no unread record is gone. Has a thread of its own.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use rdkafka::Offset;
+use rdkafka::consumer::{CommitMode, Consumer};
+use rdkafka::error::KafkaError;
+
+use super::place::{self, DELETED, LAYOUT, Place};
+use super::scan::{Bound, Scan, Topics};
+use crate::client::{Client, Offsets, REQUEST, TOPIC_PATIENCE, at_start, list, unknown_topic};
+use crate::connect::{ConnectorStatus, JobRun};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ffi::{self, Topic};
+use crate::login::Login;
+use crate::options::Kind;
+use crate::{internal, lock};
+
+/// How often topic ids and the ends of partitions are looked up.
+const LOOK: Duration = Duration::from_secs(2);
+/// The most partitions of one source.
+const PARTITIONS_MAX: usize = 100_000;
+/// A core's queue takes this share of the core's memory, between these bounds.
+const QUEUE_SHARE: usize = 8;
+const QUEUE_BYTES: (usize, usize) = (2 << 20, 32 << 20);
+/// What librdkafka keeps of a record beside its bytes.
+const RECORD_OVERHEAD_BYTES: usize = 512;
+
+/// A partition as it was dealt out. After a loss another one takes its place.
+pub struct Split {
+    /// Where its reader begins.
+    pub start: Place,
+    /// It had no record then, so nobody waits for it.
+    pub was_empty: bool,
+    /// The reader's next offset.
+    pub offset: AtomicI64,
+    /// The broker doesn't have that offset.
+    pub is_out_of_range: AtomicBool,
+    /// The partition's end at the last look.
+    high: AtomicI64,
+}
+
+impl Split {
+    fn new(start: Place, low: i64, high: i64) -> Arc<Self> {
+        Arc::new(Self {
+            was_empty: low >= high,
+            offset: start.offset.into(),
+            is_out_of_range: false.into(),
+            high: high.into(),
+            start,
+        })
+    }
+
+    fn is_finished(&self) -> bool {
+        self.start.ends_at(self.offset.load(Relaxed))
+    }
+}
+
+/// What the dealer has decided.
+#[derive(Clone, Default)]
+pub struct Deal {
+    /// `None` when the run has ended.
+    pub client: Option<Arc<Client>>,
+    /// A partition keeps its index, which is its split id.
+    pub splits: Vec<Arc<Split>>,
+    pub failure: Option<Diagnostic>,
+}
+
+/// What the dealer and the readers share.
+#[derive(Default)]
+pub struct Board {
+    pub cores: usize,
+    pub deal: Mutex<Deal>,
+    /// Grows when `deal` has changed.
+    pub deals: AtomicU64,
+    /// Why the brokers can't be asked.
+    pub outage: Mutex<Option<String>>,
+    /// What the reader of each core waits for.
+    pub waits: Mutex<Vec<Option<String>>>,
+    pub tombstones: AtomicU64,
+    gone: AtomicU64,
+    is_closed: AtomicBool,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Board {
+    fn change(&self, change: impl FnOnce(&mut Deal)) {
+        change(&mut lock(&self.deal));
+        self.deals.fetch_add(1, Relaxed);
+    }
+
+    /// Writes the group's offsets, without waiting: they are for people and lag monitors.
+    pub fn publish(&self, places: &[Place]) {
+        let client = lock(&self.deal).client.clone();
+        let Some(client) = client.filter(|_| !places.is_empty() && lock(&self.outage).is_none()) else { return };
+        let offsets = list(places.iter().map(|place| (place.topic.as_str(), place.partition, Offset::Offset(place.offset))));
+        if let Err(error) = offsets.and_then(|offsets| client.consumer.commit(&offsets, CommitMode::Async)) {
+            tracing::warn!(%error, "the group's offsets can't be written; the checkpoint has them");
+        }
+    }
+
+    pub fn status(&self) -> ConnectorStatus {
+        let unread =
+            |split: &Arc<Split>| (split.start.end.unwrap_or(split.high.load(Relaxed)) - split.offset.load(Relaxed)).max(0) as u64;
+        let behind = lock(&self.deal).splits.iter().map(unread).sum();
+        let outage = lock(&self.outage).clone();
+        ConnectorStatus {
+            behind: Some(behind),
+            waits_for: outage.or_else(|| lock(&self.waits).iter().flatten().next().cloned()),
+            counts: vec![("tombstone", self.tombstones.load(Relaxed)), ("gone", self.gone.load(Relaxed))],
+        }
+    }
+
+    pub fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+        let thread = lock(&self.thread).take();
+        if let Some(thread) = thread {
+            thread.thread().unpark();
+            drop(thread.join());
+        }
+    }
+}
+
+pub struct Dealer {
+    scan: Arc<Scan>,
+    login: Arc<Login>,
+    run: JobRun,
+    client: Arc<Client>,
+    board: Arc<Board>,
+    splits: Vec<Arc<Split>>,
+    /// Since when the broker hasn't listed a split, by its index.
+    unlisted: HashMap<usize, Instant>,
+}
+
+/// When the dealer looks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Look {
+    FirstStart,
+    Restore,
+    Discovery,
+    Check,
+}
+
+/// What the brokers have.
+struct Listing {
+    topics: HashMap<String, Topic>,
+    partitions: Vec<(String, i32)>,
+    lows: Offsets,
+    highs: Offsets,
+}
+
+fn group(scan: &Scan, run: &JobRun) -> String {
+    scan.group.clone().unwrap_or_else(|| format!("tiderace-{}-{}", run.name, scan.table))
+}
+
+fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
+    // The limits count for each core's queue, however many partitions lead into it: half for bytes, half for the records' overhead.
+    let half = (run.memory_bytes / run.cores.max(1) / QUEUE_SHARE).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
+    let config = login.consumer(&[
+        ("queued.max.messages.kbytes", &(half >> 10).to_string()),
+        ("queued.min.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),
+        ("fetch.max.bytes", "2097152"),
+        ("fetch.queue.backoff.ms", "5"),
+        ("fetch.wait.max.ms", "100"),
+        ("enable.partition.eof", "true"),
+        ("auto.offset.reset", "error"),
+        ("isolation.level", "read_committed"),
+    ]);
+    Client::new(login, config, &group(scan, run))
+}
+
+impl Dealer {
+    /// Deals out the partitions that there are, and starts the thread.
+    pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun) -> Result<Arc<Board>> {
+        let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
+        let places = restored.map_or(Ok(Vec::new()), |checkpoints| place::all(&checkpoints.positions))?;
+        let cores = run.cores.max(1);
+        let board = Arc::new(Board { cores, waits: Mutex::new(vec![None; cores]), ..Board::default() });
+        let mut dealer = Self {
+            client: connect(scan, &login, run)?,
+            scan: scan.clone(),
+            login,
+            run: run.clone(),
+            board: board.clone(),
+            splits: places.into_iter().map(|place| Split::new(place, 0, 0)).collect(),
+            unlisted: HashMap::new(),
+        };
+        at_start(|| dealer.look(if restored.is_some() { Look::Restore } else { Look::FirstStart }))?;
+        let thread = std::thread::Builder::new().name("kafka-dealer".to_owned()).spawn(move || dealer.watch());
+        *lock(&board.thread) = Some(thread.map_err(internal)?);
+        Ok(board)
+    }
+
+    fn watch(mut self) {
+        let mut discovered = Instant::now();
+        loop {
+            std::thread::park_timeout(self.scan.discovery.map_or(LOOK, |interval| interval.min(LOOK)));
+            if self.board.is_closed.load(Relaxed) || self.run.is_aborted() {
+                return self.board.change(|deal| deal.client = None);
+            }
+            let discovers = self.scan.discovery.is_some_and(|interval| discovered.elapsed() >= interval);
+            match self.look(if discovers { Look::Discovery } else { Look::Check }) {
+                Ok(()) => {
+                    *lock(&self.board.outage) = None;
+                    discovered = if discovers { Instant::now() } else { discovered };
+                }
+                Err(Diagnostic { code: Code::SourceUnavailable | Code::BrokerRefuses, message, .. }) => {
+                    *lock(&self.board.outage) = Some(message)
+                }
+                Err(failure) => self.board.change(|deal| deal.failure = Some(failure)),
+            }
+        }
+    }
+
+    fn failed(&self, error: &KafkaError, what: &str) -> Diagnostic {
+        self.client.context().explain(error, what, Code::SourceUnavailable)
+    }
+
+    fn look(&mut self, look: Look) -> Result<()> {
+        let deals_new = look == Look::FirstStart || look != Look::Check && self.scan.end.is_none();
+        let listing = self.list(deals_new)?;
+        if let (Look::FirstStart, Topics::Named(names)) = (look, &self.scan.topics)
+            && let Some(name) = names.iter().find(|name| !listing.topics.contains_key(*name))
+        {
+            return Err(unknown_topic(name, &self.login));
+        }
+        let (before, mut has_jumped) = (self.splits.len(), false);
+        for at in 0..before {
+            has_jumped |= self.check(at, &listing, look)?;
+        }
+        if has_jumped {
+            // The old client has stopped fetching those partitions, or has fetched from the wrong topic.
+            self.client = connect(&self.scan, &self.login, &self.run)?;
+        }
+        if deals_new {
+            let new = self.new_splits(&listing, look)?;
+            self.splits.extend(new);
+        }
+        if look != Look::Check || has_jumped {
+            self.board.change(|deal| (deal.client, deal.splits) = (Some(self.client.clone()), self.splits.clone()));
+        }
+        Ok(())
+    }
+
+    fn list(&self, wants_new: bool) -> Result<Listing> {
+        let mut names: BTreeSet<String> = self.splits.iter().map(|split| split.start.topic.clone()).collect();
+        match &self.scan.topics {
+            Topics::Named(named) => names.extend(named.iter().cloned()),
+            Topics::Pattern(pattern) if wants_new => {
+                let all =
+                    self.client.consumer.fetch_metadata(None, REQUEST).map_err(|e| self.failed(&e, "the list of topics"))?;
+                let matching =
+                    all.topics().iter().filter(|topic| pattern.is_match(topic.name()) && !topic.name().starts_with("__"));
+                names.extend(matching.map(|topic| topic.name().to_owned()));
+            }
+            Topics::Pattern(_) => {}
+        }
+        let names = Vec::from_iter(names);
+        let failed = |error| {
+            self.failed(
+                &error,
+                &self.scan.topics.only().map_or_else(|| "the table's topics".to_owned(), |name| format!("topic '{name}'")),
+            )
+        };
+        let topics = ffi::describe(&self.client, &names, REQUEST).map_err(failed)?;
+        if topics.iter().map(|topic| topic.partitions as usize).sum::<usize>() > PARTITIONS_MAX {
+            return Err(Diagnostic::new(Code::InvalidOption, format!("the topics have more than {PARTITIONS_MAX} partitions")));
+        }
+        let partitions: Vec<_> =
+            topics.iter().flat_map(|topic| (0..topic.partitions).map(|at| (topic.name.clone(), at))).collect();
+        Ok(Listing {
+            lows: self.client.offsets(&partitions, Offset::Beginning).map_err(failed)?,
+            highs: self.client.offsets(&partitions, Offset::End).map_err(failed)?,
+            topics: topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect(),
+            partitions,
+        })
+    }
+
+    /// Whether the split has to go on at another offset.
+    fn check(&mut self, at: usize, listing: &Listing, look: Look) -> Result<bool> {
+        let split = self.splits[at].clone();
+        if split.is_finished() {
+            return Ok(false);
+        }
+        let is_out_of_range = split.is_out_of_range.load(std::sync::atomic::Ordering::Acquire);
+        let (place, key) = (Place { offset: split.offset.load(Relaxed), ..split.start.clone() }, split.start.key());
+        let (Some(topic), Some(&low), Some(&high)) =
+            (listing.topics.get(&place.topic), listing.lows.get(&key), listing.highs.get(&key))
+        else {
+            let is_noted = place.topic_id == DELETED;
+            if is_noted || self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < TOPIC_PATIENCE {
+                return Ok(false);
+            }
+            self.lose(&place, "the partition is not there any more", split.high.load(Relaxed) - place.offset)?;
+            self.splits[at] =
+                Split::new(Place { topic_id: DELETED.to_owned(), end: place.end.map(|_| 0), offset: 0, ..place }, 0, 0);
+            return Ok(true);
+        };
+        self.unlisted.remove(&at);
+        let is_anew =
+            place.topic_id == DELETED || !place.topic_id.is_empty() && !topic.id.is_empty() && place.topic_id != topic.id;
+        // While the job runs, records below the first offset may have been fetched in time.
+        let offset = if is_anew {
+            self.lose(&place, "the topic was created anew, or this is another cluster", split.high.load(Relaxed) - place.offset)?;
+            low
+        } else if is_out_of_range || look == Look::Restore && place.offset < low {
+            self.within(&place, low, high)?
+        } else {
+            split.high.store(high, Relaxed);
+            if look == Look::Restore {
+                self.splits[at] = Split::new(place, low, high);
+            }
+            return Ok(false);
+        };
+        let end = place.end.map(|end| end.min(high));
+        self.splits[at] = Split::new(Place { topic_id: topic.id.clone(), offset, end, ..place }, low, high);
+        Ok(true)
+    }
+
+    /// Where to go on from an offset that the broker doesn't have.
+    fn within(&self, place: &Place, low: i64, high: i64) -> Result<i64> {
+        let gone = low - place.offset;
+        let what = if gone > 0 {
+            format!("it begins at {low}: {gone} records are gone")
+        } else {
+            format!("its log was cut, or never got there: it ends at {high}")
+        };
+        self.lose(place, &what, gone).map(|()| place.offset.min(high).max(low))
+    }
+
+    fn lose(&self, place: &Place, what: &str, records: i64) -> Result<()> {
+        let message = format!("partition {} is to be read from offset {}, but {what}", place.name(), place.offset);
+        if !self.scan.goes_on_after_loss {
+            let hint = "check the brokers' address and the topic's retention; if the records can't be brought back, 'scan.on-data-loss' = 'continue' counts them and goes on";
+            return Err(Diagnostic::new(Code::RecordsGone, message).hint(hint));
+        }
+        tracing::warn!(table = self.scan.table, code = %Code::RecordsGone, "{message}");
+        self.board.gone.fetch_add(records.max(0) as u64, Relaxed);
+        Ok(())
+    }
+
+    fn new_splits(&self, listing: &Listing, look: Look) -> Result<Vec<Arc<Split>>> {
+        let known: HashSet<_> = self.splits.iter().map(|split| split.start.key()).collect();
+        let start = if look == Look::FirstStart { &self.scan.start } else { &Bound::Earliest };
+        let starts = self.offsets(start, listing)?;
+        let ends = self.scan.end.as_ref().map(|end| self.offsets(end, listing)).transpose()?;
+        let mut splits = Vec::new();
+        for key in listing.partitions.iter().filter(|key| !known.contains(*key)) {
+            let ((topic, partition), low, high) = (key.clone(), listing.lows[key], listing.highs[key]);
+            // A group's offset that has expired is no loss if the table says what to do without one.
+            let is_void = |offset: i64| *start == Bound::Group && self.scan.reset.is_some() && offset < low;
+            let offset = match (starts.get(key).filter(|offset| !is_void(**offset)), self.scan.reset) {
+                (Some(offset), _) => *offset,
+                (None, Some("latest")) => high,
+                (None, Some("none")) => {
+                    let message = format!(
+                        "partition {topic}/{partition} has no offset to start at, and 'properties.auto.offset.reset' is 'none'"
+                    );
+                    return Err(Diagnostic::new(Code::InvalidOption, message));
+                }
+                (None, _) => low,
+            };
+            let end = ends.as_ref().map(|ends| ends.get(key).copied().unwrap_or(low));
+            let mut place = Place { layout: LAYOUT, topic_id: listing.topics[&topic].id.clone(), topic, partition, offset, end };
+            if offset < low {
+                place.offset = self.within(&place, low, high)?;
+            }
+            splits.push(Split::new(place, low, high));
+        }
+        match (look, self.scan.kind, splits.len()) {
+            (Look::FirstStart, ..) | (.., 0) => {}
+            (_, Kind::Plain, partitions) => tracing::info!(table = self.scan.table, partitions, "new partitions are read"),
+            (_, Kind::Upsert, partitions) => {
+                tracing::warn!(
+                    table = self.scan.table,
+                    partitions,
+                    "new partitions are read: a key that has moved has no order between its old and its new records"
+                );
+            }
+        }
+        Ok(splits)
+    }
+
+    /// The offsets that a start or an end means now.
+    fn offsets(&self, bound: &Bound, listing: &Listing) -> Result<Offsets> {
+        let ask = |which, what: &str| self.client.offsets(&listing.partitions, which).map_err(|error| self.failed(&error, what));
+        let of_group = || ask(Offset::Stored, &format!("group '{}'", group(&self.scan, &self.run)));
+        Ok(match bound {
+            Bound::Earliest => listing.lows.clone(),
+            Bound::Latest => listing.highs.clone(),
+            Bound::Group => of_group()?,
+            Bound::Time(ms) => listing.highs.clone().into_iter().chain(ask(Offset::Offset(*ms), "offsets by time")?).collect(),
+            Bound::Offsets(given) => {
+                let topic = self.scan.topics.only().unwrap_or_default();
+                if let Some(partition) = given.keys().find(|partition| **partition as usize >= listing.partitions.len()) {
+                    return Err(Diagnostic::new(
+                        Code::InvalidOption,
+                        format!("the specific offsets name partition {partition}, which '{topic}' has not"),
+                    ));
+                }
+                // As in Flink, the others go by the group.
+                let others = if given.len() < listing.partitions.len() { of_group()? } else { Offsets::new() };
+                others
+                    .into_iter()
+                    .chain(given.iter().map(|(partition, offset)| ((topic.to_owned(), *partition), *offset)))
+                    .collect()
+            }
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! The source: one client and one [`Dealer`] a table, a [`Reader`] a core.
+
+mod dealer;
+mod fetched;
+mod metadata;
+mod place;
+mod reader;
+mod rows;
+mod scan;
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use arrow::datatypes::SchemaRef;
+
+use crate::connect::{ConnectorStatus, CoreInit, JobRun, Position, Ring, Source, SourceReader, SourceRef, TableSpec};
+use crate::error::Result;
+use crate::layout::Layout;
+use crate::login::Properties;
+use crate::options::{self, Kind};
+use crate::{internal, lock};
+use dealer::{Board, Dealer};
+use reader::Reader;
+use rows::RowPlan;
+use scan::Scan;
+
+pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
+    options::check(table.options, kind, "sink.")?;
+    let (scan, properties, layout) = (Scan::read(table, kind)?, Properties::read(table.options)?, Layout::read(table, kind)?);
+    Ok(Arc::new(KafkaSource {
+        rows: Arc::new(RowPlan::new(table, &layout, kind, scan.topics.only())?),
+        is_append_only: kind == Kind::Plain && layout.value.format.spec.is_append_only,
+        scan: Arc::new(scan),
+        properties,
+        board: Mutex::default(),
+    }))
+}
+
+struct KafkaSource {
+    scan: Arc<Scan>,
+    properties: Properties,
+    rows: Arc<RowPlan>,
+    is_append_only: bool,
+    /// Of the last run.
+    board: Mutex<Option<Arc<Board>>>,
+}
+
+impl fmt::Debug for KafkaSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KafkaSource").field("scan", &self.scan).finish_non_exhaustive()
+    }
+}
+
+impl KafkaSource {
+    fn board(&self) -> Result<Arc<Board>> {
+        lock(&self.board).clone().ok_or_else(|| internal("a Kafka source is used outside of a job"))
+    }
+}
+
+impl Source for KafkaSource {
+    fn schema(&self) -> SchemaRef {
+        self.rows.schema.clone()
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.scan.end.is_some()
+    }
+
+    fn is_append_only(&self) -> bool {
+        self.is_append_only
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        let board = Dealer::start(&self.scan, self.properties.login()?, run)?;
+        *lock(&self.board) = Some(board);
+        Ok(())
+    }
+
+    fn end(&self) {
+        if let Ok(board) = self.board() {
+            board.close();
+        }
+    }
+
+    fn follows_checkpoints(&self) -> bool {
+        true
+    }
+
+    fn checkpointed(&self, positions: &[Position]) -> Result<()> {
+        self.board()?.publish(&place::all(positions)?);
+        Ok(())
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        self.board().map(|board| board.status()).unwrap_or_default()
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(Reader::new(self.board()?, &self.rows, usize::from(init.core.0), self.is_bounded())?))
+    }
+
+    fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {
+        // The dealer has had the positions of all cores.
+        self.open(init)
+    }
+}

@@ -1,0 +1,263 @@
+//! Makes rows of records: joins what the formats make of key and value with the metadata.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array};
+use arrow::compute::take;
+use arrow::datatypes::{FieldRef, SchemaRef};
+use arrow::error::ArrowError;
+use tiderace_base::batch::Weights;
+use tiderace_base::ids::SplitId;
+
+use super::fetched::{Fetched, Record, Wanted};
+use super::metadata::Metadata;
+use super::place::Place;
+use crate::connect::{Rejected, SourceBatch, SourceEvent, TableSpec};
+use crate::error::{Code, Diagnostic, Result};
+use crate::format::Decoded;
+use crate::format::records::{Decoders, RecordDecoder, RecordTable};
+use crate::internal;
+use crate::layout::{Layout, Part};
+use crate::options::Kind;
+
+/// Where a column comes from.
+enum Column {
+    Key(usize),
+    Value(usize),
+    /// Metadata of the value's format, behind its columns.
+    OfFormat(usize),
+    Metadata(Metadata),
+}
+
+pub struct RowPlan {
+    pub schema: SchemaRef,
+    pub wanted: Wanted,
+    kind: Kind,
+    columns: Vec<Column>,
+    /// `None`: no column is read from the key.
+    keys: Option<Decoders>,
+    values: Decoders,
+    value_columns: usize,
+    needs_key: bool,
+}
+
+impl RowPlan {
+    pub fn new(table: &TableSpec<'_>, layout: &Layout, kind: Kind, topic: Option<&str>) -> Result<Self> {
+        let (mut of_key, mut of_value, mut of_format) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut columns, mut wanted) = (Vec::new(), Wanted::default());
+        for (at, field) in table.schema.fields().iter().enumerate() {
+            let metadata = table.metadata.iter().find(|(column, _)| *column == at).map(|(_, key)| key.as_str());
+            // Of a column that stands in both, Flink reads the value's; but a delete has only the key.
+            let in_value = layout.value.column(field.name()).filter(|_| kind == Kind::Plain || !table.primary_key.contains(&at));
+            columns.push(if let Some(key) = metadata.and_then(|key| key.strip_prefix("value.")) {
+                if !layout.value.format.metadata.contains(&key) {
+                    let message = format!(
+                        "column `{}`: the format '{}' has no metadata '{key}'",
+                        field.name(),
+                        layout.value.format.spec.name
+                    );
+                    return Err(Diagnostic::new(Code::UnsupportedSchema, message));
+                }
+                of_format.push((field.clone(), key.to_owned()));
+                Column::OfFormat(of_format.len() - 1)
+            } else if let Some(key) = metadata {
+                Column::Metadata(Metadata::new(key, field, &mut wanted)?)
+            } else if let Some(declared) = in_value {
+                of_value.push(Arc::new(field.as_ref().clone().with_nullable(declared.is_nullable())));
+                Column::Value(of_value.len() - 1)
+            } else {
+                of_key.push(field.clone());
+                Column::Key(of_key.len() - 1)
+            });
+        }
+        let decoders = |part: &Part, built: &[FieldRef], metadata, is_key| {
+            let (schema, declared) = (part.schema(built), part.schema(&part.columns));
+            table.options.below(part.options_prefix, |options| {
+                (part.format.decoders)(&RecordTable { schema, declared, metadata, is_key, topic, options })
+            })
+        };
+        let keys = layout.key.as_ref().map(|key| decoders(key, &of_key, Vec::new(), true)).transpose()?;
+        Ok(Self {
+            schema: table.schema.clone(),
+            keys: keys.filter(|_| !of_key.is_empty()),
+            values: decoders(&layout.value, &of_value, of_format, false)?,
+            value_columns: of_value.len(),
+            needs_key: of_key.iter().any(|field| !field.is_nullable()),
+            wanted,
+            kind,
+            columns,
+        })
+    }
+}
+
+/// The records of one partition.
+pub struct Run<'a> {
+    pub split: SplitId,
+    pub place: &'a Place,
+    pub records: &'a Fetched,
+}
+
+#[derive(Default)]
+pub struct Made {
+    /// How many records of each run are done with.
+    pub taken: Vec<usize>,
+    pub tombstones: u64,
+    pub waits_for: Option<String>,
+}
+
+/// Of each row: its record, its row among the keys and among the values, and its weight.
+#[derive(Default)]
+struct Joined {
+    records: Vec<i64>,
+    keys: Vec<Option<u32>>,
+    values: Vec<Option<u32>>,
+    weights: Vec<i64>,
+}
+
+pub struct RowMaker {
+    plan: Arc<RowPlan>,
+    keys: Option<Box<dyn RecordDecoder>>,
+    values: Box<dyn RecordDecoder>,
+}
+
+impl RowMaker {
+    pub fn new(plan: &Arc<RowPlan>) -> Result<Self> {
+        Ok(Self { keys: plan.keys.as_ref().map(|make| make()).transpose()?, values: (plan.values)()?, plan: plan.clone() })
+    }
+
+    /// Appends a batch for each run. All are slices of one, so that many small partitions cost no more than a large one.
+    pub fn make(&mut self, runs: &[Run<'_>], out: &mut Vec<SourceEvent>) -> Result<Made> {
+        let (mut made, mut records, mut ends) = (Made::default(), Vec::new(), Vec::new());
+        for run in runs {
+            let mut taken = 0;
+            for record in run.records.iter() {
+                if record.value.is_none() && self.plan.kind == Kind::Plain {
+                    made.tombstones += 1;
+                } else if let Some(what) = self.push(records.len() as u64, &record)? {
+                    made.waits_for = Some(what);
+                    break;
+                } else {
+                    records.push((run.place, record));
+                }
+                taken += 1;
+            }
+            made.taken.push(taken);
+            ends.push(records.len());
+        }
+        if records.is_empty() {
+            return Ok(made);
+        }
+        let Decoded { rows, weights, lines, rejected } = self.finish(&records)?;
+        let (mut rejected, mut first) = (rejected.into_iter().peekable(), 0);
+        for (run, end) in runs.iter().zip(ends) {
+            let count = lines.partition_point(|record| *record < end as i64) - first;
+            let placed = |bad: Rejected| Rejected {
+                origin: format!("{}{}", Rejected::PARTITION, run.place.name()),
+                position: bad.position.map(|record| records[record as usize].1.head.offset as u64),
+                ..bad
+            };
+            let rejected: Vec<_> =
+                std::iter::from_fn(|| rejected.next_if(|bad| bad.position < Some(end as u64))).map(placed).collect();
+            if count > 0 || !rejected.is_empty() {
+                out.push(SourceEvent::Rows(SourceBatch {
+                    split: run.split,
+                    rows: rows.slice(first, count),
+                    weights: weights.slice(first, count),
+                    rejected,
+                }));
+            }
+            first += count;
+        }
+        Ok(made)
+    }
+
+    /// Gives a record to the formats, unless one waits for something.
+    fn push(&mut self, ordinal: u64, record: &Record<'_>) -> Result<Option<String>> {
+        let mut parts = [self.keys.as_mut().zip(record.key), Some(&mut self.values).zip(record.value)];
+        for (decoder, bytes) in parts.iter_mut().flatten() {
+            if let Some(what) = decoder.waits_for(bytes)? {
+                return Ok(Some(what));
+            }
+        }
+        parts.into_iter().flatten().for_each(|(decoder, bytes)| decoder.push(ordinal, bytes));
+        Ok(None)
+    }
+
+    /// The rows of all records, in the table's schema.
+    fn finish(&mut self, records: &[(&Place, Record<'_>)]) -> Result<Decoded> {
+        let mut all = self.values.finish()?;
+        let (mut of_key, mut of_value) = (Vec::new(), all.rows.columns().to_vec());
+        if let Some(keys) = &mut self.keys {
+            let keys = keys.finish()?;
+            let joined = join(records, &keys, &mut all, self.plan.needs_key);
+            of_key = picked(&keys.rows, joined.keys).map_err(internal)?;
+            of_value = picked(&all.rows, joined.values).map_err(internal)?;
+            (all.lines, all.weights) = (joined.records, Weights::from_vec(joined.weights));
+        }
+        let columns = self.plan.columns.iter().zip(self.plan.schema.fields()).map(|(column, field)| match column {
+            Column::Key(at) => Ok(of_key[*at].clone()),
+            Column::Value(at) => Ok(of_value[*at].clone()),
+            Column::OfFormat(at) => Ok(of_value[self.plan.value_columns + at].clone()),
+            Column::Metadata(metadata) => metadata.column(field, all.lines.iter().map(|record| records[*record as usize])),
+        });
+        let (columns, options) =
+            (columns.collect::<Result<Vec<_>, _>>(), RecordBatchOptions::new().with_row_count(Some(all.lines.len())));
+        all.rows = columns
+            .and_then(|columns| RecordBatch::try_new_with_options(self.plan.schema.clone(), columns, &options))
+            .map_err(internal)?;
+        Ok(all)
+    }
+}
+
+/// Pairs keys and values by their records. A record is bad if either is; it is in `values.rejected` once then.
+fn join(records: &[(&Place, Record<'_>)], keys: &Decoded, values: &mut Decoded, needs_key: bool) -> Joined {
+    let mut rejected: BTreeMap<_, _> = values.rejected.drain(..).map(|bad| (bad.position, bad)).collect();
+    let mut bad_keys = keys.rejected.iter().peekable();
+    let (mut joined, mut key, mut value) = (Joined::default(), 0..0, 0..0);
+    for (ordinal, (_, record)) in records.iter().enumerate() {
+        let next =
+            |lines: &[i64], from: usize| from..from + lines[from..].iter().take_while(|line| **line == ordinal as i64).count();
+        (key, value) = (next(&keys.lines, key.end), next(&values.lines, value.end));
+        let position = Some(ordinal as u64);
+        let flaw = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
+            (Some(bad), _) => Some((bad.code, format!("the key: {}", bad.message))),
+            (None, 0) if needs_key => Some((Code::MissingField, "the record has no key".to_owned())),
+            (None, 0 | 1) => None,
+            (None, _) => Some((Code::BadRecord, "the key has several rows".to_owned())),
+        };
+        if let Some((code, message)) = flaw {
+            rejected.insert(position, Rejected { code, message, origin: String::new(), position, raw: excerpt(record) });
+            continue;
+        }
+        let rows = value.clone().map(|row| (Some(row as u32), values.weights.get(row)));
+        for (row, weight) in rows.chain(record.value.is_none().then_some((None, -1))) {
+            joined.records.push(ordinal as i64);
+            joined.keys.push(key.clone().next().map(|row| row as u32));
+            joined.values.push(row);
+            joined.weights.push(weight);
+        }
+    }
+    values.rejected.extend(rejected.into_values());
+    joined
+}
+
+/// Key and value with a tab between them.
+fn excerpt(record: &Record<'_>) -> String {
+    let parts = [record.key, record.value]
+        .map(|part| part.map_or(&b"null"[..], |bytes| &bytes[..bytes.len().min(Rejected::RAW_BYTES_MAX)]));
+    let mut text = parts.map(String::from_utf8_lossy).join("\t");
+    text.truncate(text.floor_char_boundary(Rejected::RAW_BYTES_MAX));
+    text
+}
+
+fn picked(rows: &RecordBatch, indexes: Vec<Option<u32>>) -> Result<Vec<ArrayRef>, ArrowError> {
+    if indexes.iter().copied().eq((0..rows.num_rows() as u32).map(Some)) {
+        return Ok(rows.columns().to_vec());
+    }
+    let indexes = UInt32Array::from(indexes);
+    let pick = |column: &ArrayRef| {
+        if rows.num_rows() == 0 { Ok(new_null_array(column.data_type(), indexes.len())) } else { take(column, &indexes, None) }
+    };
+    rows.columns().iter().map(pick).collect()
+}

@@ -1,0 +1,117 @@
+//! What a source reads: which topics, from where, up to where.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use regex::Regex;
+
+use crate::connect::{Options, TableSpec};
+use crate::error::Result;
+use crate::options::{self, END_MODES, Kind, ON_DATA_LOSS, START_MODES};
+
+#[derive(Debug)]
+pub enum Topics {
+    Named(Vec<String>),
+    Pattern(Regex),
+}
+
+impl Topics {
+    pub fn only(&self) -> Option<&str> {
+        match self {
+            Self::Named(names) if names.len() == 1 => Some(&names[0]),
+            _ => None,
+        }
+    }
+}
+
+/// A start or an end, before it is an offset.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Bound {
+    Earliest,
+    Latest,
+    Group,
+    /// Milliseconds since 1970.
+    Time(i64),
+    /// By partition.
+    Offsets(BTreeMap<i32, i64>),
+}
+
+#[derive(Debug)]
+pub struct Scan {
+    pub table: String,
+    pub topics: Topics,
+    pub group: Option<String>,
+    pub start: Bound,
+    /// `auto.offset.reset`: only about the first start.
+    pub reset: Option<&'static str>,
+    pub end: Option<Bound>,
+    /// `None`: only at a start.
+    pub discovery: Option<Duration>,
+    pub goes_on_after_loss: bool,
+    pub kind: Kind,
+}
+
+impl Scan {
+    pub fn read(table: &TableSpec<'_>, kind: Kind) -> Result<Self> {
+        let options = table.options;
+        let topics =
+            match options.parsed("topic-pattern", "a regular expression", |text| Regex::new(&format!("^(?:{text})$")).ok())? {
+                Some(_) if options.text("topic").is_some() => {
+                    return Err(options.invalid("topic-pattern", "can't stand beside 'topic'"));
+                }
+                Some(pattern) => Topics::Pattern(pattern),
+                None => Topics::Named(options::topics(options)?),
+            };
+        let start = match kind {
+            Kind::Upsert => Bound::Earliest,
+            Kind::Plain => bound(options, "scan.startup", START_MODES, &topics)?.unwrap_or(Bound::Group),
+        };
+        let discovery =
+            options::duration(options, "scan.topic-partition-discovery.interval")?.unwrap_or(Duration::from_secs(300));
+        let end = bound(options, "scan.bounded", END_MODES, &topics)?;
+        Ok(Self {
+            table: table.name.to_owned(),
+            group: options.text("properties.group.id").map(str::to_owned),
+            reset: options.choice("properties.auto.offset.reset", &["earliest", "latest", "none"])?,
+            discovery: (end.is_none() && !discovery.is_zero()).then_some(discovery),
+            goes_on_after_loss: options.choice("scan.on-data-loss", ON_DATA_LOSS)? == Some("continue"),
+            topics,
+            start,
+            end,
+            kind,
+        })
+    }
+}
+
+fn bound(options: &Options, family: &str, modes: &[&str], topics: &Topics) -> Result<Option<Bound>> {
+    let needed = |name: &str| {
+        let key = format!("{family}.{name}");
+        options.required(&key).map(|_| key.clone())
+    };
+    Ok(match options.choice(&format!("{family}.mode"), modes)? {
+        Some("earliest-offset") => Some(Bound::Earliest),
+        Some("latest-offset") => Some(Bound::Latest),
+        Some("group-offsets") => Some(Bound::Group),
+        Some("timestamp") => {
+            options.integer(&needed("timestamp-millis")?)?.map(|ms| Bound::Time(i64::try_from(ms).unwrap_or(i64::MAX)))
+        }
+        Some("specific-offsets") => {
+            let key = needed("specific-offsets")?;
+            if topics.only().is_none() {
+                return Err(options.invalid(&key, "needs exactly one 'topic'"));
+            }
+            options.parsed(&key, "like 'partition:0,offset:42;partition:1,offset:300'", offsets)?.map(Bound::Offsets)
+        }
+        _ => None,
+    })
+}
+
+fn offsets(text: &str) -> Option<BTreeMap<i32, i64>> {
+    let one = |pair: &str| {
+        let (partition, offset) = pair.split_once(',')?;
+        let partition: i32 = partition.trim().strip_prefix("partition:")?.parse().ok()?;
+        let offset: i64 = offset.trim().strip_prefix("offset:")?.parse().ok()?;
+        (partition >= 0 && offset >= 0).then_some((partition, offset))
+    };
+    text.trim_end_matches(';').split(';').map(one).collect()
+}

@@ -1,0 +1,95 @@
+//! A job in a process of its own, to be killed: the test program runs itself.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+
+use tiderace_engine::Pipeline;
+use tiderace_engine::plan::{Edition, PlanOptions, definition_with, plan_with};
+use tiderace_engine::runtime::{CheckpointOptions, JobOptions};
+
+use super::until;
+use crate::connect::Connectors;
+
+fn given(name: &str) -> Option<String> {
+    std::env::var(format!("TIDERACE_CHILD_{name}")).ok()
+}
+
+/// Starts a job as a worker in a cluster does, with a folder for each revision.
+pub fn revision(sql: &str, directory: &Path, cores: usize) -> Pipeline {
+    let (connectors, options) = (crate::register(Connectors::default()), PlanOptions { cores, ..PlanOptions::default() });
+    let plan = plan_with(&connectors, Edition::default(), sql, &options).unwrap();
+    let definition = definition_with(&connectors, Edition::default(), sql, &options.variables, &options.config);
+    let checkpoints = CheckpointOptions { directory: directory.to_owned(), interval_ms: 50, definition, reopens_finished: false };
+    let options = JobOptions { cores, pin: false, interval_ms: 25, spin_us: 0, ..JobOptions::default() };
+    Pipeline::run(
+        plan,
+        JobOptions { checkpoints: Some(checkpoints.for_revision(cores, options.max_parallelism).unwrap()), ..options },
+    )
+}
+
+pub fn is_step(name: &str) -> bool {
+    static STEP: LazyLock<Option<String>> = LazyLock::new(|| given("STEP"));
+    STEP.as_deref() == Some(name)
+}
+
+/// The thread stands still at the step that the parent has named.
+pub fn step(name: &str) {
+    if is_step(name) {
+        // The folder is gone if another thread was first.
+        drop(std::fs::write(given("SIGNAL").unwrap(), name));
+        // Until the parent is gone.
+        drop(std::io::stdin().read_line(&mut String::new()));
+        std::process::exit(1);
+    }
+}
+
+#[test]
+#[ignore = "other tests run it"]
+fn child() {
+    let Some(sql) = given("SQL") else { return };
+    let pipeline = revision(&sql, Path::new(&given("DIRECTORY").unwrap()), given("CORES").unwrap().parse().unwrap());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            eprintln!("the child has ended: {:?}", pipeline.wait().err());
+            std::process::exit(1)
+        });
+        step("started");
+        until(|| pipeline.job().completed_checkpoints().unwrap().0 > 0);
+        step("shown");
+    });
+}
+
+/// Gets SIGKILL when it is dropped.
+pub struct Process(Child);
+
+impl Process {
+    /// Runs a job until it has come to `step`.
+    pub fn at(step: &str, sql: &str, directory: &Path, cores: usize) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let signal = folder.path().join("signal");
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command
+            .args(["--exact", "tests::process::child", "--ignored", "--nocapture"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null());
+        command.env("TIDERACE_CHILD_STEP", step).env("TIDERACE_CHILD_SQL", sql).env("TIDERACE_CHILD_CORES", cores.to_string());
+        let mut process =
+            Self(command.env("TIDERACE_CHILD_DIRECTORY", directory).env("TIDERACE_CHILD_SIGNAL", &signal).spawn().unwrap());
+        until(|| {
+            assert!(process.is_alive(), "it ended before '{step}'");
+            signal.exists()
+        });
+        process
+    }
+
+    pub fn is_alive(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_none()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}

@@ -1,0 +1,232 @@
+//! The source, on topics as people have them.
+
+use std::collections::BTreeMap;
+
+use rdkafka::Offset;
+use rdkafka::admin::{AdminOptions, NewPartitions};
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+
+use super::broker::{ASK, SHARED, done};
+use super::*;
+use crate::client::list;
+use crate::error::Code;
+
+const TOTALS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c, sum(n) AS s FROM t;";
+const TIMED: &str = "t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)";
+const WINDOWS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;";
+
+#[test]
+fn starts_and_ends_are_as_said() {
+    let (broker, producer) = (&*SHARED, SHARED.producer());
+    broker.topic("modes", 3);
+    for n in 0..10 {
+        producer
+            .send(
+                BaseRecord::<(), _>::to("modes")
+                    .partition(n % 2)
+                    .timestamp(1000 + i64::from(n))
+                    .payload(&format!("{{\"n\":\n{n}}}")),
+            )
+            .unwrap();
+    }
+    producer.flush(PATIENCE).unwrap();
+    let read =
+        |options: &[&str], cores| select(&broker.table("t (n BIGINT)", "modes", options), "SELECT n FROM t", cores).concat();
+    let time = |of, ms| format!("'scan.{of}.mode' = 'timestamp', 'scan.{of}.timestamp-millis' = '{ms}'");
+    let offsets = |of, at| {
+        format!(
+            "'scan.{of}.mode' = 'specific-offsets', 'scan.{of}.specific-offsets' = 'partition:0,offset:{at};partition:1,offset:4'"
+        )
+    };
+    assert_eq!(read(&[BOUNDED], 7), "0123456789");
+    assert_eq!(read(&[BOUNDED, "'scan.startup.mode' = 'latest-offset'"], 1), "");
+    assert_eq!(read(&[&time("startup", 1003), &time("bounded", 1009)], 2), "345678");
+    assert_eq!(read(&[&offsets("startup", 1), &offsets("bounded", 3)], 1), "24");
+    let missing = broker.table("t (n BIGINT)", "missing", &[]) + TOTALS;
+    assert_eq!(run(job(&missing)).unwrap_err().code, Code::UnknownTopic);
+}
+
+#[test]
+fn aborted_records_are_not_read_and_the_group_is_told_the_true_end() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    broker.topic("tails", 1);
+    let producer: BaseProducer = broker.config().set("transactional.id", "tails").create().unwrap();
+    producer.init_transactions(PATIENCE).unwrap();
+    for n in 1..=4 {
+        producer.begin_transaction().unwrap();
+        producer.send(BaseRecord::<(), _>::to("tails").payload(&format!("{{\"n\":{n}}}"))).unwrap();
+        producer.flush(PATIENCE).unwrap();
+        if n % 2 == 1 { producer.commit_transaction(PATIENCE).unwrap() } else { producer.abort_transaction(PATIENCE).unwrap() }
+    }
+    broker.read("tails", 1);
+    let table = |more: &[&str]| broker.table("t (n BIGINT)", "tails", &[&["'properties.group.id' = 'tails'"], more].concat());
+    assert_eq!(select(&table(&[BOUNDED]), "SELECT n FROM t", 1), ["1", "3"]);
+    let pipeline = kept(&(table(&[]) + TOTALS), directory.path()).start().unwrap();
+    let monitor: BaseConsumer = broker.config().set("group.id", "tails").create().unwrap();
+    let committed = || monitor.committed_offsets(list([("tails", 0, Offset::Invalid)]).unwrap(), ASK);
+    until(|| committed().is_ok_and(|found| found.elements()[0].offset() == Offset::Offset(8)));
+    pipeline.stop().unwrap();
+    broker.send_numbers("tails", 1, 5..6);
+    assert_eq!(select(&table(&[BOUNDED]), "SELECT n FROM t", 1), ["5"], "from the group's offsets");
+}
+
+#[test]
+fn latest_is_looked_up_once_and_new_partitions_and_topics_are_read_from_their_start() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    broker.topic("grows-a", 2);
+    broker.send_numbers("grows-a", 1, 1000..1001);
+    let options = ["'scan.startup.mode' = 'latest-offset'", "'scan.topic-partition-discovery.interval' = '200 ms'"];
+    let sql = broker.table("t (n BIGINT)", "grows-.", &options).replace("'topic'", "'topic-pattern'") + TOTALS;
+    kept(&sql, directory.path()).cores(2).start().unwrap().stop().unwrap();
+    broker.send_numbers("grows-a", 2, 0..4);
+    let pipeline = kept(&sql, directory.path()).cores(2).start().unwrap();
+    done(broker.admin.create_partitions([&NewPartitions::new("grows-a", 4)], &AdminOptions::new())).unwrap();
+    broker.await_empty("grows-a", 2..4);
+    broker.topic("grows-b", 1);
+    broker.send_numbers("grows-a", 4, 4..8);
+    broker.send_numbers("grows-b", 1, 8..10);
+    until(|| view(&pipeline) == ["10 45"]);
+}
+
+#[test]
+fn records_that_are_gone_stop_the_job_or_are_counted() {
+    let (broker, directory, options) = (&*SHARED, tempfile::tempdir().unwrap(), AdminOptions::new());
+    broker.topic("gone", 1);
+    let table = |more: &[&str]| broker.table("t (n BIGINT)", "gone", more) + TOTALS;
+    let (strict, lenient) = (table(&[]), table(&["'scan.on-data-loss' = 'continue'"]));
+    let fails =
+        |error: Diagnostic, with: &str| assert!(error.code == Code::RecordsGone && error.message.contains(with), "{error}");
+    let beyond = table(&["'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:99'"]);
+    fails(run(job(&beyond)).unwrap_err(), "it ends at 0");
+    kept(&strict, directory.path()).start().unwrap().stop().unwrap();
+    broker.send_numbers("gone", 1, 0..10);
+    done(broker.admin.delete_records(&list([("gone", 0, Offset::Offset(7))]).unwrap(), &options)).unwrap();
+    fails(run(kept(&strict, directory.path())).unwrap_err(), "7 records are gone");
+    let goes_on = kept(&lenient, directory.path()).start().unwrap();
+    until(|| view(&goes_on) == ["3 24"]);
+    assert!(status(&goes_on, "t").counts.contains(&("gone", 7)));
+    let stops = job(&strict).name("other").start().unwrap();
+    done(broker.admin.delete_topics(&["gone"], &options)).unwrap();
+    broker.topic("gone", 1);
+    broker.send_numbers("gone", 1, 100..102);
+    fails(ended(&stops).unwrap_err(), "gone/0");
+    until(|| view(&goes_on) == ["5 225"]);
+    goes_on.stop().unwrap();
+    done(broker.admin.delete_topics(&["gone"], &options)).unwrap();
+    broker.topic("gone", 1);
+    broker.send_numbers("gone", 1, 0..50);
+    fails(run(kept(&strict, directory.path())).unwrap_err(), "created anew");
+}
+
+#[test]
+fn a_bad_record_costs_only_itself_and_is_named() {
+    let broker = &*SHARED;
+    broker.topic("poison", 1);
+    broker.topic("poison-dead", 1);
+    broker.send(
+        "poison",
+        [
+            (0, "1", r#"{"n":1}"#),
+            (0, "2", "{"),
+            (0, "x", r#"{"n":3}"#),
+            (0, "4", "NULL"),
+            (0, "5", ""),
+            (0, "NULL", r#"{"n":6}"#),
+        ],
+    );
+    let formats = "'key.format' = 'csv', 'key.fields' = 'k', 'value.format' = 'json', 'value.fields-include' = 'EXCEPT_KEY'";
+    let table = broker.table("t (k INT, n BIGINT, o BIGINT METADATA FROM 'offset')", "poison", &[BOUNDED, formats]);
+    let error = run(job(&format!("{table} {TOTALS}"))).unwrap_err();
+    assert!(error.code == Code::BadRecord && error.message.contains("partition poison/0, offset 1"), "{error}");
+    let dead = broker.table("d (`position` BIGINT, code STRING)", "poison-dead", &["'format' = 'csv'"]);
+    assert_eq!(
+        select(&format!("SET 'on_error' = 'dead_letter(d)'; {table} {dead}"), "SELECT * FROM t", 1),
+        ["1 1 0", "NULL 6 5"]
+    );
+    assert_eq!(broker.values("poison-dead", 1), ["1,TR-3100", "2,TR-3105", "4,TR-3100"]);
+}
+
+#[test]
+fn debezium_is_read_with_schemas_tombstones_and_metadata() {
+    let broker = &*SHARED;
+    broker.topic("debezium", 1);
+    let change = |op: &str, before: &str, after: &str| {
+        format!(
+            r#"{{"schema":{{"type":"struct","fields":[]}},"payload":{{"before":{before},"after":{after},"op":"{op}","source":{{"table":"people","lsn":7}}}}}}"#
+        )
+    };
+    let (a, b, c) = (r#"{"id":1,"s":"a"}"#, r#"{"id":2,"s":"b"}"#, r#"{"id":1,"s":"c"}"#);
+    let values = [change("r", "null", a), change("c", "null", b), change("d", b, "null"), "NULL".to_owned(), change("u", a, c)];
+    broker.send("debezium", values.map(|value| (0, "key", value)));
+    let head = "t (id INT, s STRING, tab STRING METADATA FROM 'value.source.table', p MAP<STRING, STRING> METADATA FROM 'value.source.properties')";
+    let table =
+        broker.table(head, "debezium", &["'value.format' = 'debezium-json', 'value.debezium-json.schema-include' = 'true'"]);
+    let pipeline =
+        job(&format!("{table} CREATE MATERIALIZED VIEW v AS SELECT id, s, tab, p['lsn'] AS lsn FROM t;")).start().unwrap();
+    until(|| view(&pipeline) == ["1 c people 7"]);
+    assert!(status(&pipeline, "t").counts.contains(&("tombstone", 1)));
+}
+
+#[test]
+fn upserts_of_a_compacted_topic_give_the_last_row_of_each_key() {
+    let (broker, directory, cores) = (&*SHARED, tempfile::tempdir().unwrap(), 1 + random(4) as usize);
+    broker.topic_with("upserts", 3, &[("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")]);
+    let table =
+        |more: &[&str]| broker.table("t (n BIGINT NOT NULL, k INT, m AS n + 1, PRIMARY KEY (k) NOT ENFORCED)", "upserts", more);
+    let (query, mut last) = ("SELECT m FROM t WHERE n % 4 <> 0", BTreeMap::new());
+    let expected =
+        |last: &BTreeMap<u64, Option<u64>>| sorted(last.values().flatten().filter(|n| **n % 4 != 0).map(|n| (n + 1).to_string()));
+    for round in 0..3 {
+        let changes: Vec<_> = (0..200).map(|_| (random(100), Some(random(12)).filter(|n| *n < 9))).collect();
+        let value = |n: Option<u64>| n.map_or("NULL".to_owned(), |n| format!("{{\"n\":{n}}}"));
+        broker.send("upserts", changes.iter().map(|(k, n)| (*k as i32 % 3, format!("{{\"k\":{k}}}"), value(*n))));
+        last.extend(changes);
+        let pipeline = kept(&format!("{} CREATE MATERIALIZED VIEW v AS {query};", table(&[])), directory.path())
+            .cores(cores)
+            .start()
+            .unwrap();
+        until(|| status(&pipeline, "t").behind == Some(0));
+        if round == 1 {
+            pipeline.abort();
+        } else {
+            pipeline.stop().unwrap();
+            assert_eq!(view(&pipeline), expected(&last));
+        }
+    }
+    until(|| broker.read("upserts", 3).len() < 600);
+    assert_eq!(select(&table(&[BOUNDED]), query, 2), expected(&last));
+}
+
+#[test]
+fn a_silent_partition_holds_the_watermark_and_is_named_and_an_empty_one_does_not() {
+    let broker = &*SHARED;
+    broker.topic("silent", 3);
+    broker.send_numbers("silent", 1, 0..35);
+    broker.send("silent", [(1, "NULL", r#"{"n":15}"#)]);
+    let sql = broker.table(TIMED, "silent", &[]) + WINDOWS;
+    let pipeline = job(&sql).cores(4).start().unwrap();
+    until(|| pipeline.job().silent_sources().iter().any(|silent| silent.split.as_deref() == Some("silent/1")));
+    assert_eq!(view(&pipeline), ["10"]);
+    drop(pipeline);
+    let pipeline = job(&format!("SET 'table.exec.source.idle-timeout' = '1 s'; {sql}")).start().unwrap();
+    until(|| {
+        broker.send_numbers("silent", 1, 35..36);
+        view(&pipeline) == ["10", "10", "11"]
+    });
+}
+
+#[test]
+fn a_partition_that_is_paused_for_being_ahead_loses_nothing() {
+    let broker = &*SHARED;
+    broker.topic("ahead", 2);
+    broker.send_numbers("ahead", 1, 0..1);
+    broker.send("ahead", (0..3000).map(|n| (1, "k".repeat(10_000), format!("{{\"n\":{}}}", 1000 + n))));
+    let sql = broker.table(TIMED, "ahead", &["'scan.watermark.alignment.max-drift' = '1 min'"]) + TOTALS;
+    let pipeline = job(&sql).start().unwrap();
+    until(|| pipeline.progress().node("t").unwrap().bytes_read > 8_300_000);
+    pipeline.flush().unwrap();
+    assert!(status(&pipeline, "t").behind > Some(500));
+    broker.send_numbers("ahead", 1, 5000..5001);
+    until(|| view(&pipeline) == [format!("3002 {}", (1000..4000).sum::<i64>() + 5000)]);
+}

@@ -1,0 +1,45 @@
+//! Planning, without a broker.
+
+use std::collections::BTreeMap;
+
+use tiderace_engine::plan::{Edition, PlanOptions, definition_with, plan_with};
+
+use crate::connect::{Connectors, Secrets};
+
+#[test]
+fn tables_as_flink_documents_them_are_planned_or_refused_with_the_reason() {
+    let cases = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/statements.txt")).unwrap();
+    let options = PlanOptions { secrets: Secrets::named(["unknown".to_owned()]), ..PlanOptions::default() };
+    let mut wrong = Vec::new();
+    for case in cases.lines().filter(|line| !line.starts_with('#')) {
+        let [expected, side, columns, with] = case.split('|').map(str::trim).collect::<Vec<_>>()[..] else { panic!("{case}") };
+        let with = with.replace("KAFKA", "'connector' = 'kafka', 'topic' = 't'").replace("JSON", "'format' = 'json'");
+        let with = with.replace("UPSERT", "'connector' = 'upsert-kafka', 'topic' = 't', 'key.format' = 'json'");
+        let with = with.replace("LOGIN", "'properties.security.protocol' = 'SASL_SSL', 'properties.sasl.mechanism' =");
+        let statement = if side == "read" { "SELECT * FROM t" } else { "INSERT INTO t (id, s) VALUES (1, 'a')" };
+        let sql = format!(
+            "CREATE TABLE t (id BIGINT, s STRING {columns}) WITH ('properties.bootstrap.servers' = 'kafka.invalid:9092', {with}); {statement};"
+        );
+        let planned = plan_with(&crate::register(Connectors::default()), Edition::default(), &sql, &options);
+        let told = planned.map_or_else(|errors| errors.to_string(), |_| "fine".to_owned());
+        let (code, reason) = expected.split_once(' ').unwrap_or((expected, ""));
+        if !told.starts_with(code) || !told.contains(reason) || told.lines().count() > 1 {
+            wrong.push(format!("{case}\n    {told}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn addresses_and_passwords_are_no_part_of_a_job() {
+    let of = |options: &str, x: &str| {
+        let (sql, variables) =
+            (format!("CREATE TABLE t (n INT) WITH (connector = 'kafka', {options})"), [("x".to_owned(), x.to_owned())]);
+        definition_with(&crate::register(Connectors::default()), Edition::default(), &sql, &variables.into(), &BTreeMap::new())
+    };
+    let moved = "'properties.bootstrap.servers' = '${x}', 'topic' = 'a'";
+    assert_eq!(of(moved, "here"), of(&format!("{moved}, 'properties.sasl.password' = SECRET 'p'"), "there"));
+    assert_ne!(of(moved, "here"), of(&format!("{moved}, 'properties.isolation.level' = 'read_uncommitted'"), "here"));
+    let renamed = moved.replace("'a'", "'${x}'");
+    assert_ne!(of(&renamed, "here"), of(&renamed, "there"));
+}
