@@ -3,14 +3,31 @@
 use serde_json::{Value, json};
 use tiderace_engine::connect::lookup::LOOKUP_OPTIONS;
 use tiderace_engine::connect::table_options::{TABLE_OPTIONS, WATERMARK_OPTIONS, all_options};
-use tiderace_engine::connect::{ConnectorSpec, OptionSpec, OptionType, connector, connectors};
-use tiderace_engine::format::{self, FormatSpec, formats};
+use tiderace_engine::connect::{ConnectorSpec, OptionSpec, OptionType};
+use tiderace_engine::format::{self, FormatSpec};
 use tiderace_engine::functions;
 use tiderace_engine::operators::aggregate::AggregateFunction;
 use tiderace_engine::plan::SETTINGS;
 
 use crate::command::ListFormat;
 use crate::text_table::TextTable;
+
+fn connectors() -> Vec<ConnectorSpec> {
+    crate::connectors::all().specs().copied().collect()
+}
+
+/// The formats of files and of records, by name.
+fn formats() -> Vec<FormatSpec> {
+    let mut all = format::formats().to_vec();
+    all.extend(crate::connectors::all().formats().map(|of| of.spec).filter(|spec| format::format(spec.name).is_none()));
+    all.sort_by_key(|spec| spec.name);
+    all
+}
+
+/// The options that a format shares with others: only those of files do.
+fn common_options(spec: &FormatSpec) -> &'static [OptionSpec] {
+    if format::format(spec.name).is_some() { format::COMMON_OPTIONS } else { &[] }
+}
 
 /// All connectors, or all about the one called `name`; `Err` names those there are.
 pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String, String> {
@@ -21,14 +38,14 @@ pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String,
             ListFormat::Markdown => connectors().iter().map(spec_markdown).collect::<Vec<_>>().join("\n"),
         });
     };
-    if let Some(spec) = format::format(name) {
+    if let Some(spec) = formats().iter().find(|spec| spec.name.eq_ignore_ascii_case(name)) {
         return Ok(match format {
             ListFormat::Text => format_text(spec),
             ListFormat::Json => pretty(&format_json(spec)),
             ListFormat::Markdown => format_markdown(spec),
         });
     }
-    let spec = connector(name).ok_or_else(|| {
+    let spec = crate::connectors::all().specs().find(|spec| spec.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
         let names: Vec<_> = connectors().iter().map(|spec| spec.name).collect();
         let formats: Vec<_> = formats().iter().map(|spec| spec.name).collect();
         format!("the connectors are: {}; the formats are: {}", names.join(", "), formats.join(", "))
@@ -46,11 +63,11 @@ fn pretty(value: &Value) -> String {
 
 fn all_text() -> String {
     let mut table = TextTable::new(["connector", "can be", "what it is"]);
-    for spec in connectors() {
+    for spec in &connectors() {
         table.row([spec.name, roles(spec), spec.doc]);
     }
     let mut of_formats = TextTable::new(["format", "rows are", "what it is"]);
-    for spec in formats() {
+    for spec in &formats() {
         of_formats.row([spec.name, growth(spec), spec.doc]);
     }
     format!("{}\n{}\nAll about one: tiderace connectors NAME\n", table.plain(), of_formats.plain())
@@ -70,17 +87,17 @@ fn growth(spec: &FormatSpec) -> &'static str {
 }
 
 fn format_text(spec: &FormatSpec) -> String {
-    let options = options_text(spec.options) + &options_text(format::COMMON_OPTIONS);
+    let options = options_text(spec.options) + &options_text(common_options(spec));
     format!("format {} (rows are {})\n{}\n\n{options}", spec.name, growth(spec), spec.doc)
 }
 
 fn format_json(spec: &FormatSpec) -> Value {
-    let options: Vec<_> = spec.options.iter().chain(format::COMMON_OPTIONS).map(option_json).collect();
+    let options: Vec<_> = spec.options.iter().chain(common_options(spec)).map(option_json).collect();
     json!({"format": spec.name, "doc": spec.doc, "append_only": spec.is_append_only, "options": options})
 }
 
 fn format_markdown(spec: &FormatSpec) -> String {
-    let options: Vec<_> = spec.options.iter().chain(format::COMMON_OPTIONS).copied().collect();
+    let options: Vec<_> = spec.options.iter().chain(common_options(spec)).copied().collect();
     let doc = spec.doc.trim_end_matches('.');
     format!("## Format `{}`\n\n{doc}; rows are {}.\n{}", spec.name, growth(spec), options_markdown(&options))
 }
@@ -94,7 +111,8 @@ pub fn everything_markdown() -> String {
         options_markdown(WATERMARK_OPTIONS),
         options_markdown(LOOKUP_OPTIONS)
     );
-    let sections = connectors().iter().map(spec_markdown).chain(formats().iter().map(format_markdown));
+    let (connectors, formats) = (connectors(), formats());
+    let sections = connectors.iter().map(spec_markdown).chain(formats.iter().map(format_markdown));
     std::iter::once(every).chain(sections).collect::<Vec<_>>().join("\n")
 }
 
@@ -303,7 +321,7 @@ mod tests {
         let page = everything_markdown();
         let json: Value = serde_json::from_str(&connectors_text(None, ListFormat::Json).unwrap()).unwrap();
         assert_eq!(json.as_array().unwrap().len(), connectors().len());
-        for spec in connectors() {
+        for spec in &connectors() {
             assert!(text.contains(spec.name) && markdown.contains(&format!("## `{}`", spec.name)), "{}", spec.name);
             let one = connectors_text(Some(spec.name), ListFormat::Text).unwrap();
             for option in all_options(spec, None) {

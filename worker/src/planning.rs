@@ -77,7 +77,12 @@ pub(crate) fn plan(file: &JobFile, given: &Given, cores: usize, collect_results:
 fn plan_in(edition: Edition, file: &JobFile, given: &Given, cores: usize, collect_results: bool) -> Result<JobPlan, Diagnostics> {
     let config = config(file, given);
     let (variables, secrets) = (given.variables.clone(), given.secrets.clone());
-    plan::plan_in(edition, &file.sql, &PlanOptions { variables, secrets, config, cores, collect_results })
+    plan::plan_with(
+        &crate::connectors::all(),
+        edition,
+        &file.sql,
+        &PlanOptions { variables, secrets, config, cores, collect_results },
+    )
 }
 
 fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> {
@@ -88,7 +93,7 @@ fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> {
 
 /// The job's definition, with which checkpoints are compared: its statements, and values outside of them that change their meaning.
 pub(crate) fn definition(file: &JobFile, given: &Given) -> String {
-    plan::definition_in(Edition::default(), &file.sql, &given.variables, &config(file, given))
+    plan::definition_with(&crate::connectors::all(), Edition::default(), &file.sql, &given.variables, &config(file, given))
 }
 
 /// How a job goes on from checkpoints of an earlier edition.
@@ -107,7 +112,8 @@ pub(crate) fn earlier(
     cores: usize,
     has: impl FnOnce(&str) -> bool,
 ) -> Result<Option<Earlier>, Diagnostics> {
-    let definition = plan::definition_in(Edition::First, &file.sql, &given.variables, &config(file, given));
+    let definition =
+        plan::definition_with(&crate::connectors::all(), Edition::First, &file.sql, &given.variables, &config(file, given));
     if !has(&definition) {
         return Ok(None);
     }

@@ -12,6 +12,7 @@ use tiderace_engine::runtime::{CheckpointOptions, JobOptions, JobProgress, find_
 
 use crate::app::Console;
 use crate::command::{LogFormat, RunArgs};
+use crate::connectors::{self, Told, Waits};
 use crate::exit::Exit;
 use crate::job_file::JobFile;
 use crate::left_out::LeftOut;
@@ -204,12 +205,13 @@ fn drive(
     let signals = listen();
     let pipeline = Pipeline::run(plan.clone(), options);
     let job = pipeline.job();
-    let mut screen = Screen::new(console, &plan.graph, &totals.observe(&job.progress()));
+    let mut screen = Screen::new(console, &plan.graph, &totals.observe(&job.progress(), &job.connectors()));
     let (mut is_stopping, mut silences) = (false, Silences::default());
     // A job runs without it, too; `tiderace top` says what is wrong with the folder.
     let socket = Socket::open().ok();
     let mut sampled = (Instant::now(), Sample::of(&file.name, job));
-    while !job.is_finished() {
+    let mut waits = Waits::default();
+    while !job.is_settled() {
         if let Some(socket) = &socket {
             socket.answer(|| Sample::of(&file.name, job));
         }
@@ -233,6 +235,7 @@ fn drive(
                     std::thread::sleep(Duration::from_millis(5));
                 }
                 let end = job.progress();
+                connectors::at_end(&job.connectors()).iter().for_each(|text| console.info(text));
                 pipeline.abandon();
                 return (summary(file, demand, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
             }
@@ -247,12 +250,14 @@ fn drive(
         if !is_stopping {
             silences.news(&job.silent_sources()).iter().for_each(|text| screen.say(console, text));
         }
-        screen.show(console, &totals.observe(&job.progress()));
+        waits.news(&job.connectors()).iter().for_each(|text| screen.say(console, text));
+        screen.show(console, &totals.observe(&job.progress(), &job.connectors()));
     }
     drop(screen);
     if is_stopping {
         silences.at_end().iter().for_each(|text| console.info(text));
     }
+    connectors::at_end(&job.connectors()).iter().for_each(|text| console.info(text));
     match job.wait() {
         Ok(report) => {
             let ending = if is_stopping { Ending::Stopped } else { Ending::Finished };
@@ -313,7 +318,7 @@ impl Totals {
         Self(sources.collect())
     }
 
-    fn observe(&self, now: &JobProgress) -> Observation {
+    fn observe(&self, now: &JobProgress, told: &[Told]) -> Observation {
         let total = |name: &str| self.0.iter().find(|total| total.name == name);
         let sources = now.sources().map(|node| SourceObservation {
             name: node.name.clone(),
@@ -322,7 +327,10 @@ impl Totals {
             bytes: node.bytes_read,
             bytes_total: total(&node.name).and_then(|total| total.bytes),
             watermark_us: Some(node.watermark.0).filter(|us| *us != i64::MIN && *us != i64::MAX),
-            lag_rows: None,
+            lag_rows: told
+                .iter()
+                .find(|(kind, name, _)| *kind == node.kind && *name == node.name)
+                .and_then(|(.., status)| status.behind),
         });
         Observation {
             elapsed: now.elapsed,

@@ -69,6 +69,7 @@ pub(crate) struct Moment {
     pub planned: Option<Planned>,
     pub progress: Option<JobProgress>,
     pub silent: Vec<SilentSource>,
+    pub connectors: Vec<crate::connectors::Told>,
     pub queues: Vec<QueueUse>,
     pub exceptions_total: u64,
 }
@@ -321,7 +322,10 @@ impl Host {
         let mut opening = Some(tracing::info_span!("open", job = %self.job, epoch = self.epoch));
         let mut opened: Option<Instant> = None;
         let mut logged: Vec<(Refused, Instant)> = Vec::new();
-        while !job.is_finished() {
+        let mut waits = crate::connectors::Waits::default();
+        let warn = |texts: Vec<String>| texts.iter().for_each(|text| tracing::warn!(job = %self.job, "{}", self.redact(text)));
+        while !job.is_settled() {
+            warn(waits.news(&job.connectors()));
             let progress = job.progress();
             if self.state() == WorkerState::Starting {
                 self.note_opening(job.opening_steps());
@@ -335,6 +339,7 @@ impl Host {
             self.observe(&progress, &mut logged);
             std::thread::sleep(LOOK);
         }
+        warn(crate::connectors::at_end(&job.connectors()));
         let outcome = job.wait();
         let progress = job.progress();
         self.observe(&progress, &mut logged);
@@ -424,6 +429,7 @@ impl Host {
             planned,
             progress,
             silent: running.as_ref().map(|job| job.silent_sources()).unwrap_or_default(),
+            connectors: running.as_ref().map(|job| job.connectors()).unwrap_or_default(),
             queues: running.as_ref().map(|job| job.queues()).unwrap_or_default(),
             exceptions_total: lock(&self.exceptions).total(),
         }

@@ -64,6 +64,10 @@ metrics! {
     WATERMARK = Gauge "tiderace_watermark_timestamp_seconds" ["node", "kind"] "Watermark of a node as Unix time: no row before it is expected. Absent where there is none, and at the end of the input.";
     LAG = Gauge "tiderace_lag_seconds" ["node", "kind"] "How far a node's watermark is behind the wall clock; 0 for a source that has read all there is, and behind such sources alone how far it is behind theirs. Absent without a watermark.";
     SILENT = Gauge "tiderace_source_silent_seconds" ["source"] "For how long a source, or one of its splits, has been without rows while windows wait for it; 0 when none does.";
+    HELD = Gauge "tiderace_watermark_held_seconds" ["source", "split"] "For how long the partition or file that holds a source's watermark has been without rows. Absent when none does.";
+    BEHIND = Gauge "tiderace_connector_behind_records" ["node", "kind"] "Records that a source has yet to read, or a sink to send. Absent where the connector doesn't know.";
+    WAITING = Gauge "tiderace_connector_waiting" ["node", "kind"] "1 while a source or sink waits for a server that is away; the log names it.";
+    PASSED_OVER = Counter "tiderace_connector_passed_over_total" ["node", "cause"] "Records that became no rows: tombstones, and those that were gone before they were read.";
     NODE_ROWS_IN = Counter "tiderace_node_rows_in_total" ["node", "kind"] "Rows that came into a node of the plan.";
     NODE_ROWS_OUT = Counter "tiderace_node_rows_out_total" ["node", "kind"] "Rows that went out of a node of the plan on its main output.";
     NODE_STATE = Gauge "tiderace_node_state_bytes" ["node", "kind"] "State that a node keeps; for a sink, what it holds back for the running epoch.";
@@ -205,6 +209,19 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
         for source in progress.sources() {
             let silent = moment.silent.iter().find(|silent| silent.source == source.name);
             page.set(SILENT, &[&source.name], silent.map_or(0.0, |silent| silent.time.as_secs_f64()))?;
+        }
+    }
+    for silent in &moment.silent {
+        page.set(HELD, &[&silent.source, silent.split.as_deref().unwrap_or_default()], silent.time.as_secs_f64())?;
+    }
+    for (kind, name, status) in &moment.connectors {
+        let labels = [name.as_str(), crate::connectors::kind_name(*kind)];
+        page.set(WAITING, &labels, f64::from(status.waits_for.is_some()))?;
+        if let Some(behind) = status.behind {
+            page.set(BEHIND, &labels, behind as f64)?;
+        }
+        for (cause, count) in &status.counts {
+            page.set(PASSED_OVER, &[name, cause], *count as f64)?;
         }
     }
     for (core, queue) in moment.queues.iter().enumerate() {

@@ -1,0 +1,55 @@
+//! The connectors and formats of this build: the engine's own, and those of its cargo features. And what they tell of a running job.
+
+use std::collections::BTreeSet;
+
+use tiderace_engine::connect::{ConnectorStatus, Connectors};
+use tiderace_engine::runtime::NodeKind;
+
+const FEATURES: &[fn(Connectors) -> Connectors] = &[
+    #[cfg(feature = "kafka")]
+    tiderace_kafka::register,
+];
+
+/// Those of this build.
+pub(crate) fn all() -> Connectors {
+    FEATURES.iter().fold(Connectors::default(), |connectors, register| register(connectors))
+}
+
+/// A source or sink by its name, as `Job::connectors` gives it.
+pub(crate) type Told = (NodeKind, String, ConnectorStatus);
+
+pub(crate) fn kind_name(kind: NodeKind) -> &'static str {
+    if kind == NodeKind::Source { "source" } else { "sink" }
+}
+
+/// Reports when a source or sink begins to wait for its foreign system, and when it goes on.
+#[derive(Default)]
+pub(crate) struct Waits(BTreeSet<String>);
+
+impl Waits {
+    pub fn news(&mut self, now: &[Told]) -> Vec<String> {
+        let change = |(kind, name, status): &Told| {
+            let who = format!("{} `{name}`", kind_name(*kind));
+            match &status.waits_for {
+                Some(what) => self.0.insert(who.clone()).then(|| format!("{who} waits for {what}")),
+                None => self.0.remove(&who).then(|| format!("{who} goes on")),
+            }
+        };
+        now.iter().filter_map(change).collect()
+    }
+}
+
+/// What sinks haven't sent and sources have passed over, for the end of a job.
+pub(crate) fn at_end(now: &[Told]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (kind, name, status) in now {
+        if let (NodeKind::Sink, Some(rows @ 1..)) = (kind, status.behind) {
+            lines.push(format!("sink `{name}`: {rows} rows are not known to be sent"));
+        }
+        let counts = status.counts.iter().filter(|(_, count)| *count > 0);
+        lines.extend(
+            counts.map(|(cause, count)| format!("{} `{name}`: {count} records became no rows ({cause})", kind_name(*kind))),
+        );
+    }
+    lines
+}
