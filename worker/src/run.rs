@@ -242,6 +242,10 @@ fn drive(
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK),
         }
+        if !is_stopping && plan.has_reached_limits(&job.progress()) {
+            is_stopping = true;
+            job.stop();
+        }
         if !is_stopping && plan.graph.is_abandoned() {
             is_stopping = true;
             screen.say(console, "stopping: nobody reads what the job prints any more");

@@ -15,7 +15,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/golden")
 }
 
-fn unpacked(name: &str) -> String {
+pub fn unpacked(name: &str) -> String {
     let mut text = String::new();
     let file = std::fs::File::open(folder().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));
     MultiGzDecoder::new(file).read_to_string(&mut text).unwrap();

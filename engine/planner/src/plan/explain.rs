@@ -37,6 +37,8 @@ pub(super) struct NodeInfo {
     pub state: Option<String>,
     pub bound: StateBound,
     pub shown: Vec<String>,
+    /// The most rows that it ever emits.
+    pub rows_max: Option<u64>,
     pub measured: Option<Measured>,
 }
 
@@ -52,6 +54,7 @@ impl NodeInfo {
             state: None,
             bound: StateBound::None,
             shown: Vec::new(),
+            rows_max: None,
             measured: None,
         }
     }

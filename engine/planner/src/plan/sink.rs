@@ -274,7 +274,8 @@ pub(super) fn write(
     let (mode, key) = changelog(&stream, target, emission, span)?;
     let placed = builder.materialize(stream)?;
     let schema: SchemaRef = target.schema.clone();
-    let route = if mode == ChangelogMode::Append || key.is_empty() { Route::Local } else { Route::Hash(key.clone()) };
+    let stays = mode == ChangelogMode::Append || key.is_empty() || super::rank::is_partitioned_by(builder, &placed, &key);
+    let route = if stays { Route::Local } else { Route::Hash(key.clone()) };
     let info = NodeInfo::new("Sink")
         .kind(placed.kind)
         .keys(key.iter().map(|c| schema.field(*c).name().clone()).collect())

@@ -118,6 +118,8 @@ pub(super) struct Stream {
     pub has_watermark: bool,
     /// Sets of columns of `schema` that name a row.
     pub unique_keys: Vec<Vec<usize>>,
+    /// A node, and the columns of `schema` by which its rows are spread over the cores. Says nothing behind a further exchange.
+    pub partitioned_at: Option<(NodeId, Vec<usize>)>,
     /// What the columns of `schema` are called in EXPLAIN: their names, or the expressions of those that the user gave none.
     pub shown: Vec<String>,
     /// What `steps` do, in words for EXPLAIN.
@@ -140,6 +142,7 @@ impl Stream {
             kind,
             has_watermark,
             unique_keys: Vec::new(),
+            partitioned_at: None,
             shown,
             notes: Vec::new(),
         }
@@ -170,11 +173,9 @@ impl Stream {
                 None => TimeRole::None,
             });
         }
-        self.unique_keys = self
-            .unique_keys
-            .iter()
-            .filter_map(|key| key.iter().map(|k| origin.iter().position(|o| *o == Some(*k))).collect())
-            .collect();
+        let moved = |key: &Vec<usize>| key.iter().map(|k| origin.iter().position(|o| *o == Some(*k))).collect::<Option<Vec<_>>>();
+        self.unique_keys = self.unique_keys.iter().filter_map(moved).collect();
+        self.partitioned_at = self.partitioned_at.take().and_then(|(node, key)| Some((node, moved(&key)?)));
         self.roles = roles;
         let (mut shown, mut items, mut computes) = (Vec::new(), Vec::new(), false);
         for (at, expr) in exprs.iter().enumerate() {

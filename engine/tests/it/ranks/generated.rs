@@ -132,6 +132,26 @@ fn session(rng: &mut Rng) -> Queries {
     (format!("{} {emit}", sql.replace('$', &call)), sql.replace('$', &sessions("t", key, &gap)))
 }
 
+/// The forms with an operator or a path of their own.
+fn others(rng: &mut Rng) -> Queries {
+    let size = "INTERVAL '20 milliseconds'";
+    let sql = pick(
+        rng,
+        &[
+            "SELECT DISTINCT ON (k, v) k, v, ts FROM t ORDER BY k, v, ts",
+            "SELECT DISTINCT ON (k, v) k, v, ts FROM t ORDER BY k, v, ts DESC",
+            "SELECT count(*) FROM (SELECT * FROM t LIMIT 100 OFFSET 20)",
+            "SELECT k, v, rank() OVER (PARTITION BY window_start, k ORDER BY v) AS n FROM $ QUALIFY n <= 2",
+            "SELECT k, v, sum(v) OVER (PARTITION BY window_start, k) FROM $",
+            "SELECT k, count(DISTINCT v) OVER (PARTITION BY k ORDER BY ts RANGE INTERVAL '9 milliseconds' PRECEDING) FROM t",
+            "SELECT k, count(*) FROM t WHERE ts + v * INTERVAL '4000' DAY > now() GROUP BY k",
+        ],
+    );
+    let batch = sql.replace('$', &format!("(SELECT *, date_bin({size}, ts) AS window_start FROM t)"));
+    // The job's clock starts in 1970, the rows are of 2023.
+    (sql.replace('$', &format!("TUMBLE(t, ts, {size})")), batch.replace("ts + v * INTERVAL '4000' DAY > now()", "v > -5"))
+}
+
 /// Kills a job soon after each of its next few checkpoints; counts the runs that went on from one.
 fn kill(
     start: &dyn Fn() -> Job,
@@ -153,7 +173,7 @@ fn kill(
     start().wait().map_err(|e| e.to_string())
 }
 
-fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool) {
+fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool, killed_every: u64) {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let (only, count) = (number("TIDERACE_SEED"), number("TIDERACE_QUERIES").unwrap_or(count));
     let (mut failures, mut resumed) = (Vec::new(), 0);
@@ -162,7 +182,7 @@ fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool) {
         let tables = [table(seed, may_change && seed.is_multiple_of(3))];
         let ((sql, batch), cores) = (queries(&mut rng), 1 + rng.below(3) as usize);
         let input = vec![cut(&tables[0], &mut rng)];
-        let got = if seed.is_multiple_of(7) {
+        let got = if seed.is_multiple_of(killed_every) {
             let folder = tempfile::tempdir().unwrap();
             let directory = folder.path().join("checkpoints");
             let of = CheckpointOptions { directory, interval_ms: 10, definition: sql.clone(), reopens_finished: false };
@@ -190,15 +210,20 @@ fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool) {
 
 #[test]
 fn top_ns_end_with_the_rows_of_the_batch() {
-    check(top_n, 120, true);
+    check(top_n, 120, true, 5);
 }
 
 #[test]
 fn over_windows_end_with_the_rows_of_the_batch() {
-    check(over, 150, true);
+    check(over, 150, true, 5);
 }
 
 #[test]
 fn sessions_end_with_the_rows_of_the_batch() {
-    check(session, 60, false);
+    check(session, 60, false, 3);
+}
+
+#[test]
+fn other_forms_go_on_from_checkpoints() {
+    check(others, 30, true, 1);
 }

@@ -1,7 +1,9 @@
 //! State that is larger than memory, and results of many slices.
 
+use tiderace_engine::runtime::JobOptions;
+
 use super::generated::sessions;
-use crate::data::Table;
+use crate::data::{Rng, Table, cut, run_with};
 use crate::larger_than_memory::check;
 
 /// The watermark never comes, so all rows wait until the end.
@@ -42,4 +44,24 @@ fn temporal_filter() {
     // Nothing is pushed below a stream, so the filter keeps the wide rows.
     let sql = format!("CREATE STREAM w AS {WIDE}; SELECT right(s, 9) FROM w WHERE ts > now()");
     check(table(1000), &sql, Some(&format!("SELECT right(s, 9) FROM {WIDE}")), 1, 35);
+}
+
+/// Each row has a long key of its own, so whatever is left of a key fills the memory.
+#[test]
+fn what_the_watermark_bounds_is_forgotten() {
+    let columns = ["v BIGINT 100000000..999999999", "ts TIMESTAMP step=1s", "watermark ts 1s"].map(str::to_owned);
+    let tables = [Table::parse("t rows=5000", &columns)];
+    let view = "SET 'state.require_bound' = 'true'; CREATE VIEW w AS SELECT *, repeat(CAST(v AS VARCHAR), 200) AS s FROM t";
+    for query in [
+        "SELECT sum(v) OVER (PARTITION BY s ORDER BY ts RANGE INTERVAL '5' SECOND PRECEDING) FROM w",
+        "SELECT sum(v) OVER (PARTITION BY s, window_end) FROM TUMBLE(w, ts, INTERVAL '5' SECOND)",
+        "SELECT v FROM TUMBLE(w, ts, INTERVAL '5' SECOND) QUALIFY rank() OVER (PARTITION BY s, window_end ORDER BY v) = 1",
+        "SELECT sum(DISTINCT v) FROM w GROUP BY s, SESSION(ts, INTERVAL '5' SECOND) ALLOW LATENESS INTERVAL '5' SECOND",
+    ] {
+        let options = JobOptions { memory_bytes: 8 << 20, interval_ms: 1, poll_rows: 1, ..JobOptions::default() };
+        let input = vec![cut(&tables[0], &mut Rng::new(1))];
+        let (rows, _) =
+            run_with(&tables, input, &format!("{view}; {query}"), 36, options).unwrap_or_else(|e| panic!("{query}: {e}"));
+        assert_eq!(rows.values().sum::<i64>(), 5000, "{query}");
+    }
 }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use tiderace_engine::plan::{ExplainFormat, PlanOptions, plan};
+use tiderace_engine::runtime::{Job, JobOptions};
 
 const TABLE: &str = "CREATE TABLE t (k BIGINT, v BIGINT, ts TIMESTAMP(3), p AS PROCTIME(), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');";
 
@@ -17,4 +18,19 @@ fn each_form_is_explained() {
     }
     insta::assert_snapshot!(text);
     assert!(!text.contains("__") && !text.contains("TR-"), "{text}");
+}
+
+#[test]
+fn a_job_knows_when_all_its_limits_are_reached() {
+    for (queries, expected) in [
+        ("SELECT k + 1 FROM t LIMIT 3 OFFSET 2", true),
+        ("SELECT k FROM t LIMIT 4 OFFSET 2", false),
+        ("SELECT k FROM t ORDER BY k LIMIT 3", false),
+        ("SELECT k FROM t LIMIT 3; SELECT k FROM t", false),
+    ] {
+        let sql = format!("CREATE VIEW t (k) AS VALUES (1), (2), (3), (4), (5); {queries}");
+        let job = plan(&sql, &PlanOptions { collect_results: true, ..PlanOptions::default() }).unwrap();
+        let report = Job::start(job.graph.clone(), JobOptions { pin: false, ..JobOptions::default() }).wait().unwrap();
+        assert_eq!(job.has_reached_limits(&report.progress), expected, "{queries}");
+    }
 }

@@ -3,6 +3,7 @@
 mod bound;
 mod distinct_on;
 mod functions;
+mod limit_reached;
 mod over;
 mod top_n;
 
@@ -195,6 +196,7 @@ impl Partitioned {
         stream.base = widened(builder, &stream.base, output)?;
         stream.schema = stream.base.clone();
         (stream.node, stream.port) = (self.node(builder, info.shown(&stream.shown), output, late, make)?, PORT_MAIN);
+        stream.partitioned_at = Some((stream.node, self.by.keys.clone()));
         Ok(stream)
     }
 
@@ -208,6 +210,17 @@ impl Partitioned {
         self.is_routed = true;
         Ok(())
     }
+}
+
+/// Whether all rows of a stream with the same `key` are on one core, because a node of this module has partitioned them by a part of it.
+pub(super) fn is_partitioned_by(builder: &Builder<'_>, stream: &Stream, key: &[usize]) -> bool {
+    let mut node = stream.node;
+    while let ("Chain", [Input { from, route: Route::Local, .. }]) =
+        (builder.infos[node.0 as usize].kind, &builder.graph.nodes[node.0 as usize].inputs[..])
+    {
+        node = *from;
+    }
+    stream.partitioned_at.as_ref().is_some_and(|(at, columns)| *at == node && columns.iter().all(|column| key.contains(column)))
 }
 
 /// All columns of a schema.

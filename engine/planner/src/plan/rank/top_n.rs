@@ -134,6 +134,7 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
             rows.sort_by_time(builder, clock)?;
         }
         let (by, info) = (rows.by.clone(), info("FirstRows", ranks).state("how many rows have come", rows.bound("one number")));
+        let info = NodeInfo { rows_max: by.keys.is_empty().then(|| ranks.to - ranks.from + 1), ..info };
         rows.extend(builder, info, &output, None, move |node, _| FirstRows::new(&by, ranks, node))?
     } else {
         let ties = match time.filter(|_| is_numbered) {
