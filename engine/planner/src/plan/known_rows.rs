@@ -15,6 +15,9 @@ use crate::operators::{Operator, PORT_MAIN};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 use crate::state::Consistency;
 
+/// Nodes with state that may hand on a delete without having seen its row.
+const PASS_DELETES: &[&str] = &["EmitEvery", "EmitAfterWatermark", "BroadcastJoin"];
+
 /// `placed`, which is right behind a node, without the deletes of rows that never came, if the job is lenient.
 pub(super) fn checked(builder: &mut Builder<'_>, placed: Stream) -> Result<Stream> {
     if builder.consistency == Consistency::Strict || !has_foreign_deletes(builder, placed.node) {
@@ -39,7 +42,7 @@ fn has_foreign_deletes(builder: &Builder<'_>, node: NodeId) -> bool {
     let (mut open, mut seen) = (vec![node], HashSet::new());
     while let Some(node) = open.pop() {
         let (info, inputs) = (&builder.infos[node.0 as usize], &builder.graph.nodes[node.0 as usize].inputs);
-        let passes_deletes = info.state.is_none() || info.kind.starts_with("Emit");
+        let passes_deletes = info.state.is_none() || PASS_DELETES.contains(&info.kind);
         if info.changes == ChangeKind::Retract && passes_deletes && seen.insert(node) {
             if inputs.is_empty() {
                 return true;

@@ -115,6 +115,8 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
         .and_then(|times| physical(&bind_time(present.clone(), &times)?, &times))
         .map_err(|e| builder.refuse(&e))?;
     let mut rows = Partitioned::new(builder, input, std::slice::from_ref(value), &[], &[])?;
+    // The delete of a row that never came would come back as that row when its time has passed.
+    rows.stream = super::known_rows::checked(builder, rows.stream)?;
     let (expires, passes_equal) = (matches!(op, Operator::Gt | Operator::GtEq), matches!(op, Operator::Gt | Operator::LtEq));
     let plan = TemporalFilterPlan { input: rows.by.input.clone(), column: rows.by.keys[0], present, expires, passes_equal };
     let (kind, kept) =

@@ -59,3 +59,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_temporal_filter_does_not_hide_such_a_delete() {
+    let sql = "CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'memory');
+        CREATE MATERIALIZED VIEW n AS SELECT count(*) AS n FROM t WHERE TO_TIMESTAMP_LTZ(v, 0) > now() - INTERVAL '1' HOUR";
+    let job = job(sql, "lenient").start().unwrap();
+    job.input("t").unwrap().push(InputBatch::new(pairs([(1, 9_000_000_000), (2, 9_000_000_001)])).weights(vec![-1, 1])).unwrap();
+    job.finish().unwrap();
+    assert_eq!(lines(&job.rows("n").unwrap()), ["1"]);
+}
