@@ -23,9 +23,11 @@ help: ## Show this list
 setup: ## Check for compiler and tools; as root, install the Debian packages that are missing
 	@.ci/setup
 
-services: ## The same, and what the tests of connectors run: Java, and Kafka from Maven
+services: ## The same, and what the tests of connectors run: Java, Kafka, a schema registry, PostgreSQL
 	@.ci/setup services
 	@e2e/services/kafka.sh install
+	@e2e/services/schema-registry.sh install
+	@e2e/services/postgres.sh install
 
 run: setup ## Build in release and run an example job on real input
 	cargo build --release --locked --bin tiderace

@@ -8,6 +8,10 @@ use tiderace_engine::runtime::NodeKind;
 const FEATURES: &[fn(Connectors) -> Connectors] = &[
     #[cfg(feature = "kafka")]
     tiderace_kafka::register,
+    #[cfg(feature = "postgres")]
+    tiderace_postgres::register,
+    #[cfg(feature = "schemas")]
+    tiderace_schemas::register,
 ];
 
 /// Those of this build.

@@ -122,6 +122,14 @@ codes! {
     BrokerRefuses = 3202, User, "The broker refuses the log-in or a request";
     SinkFenced = 3203, User, "Another process writes as the same job";
     UnknownCommit = 3204, User, "Nobody knows whether a checkpoint's rows were sent";
+    RegistryRefused = 3250, User, "The schema registry refuses a request";
+    UnusableSchema = 3251, User, "A record names a schema that can't be used";
+    NotOfSchema = 3252, User, "A value doesn't fit the schema that is written";
+    DatabaseRefused = 3270, User, "A database refuses a login or a statement";
+    CaptureNotSetUp = 3271, User, "A database isn't set up for change data capture";
+    ChangesGone = 3272, User, "A database no longer has changes that the job needs";
+    CapturedTableChanged = 3273, User, "A captured table was truncated, dropped or altered";
+    CommitMismatch = 3274, User, "A database and the job disagree on what was written";
     // --- storage
     StateCorrupt = 4000, Fatal, "State is damaged";
     StateUnavailable = 4001, Retryable, "State can't be read or written";

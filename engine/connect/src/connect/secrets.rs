@@ -16,6 +16,9 @@ pub struct Secrets {
 }
 
 impl Secrets {
+    /// The value of every secret of [`Self::named`]: an option that is parsed lets it pass.
+    pub const UNKNOWN: &str = UNKNOWN;
+
     /// Secrets with their values.
     #[must_use]
     pub fn new(values: BTreeMap<String, String>) -> Self {

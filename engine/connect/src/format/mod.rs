@@ -9,7 +9,8 @@
 #[doc(hidden)]
 pub mod cells;
 mod changelog;
-pub(crate) mod columns;
+#[doc(hidden)]
+pub mod columns;
 pub(crate) mod csv;
 mod debezium;
 pub mod encoding;
@@ -40,6 +41,10 @@ use lines::LineFramer;
 pub use csv::CsvOptions;
 pub use debezium::DebeziumOptions;
 pub use json::JsonOptions;
+#[doc(hidden)]
+pub use json::{RecordReader, RecordWriter};
+#[doc(hidden)]
+pub use lines::rejected;
 pub use parquet::ParquetOptions;
 pub use text_options::TextOptions;
 

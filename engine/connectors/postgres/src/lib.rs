@@ -1,1 +1,47 @@
-//! PostgreSQL: change data capture, a sink, lookups.
+//! PostgreSQL: change data capture (`postgres-cdc`), and a sink, lookups and scans (`jdbc`).
+//!
+//! See `docs/design/postgres.md` for why each row arrives once.
+
+mod catalog;
+mod cdc;
+mod connection;
+mod fault;
+mod jdbc;
+mod message;
+mod server;
+mod tls;
+mod values;
+
+use tiderace_base::error::Result;
+use tiderace_connect::connect::{Connector, Connectors, OptionSpec, OptionType, Options};
+
+/// Adds `postgres-cdc` and `jdbc`.
+#[must_use]
+pub fn register(connectors: Connectors) -> Connectors {
+    connectors
+        .with_connector(Connector::new(&cdc::SPEC).of_running(cdc::OF_RUNNING).upserts_if(cdc::is_upsert))
+        .with_connector(Connector::new(&jdbc::SPEC).of_running(jdbc::OF_RUNNING))
+}
+
+const fn optional(key: &'static str, kind: OptionType, default: &'static str, doc: &'static str) -> OptionSpec {
+    OptionSpec { key, kind, default: if default.is_empty() { None } else { Some(default) }, required: false, doc }
+}
+
+const fn required(key: &'static str, doc: &'static str) -> OptionSpec {
+    OptionSpec { key, kind: OptionType::Text, default: None, required: true, doc }
+}
+
+/// An option of Flink that would have no effect; `doc` is "Refused: " and the reason.
+const fn refused(key: &'static str, doc: &'static str) -> OptionSpec {
+    optional(key, OptionType::Text, "", doc)
+}
+
+/// Fails if the first of `specs` that covers a given option is a [`refused`] one.
+fn check_refused(options: &Options, specs: &[OptionSpec]) -> Result<()> {
+    for (key, _) in options.iter() {
+        if let Some(why) = specs.iter().find(|spec| spec.covers(key)).and_then(|spec| spec.doc.strip_prefix("Refused: ")) {
+            return Err(options.invalid(key, format!("has no effect here: {}", why.trim_end_matches('.'))).hint("leave it out"));
+        }
+    }
+    Ok(())
+}

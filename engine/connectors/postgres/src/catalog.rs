@@ -1,0 +1,56 @@
+//! What the server says of a table's columns.
+
+use arrow::datatypes::Schema;
+use serde::{Deserialize, Serialize};
+use tiderace_base::error::{Code, Diagnostic, Result};
+
+use crate::connection::{Connection, list, literal, parsed};
+use crate::fault::Talk;
+
+/// A column in the database. Stored in checkpoints.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Attribute {
+    pub name: String,
+    /// The OID of its type, and the type's modifier.
+    pub kind: (u32, i32),
+    /// What follows `::` to make a text compare as the column does: type and collation. Without a length, which would cut or round.
+    pub cast: String,
+    pub is_generated: bool,
+    /// Its place in the primary key.
+    pub key_place: Option<usize>,
+}
+
+pub fn attributes(connection: &mut Connection, table: u32) -> Talk<Vec<Attribute>> {
+    let rows = connection.rows(&format!(
+        "SELECT attname, atttypid, atttypmod, \
+           format_type(atttypid, -1) || coalesce(' COLLATE ' || nullif(attcollation, 0)::regcollation::text, ''), attgenerated, \
+           (SELECT place FROM pg_constraint, unnest(conkey) WITH ORDINALITY k(number, place) \
+             WHERE conrelid = attrelid AND contype = 'p' AND NOT condeferrable AND number = attnum) \
+         FROM pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
+    ))?;
+    let attribute = |[name, kind, modifier, cast, generated, place]: [String; 6]| {
+        let kind = (parsed(&kind)?, parsed(&modifier)?);
+        Ok(Attribute { name, kind, cast, is_generated: !generated.is_empty(), key_place: place.parse().ok() })
+    };
+    rows.into_iter().map(attribute).collect()
+}
+
+/// The full name of the table or view that SQL calls `name`, and its attribute for each of `columns`.
+pub fn describe(connection: &mut Connection, name: &str, columns: &Schema) -> Talk<(String, Vec<Attribute>)> {
+    let oid = connection.value(&format!("SELECT {}::regclass::oid", literal(name)))?;
+    let name: String = connection
+        .value(&format!("SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class WHERE oid = {oid}"))?;
+    let all = attributes(connection, oid)?;
+    let found = columns.fields().iter().map(|field| find(&all, field.name(), &name).cloned()).collect::<Result<_>>()?;
+    Ok((name, found))
+}
+
+/// The attribute that a declared column means: by its exact name, else without case.
+pub fn find<'a>(all: &'a [Attribute], column: &str, table: &str) -> Result<&'a Attribute> {
+    let mut like = all.iter().filter(|attribute| attribute.name.eq_ignore_ascii_case(column));
+    let only = like.next().filter(|_| like.next().is_none());
+    all.iter().find(|attribute| attribute.name == column).or(only).ok_or_else(|| {
+        Diagnostic::new(Code::UnsupportedSchema, format!("PostgreSQL's table {table} has no column '{column}'"))
+            .hint(format!("it has: {}", list(all.iter().map(|attribute| attribute.name.clone()))))
+    })
+}

@@ -1,0 +1,211 @@
+//! The changes after the snapshot, and the hand-over: a change counts unless the transaction that read its key had seen it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Code, Diagnostic};
+
+use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
+use super::capture::Capture;
+use super::options::Settings;
+use super::pgoutput::{Change, Message, Transaction, Tuple};
+use super::place::{Phase, Place, Table, lsn_text};
+use super::setup::{self, NEW_SNAPSHOT};
+use super::snapshot::ranges_of;
+use crate::connection::{Connection, Row, identifier};
+use crate::fault::{Fault, Talk};
+
+/// How long changes are gathered into a batch.
+const LINGER: Duration = Duration::from_millis(10);
+/// How often the catalog is asked for what the log doesn't tell, such as a dropped table.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Reads until something fails. `sql` is for questions meanwhile.
+pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connection, place: Place) -> Talk<()> {
+    let settings = capture.settings.clone();
+    let check = |sql: &mut Connection, slot: &str, place: &Place| {
+        setup::check_slot(sql, slot, place.log.lsn)?;
+        let lost = setup::unpublished(sql, &settings, &place.tables)?;
+        lost.map_or(Ok(()), |table| Err(changed(table, "was dropped, or taken out of the publication")))
+    };
+    stream.ask(&format!(
+        "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
+        identifier(&capture.slot),
+        lsn_text(place.log.lsn),
+        identifier(&settings.publication).replace('\'', "''"),
+    ))?;
+    stream.until(b'W')?;
+    // Only now nobody else can move the slot.
+    check(sql, &capture.slot, &place)?;
+    let batch = Batch::new(&settings)?;
+    let mut log = Log { settings: settings.clone(), place, batch, layouts: BTreeMap::new(), open: None, held: Vec::new() };
+    let (mut delivered, mut checked) = (Instant::now(), Instant::now());
+    let (mut messages, mut bytes) = (0, 0);
+    loop {
+        let mut is_asked = false;
+        match stream.poll()? {
+            Some(b'd') => {
+                let message = Message::read(stream.body())?;
+                is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
+                (messages, bytes) = (messages + 1, bytes + stream.body().0.len());
+                log.take(message)?;
+            }
+            Some(b'c' | b'C') => return Err(Fault::Away("it has ended the replication".into())),
+            _ => {}
+        }
+        let now = Instant::now();
+        let is_due = messages >= BATCH_ROWS || messages > 0 && now - delivered >= LINGER;
+        if is_due && log.open.is_none() || bytes >= BATCH_BYTES_MAX {
+            log.hand_over(sql)?;
+            capture.deliver(log.batch.take()?, &log.place, Some(stream))?;
+            (messages, bytes, delivered) = (0, 0, Instant::now());
+        }
+        capture.report(stream, log.place.log.lsn, now, is_asked)?;
+        if now - checked >= CHECK_INTERVAL {
+            check(sql, &capture.slot, &log.place)?;
+            checked = now;
+        }
+    }
+}
+
+fn changed(table: &Table, how: &str) -> Fault {
+    Diagnostic::new(Code::CapturedTableChanged, format!("table {} {how}", table.full_name())).hint(NEW_SNAPSHOT).into()
+}
+
+fn partial(table: &Table, what: &str) -> Fault {
+    let name = table.full_name();
+    let hint = format!("run ALTER TABLE {name} REPLICA IDENTITY FULL; then {NEW_SNAPSHOT}");
+    Diagnostic::new(Code::PartialRow, format!("a change of {name} lacks {what}")).hint(hint).into()
+}
+
+/// Whether values are printed as before when a column goes from one type to the other.
+fn is_alike(a: (u32, i32), b: (u32, i32)) -> bool {
+    const INTEGERS: &[u32] = &[20, 21, 23];
+    const TEXTS: &[u32] = &[25, 1043];
+    a == b || [INTEGERS, TEXTS].iter().any(|class| class.contains(&a.0) && class.contains(&b.0))
+}
+
+struct Log {
+    settings: Arc<Settings>,
+    place: Place,
+    batch: Batch,
+    /// By a table's OID: its index, and where [`Settings::cells`] stand in its tuples.
+    layouts: BTreeMap<u32, (usize, Vec<usize>)>,
+    /// The transaction that is being read, and how many of its changes came.
+    open: Option<(Transaction, u64)>,
+    /// During the hand-over, rows wait here until their batch ends.
+    held: Vec<Held>,
+}
+
+struct Held {
+    table: usize,
+    transaction: Transaction,
+    cells: Vec<Option<String>>,
+    weight: i64,
+}
+
+impl Log {
+    fn take(&mut self, message: Message<'_>) -> Talk<()> {
+        let at = &mut self.place.log;
+        match message {
+            // Also moves the slot past the changes of other tables and databases.
+            Message::KeepAlive { lsn, .. } if self.open.is_none() && at.begun.is_none() => at.lsn = at.lsn.max(lsn),
+            Message::KeepAlive { .. } | Message::Other => {}
+            Message::Begin(transaction) => self.open = Some((transaction, 0)),
+            Message::Commit { end_lsn } => {
+                at.lsn = at.lsn.max(end_lsn);
+                at.begun = at.begun.filter(|(commit_lsn, _)| *commit_lsn >= end_lsn);
+                self.open = None;
+            }
+            Message::Relation { table, columns } => {
+                let Some((index, table)) = self.place.tables.iter().enumerate().find(|(_, of)| of.oid == table) else {
+                    return Ok(());
+                };
+                let places =
+                    self.settings.cells(table).map(|wanted| match columns.iter().position(|(name, _)| *name == wanted.name) {
+                        Some(at) if is_alike(columns[at].1, wanted.kind) => Ok(at),
+                        Some(_) => Err(changed(table, &format!("has another type in column '{}'", wanted.name))),
+                        None => Err(changed(table, &format!("no longer has or publishes column '{}'", wanted.name))),
+                    });
+                self.layouts.insert(table.oid, (index, places.collect::<Talk<_>>()?));
+            }
+            Message::Truncate(oids) => {
+                let xid = self.open.ok_or_else(Fault::garbled)?.0.xid;
+                if let Some(table) =
+                    self.place.tables.iter().find(|table| oids.contains(&table.oid) && table.has_seen(xid) != Some(true))
+                {
+                    return Err(changed(table, "was truncated, and the log doesn't say which rows it had"));
+                }
+            }
+            Message::Change(change) => self.change(&change)?,
+        }
+        Ok(())
+    }
+
+    fn change<'a>(&mut self, change: &Change<'a>) -> Talk<()> {
+        let Some((index, places)) = self.layouts.get(&change.table) else { return Ok(()) };
+        let (transaction, count) = self.open.as_mut().ok_or_else(Fault::garbled)?;
+        *count += 1;
+        let reached = Some((transaction.commit_lsn, *count));
+        if reached <= self.place.log.begun {
+            return Ok(());
+        }
+        self.place.log.begun = reached;
+        let (table, is_upsert) = (&self.place.tables[*index], self.settings.upsert_key.is_some());
+        if change.lacks_old && !is_upsert {
+            return Err(partial(table, "its old row"));
+        }
+        let cells = |tuple: &Tuple<'a>| -> Talk<Row<'a>> {
+            // A value that wasn't sent is never NULL; that stands for the columns which an old key doesn't have.
+            let of_old = |at: usize| change.old.as_ref()?.get(at).copied()?.filter(Option::is_some);
+            let cell = |at: &usize| {
+                let sent = tuple.get(*at).ok_or_else(Fault::garbled)?;
+                sent.or_else(|| of_old(*at)).ok_or_else(|| partial(table, "a long value that the update didn't change"))
+            };
+            places.iter().map(cell).collect()
+        };
+        let (mut old, new) = (change.old.as_ref().map(cells).transpose()?, change.new.as_ref().map(cells).transpose()?);
+        let key = self.settings.read.len();
+        if is_upsert && old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| old[key..] == new[key..]) {
+            old = None;
+        }
+        for (cells, weight) in [(&old, -1), (&new, 1)] {
+            let Some(cells) = cells else { continue };
+            if self.place.log.phase == Phase::Log {
+                self.batch.push(table, cells, weight, transaction.committed_us);
+            } else {
+                let cells = cells.iter().map(|cell| cell.map(str::to_owned)).collect();
+                self.held.push(Held { table: *index, transaction: *transaction, cells, weight });
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when its time has come.
+    fn hand_over(&mut self, sql: &mut Connection) -> Talk<()> {
+        let Phase::HandOver(end) = self.place.log.phase else { return Ok(()) };
+        let (held, tables) = (std::mem::take(&mut self.held), &self.place.tables);
+        let mut seen: Vec<_> = held.iter().map(|row| tables[row.table].has_seen(row.transaction.xid)).collect();
+        let mut doubtful: Vec<usize> = (0..held.len()).filter(|at| seen[*at].is_none()).collect();
+        doubtful.sort_by_key(|at| held[*at].table);
+        for rows in doubtful.chunk_by(|a, b| held[*a].table == held[*b].table).flat_map(|rows| rows.chunks(BATCH_ROWS)) {
+            let key = |at: &usize| held[*at].cells[self.settings.read.len()..].iter().flatten().map(String::as_str).collect();
+            let keys: Vec<Vec<&str>> = rows.iter().map(key).collect();
+            for (at, range) in rows.iter().zip(ranges_of(sql, &tables[held[rows[0]].table], &keys)?) {
+                seen[*at] = Some(range.seen.sees(held[*at].transaction.xid));
+            }
+        }
+        for (row, seen) in held.iter().zip(seen) {
+            if !seen.ok_or_else(Fault::garbled)? {
+                let cells: Row<'_> = row.cells.iter().map(Option::as_deref).collect();
+                self.batch.push(&tables[row.table], &cells, row.weight, row.transaction.committed_us);
+            }
+        }
+        if self.place.log.lsn >= end {
+            self.place.log.phase = Phase::Log;
+            self.place.tables.iter_mut().for_each(|table| table.ranges.clear());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! The connector `postgres-cdc`: a table's rows, then its changes. A log has one order, so one core reads it.
+
+mod batch;
+mod capture;
+mod log;
+mod options;
+mod pgoutput;
+mod place;
+mod setup;
+mod snapshot;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::thread::JoinHandle;
+
+use arrow::datatypes::SchemaRef;
+use serde_json::Value;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::ids::SplitId;
+use tiderace_connect::connect::{
+    ConnectorSpec, ConnectorStatus, CoreInit, JobRun, Position, Ring, Source, SourceEvent, SourcePoll, SourceReader,
+};
+
+use crate::fault::{TICK, Waiting};
+use capture::{Capture, Delivery};
+pub use options::{OF_RUNNING, is_upsert};
+use options::{Settings, Start};
+use place::{LogPlace, Phase, Place};
+
+pub const SPEC: ConnectorSpec = ConnectorSpec {
+    name: "postgres-cdc",
+    doc: "The rows of a table in PostgreSQL, and then its changes, from the server's log.",
+    options: options::OPTIONS,
+    takes_format: false,
+    takes_partitions: false,
+    source: Some(|table| Ok(Arc::new(CdcSource { settings: Arc::new(Settings::read(table)?), shared: Arc::default() }))),
+    sink: None,
+    metadata: options::METADATA,
+};
+
+/// The split of all rows.
+const ROWS: SplitId = SplitId(0);
+/// A split without rows. It holds the watermark until the hand-over ends, since the snapshot isn't in the order of time.
+const SNAPSHOT: SplitId = SplitId(1);
+/// Batches between the capture's thread and the reader.
+const DELIVERIES_MAX: usize = 2;
+
+/// Between the job and the capture's thread.
+#[derive(Debug, Default)]
+struct Shared {
+    has_checkpoints: AtomicBool,
+    /// The LSN of this run's newest checkpoint; 0: none yet.
+    checkpointed: AtomicU64,
+    waiting: Waiting,
+}
+
+#[derive(Debug)]
+struct CdcSource {
+    settings: Arc<Settings>,
+    shared: Arc<Shared>,
+}
+
+impl Source for CdcSource {
+    fn schema(&self) -> SchemaRef {
+        self.settings.schema.clone()
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.settings.start == Start::Snapshot
+    }
+
+    fn is_append_only(&self) -> bool {
+        self.is_bounded() && self.settings.upsert_key.is_none()
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        self.shared.has_checkpoints.store(run.checkpoints.is_some(), Ordering::Release);
+        self.shared.checkpointed.store(0, Ordering::Release);
+        Ok(())
+    }
+
+    fn follows_checkpoints(&self) -> bool {
+        true
+    }
+
+    fn checkpointed(&self, positions: &[Position]) -> Result<()> {
+        if let Some(place) = positions.iter().find_map(LogPlace::read) {
+            self.shared.checkpointed.store(place.lsn, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        self.shared.waiting.status()
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        self.reopen(init, &Position::new())
+    }
+
+    fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
+        let (out, deliveries) = sync_channel(DELIVERIES_MAX);
+        let is_dropped = Arc::new(AtomicBool::new(false));
+        let mut capture = None;
+        if init.core.0 == 0 {
+            let flag = is_dropped.clone();
+            let stop = Arc::new(move || flag.load(Ordering::Relaxed));
+            capture = Some(Capture::new(self.settings.clone(), Place::read(position)?, out, self.shared.clone(), stop));
+        }
+        Ok(Box::new(Reader { capture, thread: None, deliveries, is_dropped, holds_watermark: true, entries: Vec::new() }))
+    }
+}
+
+struct Reader {
+    /// Until the first poll: a thread that a pinned core began would share that core.
+    capture: Option<Capture>,
+    thread: Option<JoinHandle<Result<()>>>,
+    deliveries: Receiver<Delivery>,
+    is_dropped: Arc<AtomicBool>,
+    holds_watermark: bool,
+    /// What the last poll has changed of the position.
+    entries: Vec<(u64, Value)>,
+}
+
+impl SourceReader for Reader {
+    fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        if let Some(capture) = self.capture.take() {
+            let thread = std::thread::Builder::new().name("postgres-cdc".into()).spawn(move || capture.run());
+            self.thread =
+                Some(thread.map_err(|e| Diagnostic::new(Code::SourceUnavailable, format!("no thread can be started: {e}")))?);
+            out.extend([ROWS, SNAPSHOT].map(SourceEvent::SplitOpened));
+        }
+        match self.deliveries.recv_timeout(TICK) {
+            Ok(Delivery { rows, entries, phase }) => {
+                self.thread.iter().for_each(|thread| thread.thread().unpark());
+                let answer = if rows.is_some() { SourcePoll::More } else { SourcePoll::Idle };
+                out.extend(rows.map(SourceEvent::Rows));
+                if phase == Phase::Log && std::mem::take(&mut self.holds_watermark) {
+                    out.push(SourceEvent::SplitFinished(SNAPSHOT));
+                }
+                self.entries = entries;
+                Ok(answer)
+            }
+            Err(RecvTimeoutError::Timeout) => Ok(SourcePoll::Idle),
+            Err(RecvTimeoutError::Disconnected) => {
+                if let Some(thread) = self.thread.take() {
+                    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                    out.push(SourceEvent::SplitFinished(ROWS));
+                }
+                Ok(SourcePoll::Finished)
+            }
+        }
+    }
+
+    fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
+        changed.append(&mut self.entries);
+    }
+
+    fn split_name(&self, split: SplitId) -> Option<String> {
+        Some(if split == SNAPSHOT { "the snapshot" } else { "the log" }.to_owned())
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.is_dropped.store(true, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,227 @@
+//! The options of `postgres-cdc`, by Flink CDC's names.
+
+use std::time::Duration;
+
+use arrow::datatypes::{DataType, SchemaRef};
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::OptionType::{self, Choice, Integer, Text};
+use tiderace_connect::connect::{OptionSpec, Options, TableSpec};
+
+use super::place::Table;
+use crate::catalog::Attribute;
+use crate::server::{CONNECT_TIMEOUT, PORT, Server};
+use crate::tls::{MODES, Mode, Tls};
+use crate::{check_refused, optional, refused, required, values};
+
+const STARTS: &[&str] = &["initial", "latest-offset", "committed-offset", "snapshot"];
+const CHANGELOG_MODES: &[&str] = &["all", "upsert"];
+const CREATION: &[&str] = &["filtered", "disabled"];
+const CHUNK: &str = "scan.incremental.snapshot.chunk.size";
+const HEARTBEAT: &str = "heartbeat.interval.ms";
+
+pub const OPTIONS: &[OptionSpec] = &[
+    required("hostname", "The primary server."),
+    optional("port", Integer, "5432", "Its port."),
+    required("username", "A role with REPLICATION that may read the tables."),
+    optional("password", Text, "", "Its password."),
+    required("database-name", "The database."),
+    required("schema-name", "The schema, or a regular expression."),
+    required("table-name", "The table, or a regular expression; it is matched once, at the job's first start."),
+    required("slot.name", "The replication slot, which no other source may use; created if it is missing."),
+    optional(
+        "changelog-mode",
+        Choice(CHANGELOG_MODES),
+        "all",
+        "`all` needs REPLICA IDENTITY FULL and no state; `upsert` needs a PRIMARY KEY and keeps each row as state.",
+    ),
+    optional(
+        "scan.startup.mode",
+        Choice(STARTS),
+        "initial",
+        "Snapshot and then log; the log from now; the log from where the slot stands; only the snapshot.",
+    ),
+    optional(
+        "scan.incremental.snapshot.enabled",
+        Choice(&["true"]),
+        "true",
+        "A snapshot always goes on where a checkpoint left it.",
+    ),
+    optional(CHUNK, Integer, "8096", "Rows that one query of the snapshot reads."),
+    optional("decoding.plugin.name", Choice(&["pgoutput"]), "pgoutput", "The plugin that every server has."),
+    optional("connect.timeout", OptionType::Duration, "30 s", "For connecting and logging in."),
+    optional(
+        HEARTBEAT,
+        Text,
+        "10 s",
+        "How often the server is told that the job lives: a duration or milliseconds, at most a minute.",
+    ),
+    optional("debezium.publication.name", Text, "", "The publication; the slot's name when left out."),
+    optional(
+        "debezium.publication.autocreate.mode",
+        Choice(CREATION),
+        "filtered",
+        "Whether a missing publication is created for the tables.",
+    ),
+    optional("debezium.database.sslmode", Choice(MODES), "prefer", "As in libpq."),
+    optional("debezium.database.sslrootcert", Text, "", "The trusted certificates, PEM or its file; the system's when left out."),
+    optional("debezium.database.sslcert", Text, "", "The client's certificate, PEM or its file."),
+    optional("debezium.database.sslkey", Text, "", "Its key, PEM or its file."),
+    refused("debezium.*", "Refused: the log is read without Debezium."),
+    refused(
+        "scan.incremental.*",
+        "Refused: one reader takes the snapshot along the primary key, and the hand-over is always exact.",
+    ),
+    refused("chunk-*", "Refused: each chunk begins where the last one ended."),
+    refused("scan.snapshot.fetch.size", "Refused: rows are streamed."),
+    refused(
+        "scan.lsn-commit.checkpoints-num-delay",
+        "Refused: a job goes on from its newest checkpoint, so the slot follows that.",
+    ),
+    refused("connect.max-retries", "Refused: a running job waits for its server."),
+    refused("connection.pool.size", "Refused: a source has two connections."),
+];
+
+/// Another address is the same job: the checkpoint knows the cluster.
+pub const OF_RUNNING: &[&str] =
+    &["hostname", "port", "username", "password", "connect.timeout", "debezium.database.*", CHUNK, HEARTBEAT];
+
+pub const METADATA: &[(&str, &str)] =
+    &[("database_name", "STRING"), ("schema_name", "STRING"), ("table_name", "STRING"), ("op_ts", "TIMESTAMP_LTZ(3)")];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    Initial,
+    Latest,
+    Committed,
+    Snapshot,
+}
+
+impl Start {
+    pub fn has_snapshot(self) -> bool {
+        matches!(self, Self::Initial | Self::Snapshot)
+    }
+}
+
+/// Where the value of a delivered column comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// An index into [`Settings::read`].
+    Cell(usize),
+    Database,
+    Schema,
+    Table,
+    Committed,
+}
+
+#[derive(Debug)]
+pub struct Settings {
+    pub server: Server,
+    pub schema_name: String,
+    pub table_name: String,
+    pub slot: String,
+    pub publication: String,
+    pub creates_publication: bool,
+    pub start: Start,
+    pub chunk_rows: u64,
+    pub heartbeat: Duration,
+    /// The delivered columns.
+    pub schema: SchemaRef,
+    pub origins: Vec<Origin>,
+    /// The names of all physical columns; which of them the plan needs; which are the key, if changes are upserts.
+    pub declared: Vec<String>,
+    pub read: Vec<usize>,
+    pub upsert_key: Option<Vec<usize>>,
+}
+
+pub fn is_upsert(options: &Options) -> bool {
+    matches!(options.choice("changelog-mode", CHANGELOG_MODES), Ok(Some("upsert")))
+}
+
+fn server(options: &Options) -> Result<Server> {
+    let pem = |name: &str| options.text(&format!("debezium.database.{name}")).map(str::to_owned);
+    let mode = options.choice("debezium.database.sslmode", MODES)?.and_then(Mode::named).unwrap_or_default();
+    Ok(Server {
+        host: options.required("hostname")?.to_owned(),
+        port: options.parsed("port", "a port", |text| text.parse().ok())?.unwrap_or(PORT),
+        database: options.required("database-name")?.to_owned(),
+        user: options.required("username")?.to_owned(),
+        password: options.text("password").unwrap_or_default().to_owned(),
+        tls: Tls { mode, roots: pem("sslrootcert"), certificate: pem("sslcert"), key: pem("sslkey") },
+        connect_timeout: options.duration("connect.timeout")?.unwrap_or(CONNECT_TIMEOUT),
+        // A query of the snapshot lasts as long as the job holds it up.
+        settings: vec![("statement_timeout", "0".to_owned())],
+        is_secret: options.secret_name("hostname").is_some(),
+    })
+}
+
+impl Settings {
+    pub fn read(table: &TableSpec<'_>) -> Result<Self> {
+        let options = table.options;
+        check_refused(options, OPTIONS)?;
+        values::check(&table.physical)?;
+        options.choice("changelog-mode", CHANGELOG_MODES)?;
+        options
+            .choice("decoding.plugin.name", &["pgoutput"])
+            .map_err(|e| e.hint("it is part of PostgreSQL and needs no extension"))?;
+        options
+            .choice("scan.incremental.snapshot.enabled", &["true"])
+            .map_err(|e| e.hint("there is no other kind of snapshot: leave it out"))?;
+        let slot = options.required("slot.name")?.to_owned();
+        if !(1..64).contains(&slot.len()) || !slot.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
+            return Err(options.invalid("slot.name", "must be at most 63 small letters, digits and underscores"));
+        }
+        let heartbeat = options.parsed(HEARTBEAT, "between 1 ms and 1 min", |text| {
+            let time = text.parse().ok().map(Duration::from_millis).or_else(|| tiderace_connect::connect::parse_duration(text));
+            time.filter(|time| (1..=60_000).contains(&time.as_millis()))
+        })?;
+        let declared: Vec<String> = table.physical.fields().iter().map(|field| field.name().clone()).collect();
+        let physical = |at: usize| declared.iter().position(|name| name == table.schema.field(at).name());
+        let (mut read, mut origins) = (Vec::new(), Vec::new());
+        for (at, field) in table.schema.fields().iter().enumerate() {
+            let unfit = |why: &str| Diagnostic::new(Code::UnsupportedSchema, format!("column '{}' {why}", field.name()));
+            origins.push(match table.metadata.iter().find(|(of, _)| *of == at).map(|(_, key)| key.as_str()) {
+                Some("database_name") => Origin::Database,
+                Some("schema_name") => Origin::Schema,
+                Some("table_name") => Origin::Table,
+                Some(_) if !matches!(field.data_type(), DataType::Timestamp(..)) => return Err(unfit("must be a TIMESTAMP_LTZ")),
+                Some(_) if is_upsert(options) => Origin::Committed,
+                Some(_) => {
+                    let error = unfit("can't be retracted: the log doesn't say when an old row was written");
+                    return Err(error.hint("'changelog-mode' = 'upsert' keeps each row with its time"));
+                }
+                None => {
+                    read.push(physical(at).ok_or_else(|| unfit("is not declared"))?);
+                    Origin::Cell(read.len() - 1)
+                }
+            });
+        }
+        Ok(Self {
+            server: server(options)?,
+            schema_name: options.required("schema-name")?.to_owned(),
+            table_name: options.required("table-name")?.to_owned(),
+            publication: options.text("debezium.publication.name").unwrap_or(&slot).to_owned(),
+            creates_publication: options.choice("debezium.publication.autocreate.mode", CREATION)? != Some("disabled"),
+            start: match options.choice("scan.startup.mode", STARTS)? {
+                Some("latest-offset") => Start::Latest,
+                Some("committed-offset") => Start::Committed,
+                Some("snapshot") => Start::Snapshot,
+                _ => Start::Initial,
+            },
+            chunk_rows: options
+                .parsed(CHUNK, "1 or more", |text| text.parse::<u32>().ok().filter(|rows| *rows > 0))?
+                .map_or(8096, u64::from),
+            heartbeat: heartbeat.unwrap_or(Duration::from_secs(10)),
+            schema: table.schema.clone(),
+            upsert_key: is_upsert(options).then(|| table.primary_key.iter().filter_map(|at| physical(*at)).collect()),
+            slot,
+            origins,
+            declared,
+            read,
+        })
+    }
+
+    /// The cells that are taken of each row: the columns that the plan needs, then the database's key.
+    pub fn cells<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a Attribute> {
+        self.read.iter().map(|at| &table.columns[*at]).chain(&table.key)
+    }
+}

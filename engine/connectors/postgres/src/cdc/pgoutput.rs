@@ -1,0 +1,131 @@
+//! The messages of logical replication: version 1 of `pgoutput`, in which transactions come whole, in the order of their commits.
+
+use smallvec::SmallVec;
+
+use crate::fault::{Fault, Talk};
+use crate::message::{Body, Cell};
+
+/// From 1970 to 2000, where PostgreSQL's clock begins.
+const EPOCH_US: i64 = 946_684_800_000_000;
+
+/// The values of a row; `None`: a long one that an update didn't change, and which wasn't sent.
+pub type Tuple<'a> = SmallVec<[Option<Cell<'a>>; 32]>;
+
+#[derive(Clone, Copy)]
+pub struct Transaction {
+    pub commit_lsn: u64,
+    pub committed_us: i64,
+    pub xid: u32,
+}
+
+pub struct Change<'a> {
+    pub table: u32,
+    pub old: Option<Tuple<'a>>,
+    pub new: Option<Tuple<'a>>,
+    /// There was an old row, of which no more than the key is told.
+    pub lacks_old: bool,
+}
+
+pub enum Message<'a> {
+    /// All commits before `lsn` were sent.
+    KeepAlive {
+        lsn: u64,
+        wants_answer: bool,
+    },
+    Begin(Transaction),
+    Commit {
+        end_lsn: u64,
+    },
+    /// The names and types of the values in a table's changes from here on.
+    Relation {
+        table: u32,
+        columns: Vec<(&'a str, (u32, i32))>,
+    },
+    Change(Change<'a>),
+    Truncate(Vec<u32>),
+    /// Origins and names of types.
+    Other,
+}
+
+impl<'a> Message<'a> {
+    /// Of a `CopyData` message.
+    pub fn read(mut body: Body<'a>) -> Talk<Self> {
+        let (tag, lsn, _) = (body.u8()?, body.u64()?, body.u64()?);
+        if tag == b'k' {
+            return Ok(Self::KeepAlive { lsn, wants_answer: body.u8()? != 0 });
+        }
+        let _sent = body.u64()?;
+        Ok(match body.u8()? {
+            b'B' => Self::Begin(Transaction {
+                commit_lsn: body.u64()?,
+                committed_us: (body.u64()? as i64).saturating_add(EPOCH_US),
+                xid: body.u32()?,
+            }),
+            b'C' => {
+                let (_flags, _commit_lsn) = (body.u8()?, body.u64()?);
+                Self::Commit { end_lsn: body.u64()? }
+            }
+            b'R' => {
+                let (table, _schema, _name, _identity) = (body.u32()?, body.name()?, body.name()?, body.u8()?);
+                let columns = (0..body.u16()?).map(|_| {
+                    let _flags = body.u8()?;
+                    Ok((body.name()?, (body.u32()?, body.u32()? as i32)))
+                });
+                Self::Relation { table, columns: columns.collect::<Talk<_>>()? }
+            }
+            kind @ (b'I' | b'U' | b'D') => {
+                let mut change = Change { table: body.u32()?, old: None, new: None, lacks_old: kind != b'I' };
+                while !body.0.is_empty() {
+                    match body.u8()? {
+                        b'N' => change.new = Some(tuple(&mut body)?),
+                        part @ (b'K' | b'O') => (change.old, change.lacks_old) = (Some(tuple(&mut body)?), part == b'K'),
+                        _ => return Err(Fault::garbled()),
+                    }
+                }
+                Self::Change(change)
+            }
+            b'T' => {
+                let (count, _flags) = (body.u32()?, body.u8()?);
+                Self::Truncate((0..count).map(|_| body.u32()).collect::<Talk<_>>()?)
+            }
+            b'O' | b'Y' => Self::Other,
+            _ => return Err(Fault::garbled()),
+        })
+    }
+}
+
+fn tuple<'a>(body: &mut Body<'a>) -> Talk<Tuple<'a>> {
+    let values = (0..body.u16()?).map(|_| match body.u8()? {
+        b'n' => Ok(Some(None)),
+        b'u' => Ok(None),
+        b't' => body.cell().map(Some),
+        _ => Err(Fault::garbled()),
+    });
+    values.collect()
+}
+
+/// A standby status update. The slot moves to `flushed`, unless that is 0.
+pub fn status(received: u64, flushed: u64, wants_answer: bool) -> Vec<u8> {
+    let now_us = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| (since.as_micros() as u64).saturating_sub(EPOCH_US as u64));
+    let numbers = [received, flushed, flushed, now_us].into_iter().flat_map(u64::to_be_bytes);
+    [b'r'].into_iter().chain(numbers).chain([u8::from(wants_answer)]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_messages_are_errors() {
+        let messages: [&[u8]; 3] =
+            [b"U\0\0\0\x01O\0\x02t\0\0\0\x01anN\0\x02un", b"R\0\0\0\x01s\0t\0f\0\x01\0c\0typemods", b"T\0\0\0\x01\0that"];
+        for message in messages.map(|message| [&[b'w'; 25], message].concat()) {
+            assert!(Message::read(Body(&message)).is_ok() && Message::read(Body(&message[..message.len() - 1])).is_err());
+            for (at, byte) in (0..message.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let mut damaged = message.clone();
+                damaged[at] = byte;
+                let _no_panic = (Message::read(Body(&damaged)), Message::read(Body(&damaged[..=at])));
+            }
+        }
+    }
+}

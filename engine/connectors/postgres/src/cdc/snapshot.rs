@@ -1,0 +1,99 @@
+//! The rows that are there at the start, read in the order of the key, by transactions that stay short.
+
+use std::time::{Duration, Instant};
+
+use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
+use super::capture::Capture;
+use super::options::Start;
+use super::place::{KeyRange, Phase, Place, Table, Visibility};
+use crate::catalog::Attribute;
+use crate::connection::{Connection, identifier, list, literal, parsed};
+use crate::fault::{Fault, Talk};
+
+/// An open transaction keeps VACUUM from its work, so after this time the next chunk is read by a new one.
+const TRANSACTION_MAX: Duration = Duration::from_secs(60);
+
+/// Reads what is left of all tables.
+pub fn read(capture: &mut Capture, connection: &mut Connection, place: &mut Place) -> Talk<()> {
+    for table in 0..place.tables.len() {
+        while place.tables[table].ranges.last().is_none_or(|range| range.through.is_some()) {
+            read_range(capture, connection, place, table)?;
+        }
+    }
+    place.log.phase = match capture.settings.start {
+        Start::Snapshot => Phase::Log,
+        _ => {
+            // The commit behind it makes sure that the log reaches this LSN on a quiet server, too.
+            Phase::HandOver(connection.value("SELECT pg_current_wal_insert_lsn() - '0/0' FROM txid_current()")?)
+        }
+    };
+    capture.deliver(None, place, None)
+}
+
+fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Place, at: usize) -> Talk<()> {
+    let (settings, table) = (capture.settings.clone(), place.tables[at].clone());
+    let column = |attribute: &Attribute| format!("t.{}", identifier(&attribute.name));
+    let (columns, key) = (list(settings.cells(&table).map(column)), list(table.key.iter().map(column)));
+    // The lock comes first: a table that is rewritten looks empty to older snapshots. No policy may hide rows that the log has.
+    let seen: Visibility = connection.value(&format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL row_security = off; LOCK {} IN ACCESS SHARE MODE; \
+         SELECT txid_current_snapshot()",
+        table.alone()
+    ))?;
+    let began = Instant::now();
+    let mut last = table.ranges.last().and_then(|range| range.through.clone());
+    let mut batch = Batch::new(&settings)?;
+    let mut deliver = |batch: &mut Batch, through: Option<Vec<String>>| {
+        let ranges = &mut place.tables[at].ranges;
+        ranges.truncate(table.ranges.len());
+        ranges.push(KeyRange { through, seen: seen.clone() });
+        capture.deliver(batch.take()?, place, None)
+    };
+    loop {
+        let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
+        connection.ask(&format!(
+            "SELECT {columns} FROM {} t {behind} ORDER BY {key} LIMIT {}",
+            table.alone(),
+            settings.chunk_rows
+        ))?;
+        let (mut rows, mut bytes) = (0_u64, 0);
+        while let Some(cells) = connection.row()? {
+            batch.push(&table, &cells, 1, 0);
+            rows += 1;
+            bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
+            if rows == settings.chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
+                last = Some(cells.iter().skip(settings.read.len()).map(|cell| cell.unwrap_or_default().to_owned()).collect());
+                deliver(&mut batch, last.clone())?;
+                bytes = 0;
+            }
+        }
+        if rows < settings.chunk_rows {
+            deliver(&mut batch, None)?;
+            break;
+        }
+        // Without a log nothing would make several transactions agree.
+        if began.elapsed() >= TRANSACTION_MAX && settings.start != Start::Snapshot {
+            break;
+        }
+    }
+    connection.execute("COMMIT")
+}
+
+/// The values of a key as expressions of its columns' types.
+fn typed(table: &Table, key: &[impl AsRef<str>]) -> String {
+    list(key.iter().zip(&table.key).map(|(value, attribute)| format!("{}::{}", literal(value.as_ref()), attribute.cast)))
+}
+
+/// The range in which each key lies. Only the server knows the order of its types and collations.
+pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<&str>]) -> Talk<Vec<&'t KeyRange>> {
+    let ends = list(table.ranges.iter().filter_map(|range| range.through.as_ref()).map(|end| format!("({})", typed(table, end))));
+    let values = list(keys.iter().enumerate().map(|(at, key)| format!("({}, {at})", typed(table, key))));
+    let of = |name: &str| list((1..=table.key.len()).map(|number| format!("{name}.column{number}")));
+    let found = connection.rows(&format!(
+        "SELECT (SELECT count(*) FROM (VALUES {ends}) e WHERE ({}) > ({})) FROM (VALUES {values}) k ORDER BY k.column{}",
+        of("k"),
+        of("e"),
+        table.key.len() + 1
+    ))?;
+    found.iter().map(|[at]| table.ranges.get(parsed::<usize>(at)?).ok_or_else(Fault::garbled)).collect()
+}

@@ -1,0 +1,125 @@
+//! Why talking to a server has failed, sorted by whether trying again may help.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connect::ConnectorStatus;
+
+use crate::server::Server;
+
+/// The first and the longest pause before a server is tried again.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// How often a thread that waits looks whether it is still wanted.
+pub const TICK: Duration = Duration::from_millis(20);
+
+/// Says whether the job has ended, so that nobody waits for an answer any more.
+pub type Stop = Arc<dyn Fn() -> bool + Send + Sync>;
+
+pub type Talk<T> = Result<T, Fault>;
+
+#[derive(Debug)]
+pub enum Fault {
+    /// The network or the server is down.
+    Away(String),
+    /// The server answered with an error, or is none that can be used. `state` is the SQLSTATE, or empty.
+    Refused { state: String, message: String },
+    /// The job can't go on.
+    Job(Diagnostic),
+    /// See [`Stop`].
+    Stopped,
+}
+
+impl From<Diagnostic> for Fault {
+    fn from(error: Diagnostic) -> Self {
+        Self::Job(error)
+    }
+}
+
+impl From<std::io::Error> for Fault {
+    fn from(error: std::io::Error) -> Self {
+        use std::io::ErrorKind::{InvalidData, InvalidInput};
+        // TLS and SCRAM report a peer that they don't trust in this way.
+        if matches!(error.kind(), InvalidData | InvalidInput) { Self::refused(error) } else { Self::Away(error.to_string()) }
+    }
+}
+
+impl Fault {
+    pub fn refused(why: impl ToString) -> Self {
+        Self::Refused { state: String::new(), message: why.to_string() }
+    }
+
+    pub fn garbled() -> Self {
+        Self::refused("its answer doesn't follow PostgreSQL's protocol")
+    }
+
+    /// Of the body of an `ErrorResponse`.
+    pub fn of_server(body: &[u8]) -> Self {
+        let field = |tag: u8| {
+            let found = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[tag]));
+            String::from_utf8_lossy(found.unwrap_or_default()).into_owned()
+        };
+        let (state, mut message) = (field(b'C'), field(b'M'));
+        if state.starts_with("22") {
+            // A data exception quotes the value, and rows stay out of logs.
+            let quotes = ['"', '«', '»'];
+            if let (Some((before, _)), Some((_, after))) = (message.split_once(quotes), message.rsplit_once(quotes)) {
+                message = format!("{before}…{after}");
+            }
+        }
+        // Connections, deadlocks, resources, shutdowns; an idle transaction, a primary that has become a standby, a lock's timeout.
+        let passes = ["080", "40", "53100", "53200", "53300", "57P", "25P03", "25006", "55P03"];
+        if passes.iter().any(|class| state.starts_with(class)) { Self::Away(message) } else { Self::Refused { state, message } }
+    }
+
+    pub fn has_state(&self, wanted: &str) -> bool {
+        matches!(self, Self::Refused { state, .. } if state == wanted)
+    }
+
+    /// For the user; `away` is the code of a server that can't be reached.
+    pub fn told(self, server: &Server, away: Code) -> Diagnostic {
+        match self {
+            Self::Away(why) => Diagnostic::new(away, format!("{server} can't be reached: {why}")),
+            Self::Refused { state, message } if state.is_empty() => {
+                Diagnostic::new(Code::DatabaseRefused, format!("{server} can't be used: {message}"))
+            }
+            Self::Refused { state, message } => {
+                Diagnostic::new(Code::DatabaseRefused, format!("{server} refuses: {message} (SQLSTATE {state})"))
+            }
+            Self::Job(error) => error,
+            Self::Stopped => Diagnostic::new(away, format!("the job ended while it waited for {server}")),
+        }
+    }
+}
+
+/// Waits before attempt number `failures + 1`.
+pub fn pause(failures: u32, stop: &Stop) -> Talk<()> {
+    let until = Instant::now() + (PAUSES.0 * (1 << failures.min(8))).min(PAUSES.1);
+    while !stop() {
+        if Instant::now() >= until {
+            return Ok(());
+        }
+        std::thread::sleep(TICK);
+    }
+    Err(Fault::Stopped)
+}
+
+/// What a source or sink waits for, for the job's status.
+#[derive(Debug, Default)]
+pub struct Waiting(Mutex<Option<String>>);
+
+impl Waiting {
+    pub fn set(&self, what: Option<String>) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(what) = what.as_ref().filter(|_| what != *known) {
+            tracing::warn!("waiting for {what}");
+        }
+        *known = what;
+    }
+
+    pub fn status(&self) -> ConnectorStatus {
+        let mut status = ConnectorStatus::default();
+        status.waits_for.clone_from(&self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        status
+    }
+}

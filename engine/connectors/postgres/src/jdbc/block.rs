@@ -1,0 +1,111 @@
+//! Changes as the text of `COPY`, and the statements that apply them.
+//!
+//! A block begins with a line that describes it, so a changed job can apply what the old one left in its outbox.
+
+use std::fmt::Write as _;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use serde::{Deserialize, Serialize};
+use tiderace_base::error::{Code, Diagnostic};
+
+use crate::connection::{Connection, list};
+use crate::fault::Talk;
+use crate::values::Printer;
+
+/// A block ends with the row that passes this size.
+pub const BLOCK_BYTES: usize = 4 << 20;
+/// The version of what is stored.
+const LAYOUT: u32 = 1;
+
+/// Names are quoted.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub struct Target {
+    pub table: String,
+    pub columns: Vec<String>,
+    /// Empty: rows are only inserted.
+    pub key: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Head {
+    layout: u32,
+    target: Target,
+    has_deletions: bool,
+}
+
+/// A line for each change. With a key it begins with the change's number, and whether it is a deletion.
+pub struct Block {
+    head: Head,
+    lines: String,
+    pub rows: u64,
+}
+
+impl Block {
+    pub fn new(target: Target) -> Self {
+        Self { head: Head { layout: LAYOUT, target, has_deletions: false }, lines: String::new(), rows: 0 }
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.lines.len() >= BLOCK_BYTES
+    }
+
+    pub fn push(&mut self, columns: &[Printer], row: usize, is_deletion: bool) {
+        if !self.head.target.key.is_empty() {
+            let _infallible = write!(self.lines, "{}\t{}\t", self.rows, u8::from(is_deletion));
+        }
+        for column in columns {
+            column.print_for_copy(row, &mut self.lines);
+            self.lines.push('\t');
+        }
+        self.lines.pop();
+        self.lines.push('\n');
+        self.head.has_deletions |= is_deletion;
+        self.rows += 1;
+    }
+
+    /// Its bytes; it is empty afterwards.
+    pub fn take(&mut self) -> Vec<u8> {
+        let bytes = format!("{}\n{}", serde_json::json!(self.head), self.lines).into_bytes();
+        self.lines.clear();
+        (self.rows, self.head.has_deletions) = (0, false);
+        bytes
+    }
+}
+
+/// Applies the bytes of a block, inside a transaction.
+pub fn apply(connection: &mut Connection, block: &[u8]) -> Talk<()> {
+    let mut parts = block.splitn(2, |byte| *byte == b'\n');
+    let head = parts.next().and_then(|head| serde_json::from_slice::<Head>(head).ok()).filter(|head| head.layout == LAYOUT);
+    let (Some(Head { target, has_deletions, .. }), Some(lines)) = (head, parts.next()) else {
+        return Err(
+            Diagnostic::new(Code::CheckpointDamaged, "the outbox has rows that this version can't send to PostgreSQL").into()
+        );
+    };
+    let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
+    if key.is_empty() {
+        return connection.copy(&format!("COPY {table} ({columns}) FROM STDIN"), lines);
+    }
+    // Behind a pooler, sinks share sessions and so their temporary tables.
+    let mut hasher = DefaultHasher::new();
+    target.hash(&mut hasher);
+    let stage = format!("pg_temp.tiderace_{:x}", hasher.finish());
+    let create = format!(
+        "CREATE TABLE IF NOT EXISTS {stage} AS SELECT 0 AS tiderace_number, false AS tiderace_deletes, {columns} FROM {table} WITH NO DATA"
+    );
+    connection.copy(&format!("{create}; COPY {stage} FROM STDIN"), lines)?;
+    let last = format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, tiderace_number DESC) s");
+    if has_deletions {
+        // The stage has no statistics: without the settings the planner may scan the whole table for a few keys.
+        connection.execute(&format!(
+            "SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \
+             DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM {last} WHERE tiderace_deletes)"
+        ))?;
+    }
+    let set =
+        list(target.columns.iter().filter(|name| !target.key.contains(name)).map(|name| format!("{name} = excluded.{name}")));
+    let action = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };
+    connection.execute(&format!(
+        "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM {last} WHERE NOT tiderace_deletes \
+         ON CONFLICT ({key}) DO {action}; TRUNCATE {stage}"
+    ))
+}

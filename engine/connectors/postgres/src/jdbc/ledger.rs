@@ -1,0 +1,111 @@
+//! A sink's row in the commit table: the last checkpoint whose rows the database has, and the process that may add the next.
+
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connect::RunCheckpoints;
+use tiderace_connect::connect::outbox::Outbox;
+
+use super::block;
+use crate::connection::{Connection, literal, parsed};
+use crate::fault::{Fault, Talk};
+
+/// A commit that the server has confirmed must outlive its crash, as the outbox is removed then.
+pub const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
+    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
+
+pub struct Ledger {
+    pub outbox: Outbox,
+    table: String,
+    /// Job and sink, as literals.
+    id: String,
+    /// The number of this start.
+    owner: u64,
+}
+
+/// The full name of the commit table, which is created if it is missing.
+pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &str) -> Talk<String> {
+    let table: String = connection.value(&match given {
+        Some(name) => format!("SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident({})) part", literal(name)),
+        None => format!(
+            "SELECT relnamespace::regnamespace || '.tiderace_commits' FROM pg_class WHERE oid = {}::regclass",
+            literal(target)
+        ),
+    })?;
+    if connection.value::<String>(&format!("SELECT to_regclass({})", literal(&table)))?.is_empty() {
+        let create = format!(
+            "CREATE TABLE IF NOT EXISTS {table} (job text, sink text, checkpoint bigint NOT NULL, owner bigint NOT NULL, PRIMARY KEY (job, sink))"
+        );
+        // Of two jobs that create it at once, one would fail.
+        match connection.execute(&format!("SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); {create}")) {
+            Err(fault) if fault.has_state("42501") => {
+                let error = Diagnostic::new(
+                    Code::DatabaseRefused,
+                    format!("exactly-once needs the table {table}, which the role may not create"),
+                );
+                return Err(error.hint(format!("run {create}, and grant SELECT, INSERT, UPDATE on it")).into());
+            }
+            other => other?,
+        }
+    }
+    Ok(table)
+}
+
+fn mismatch(message: String) -> Fault {
+    Diagnostic::new(Code::CommitMismatch, message).into()
+}
+
+impl Ledger {
+    /// Fences all earlier processes of the job. The row's lock makes this wait for a commit that one of them has under way.
+    pub fn claim(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> Talk<Self> {
+        let id = format!("{}, {}", literal(&checkpoints.job), literal(sink));
+        let mut this = Self { outbox: Outbox::open(&checkpoints.folder)?, table: table.to_owned(), id: id.clone(), owner: 0 };
+        if checkpoints.version == 0 {
+            connection.execute(&format!("INSERT INTO {table} VALUES ({id}, 0, 0) ON CONFLICT DO NOTHING"))?;
+        }
+        this.owner = this.lock(connection, checkpoints.version)?.1 + 1;
+        connection.execute(&format!("UPDATE {table} SET owner = {} WHERE (job, sink) = ({id}); COMMIT", this.owner))?;
+        Ok(this)
+    }
+
+    /// Begins a transaction of a job that is at `version`; returns the row's checkpoint and owner.
+    fn lock(&self, connection: &mut Connection, version: u64) -> Talk<(u64, u64)> {
+        let Self { table, id, .. } = self;
+        connection.execute(BEGIN)?;
+        let found =
+            connection.rows(&format!("SELECT checkpoint, owner FROM {table} WHERE (job, sink) = ({id}) FOR UPDATE"))?.pop();
+        let [checkpoint, owner] = found
+            .ok_or_else(|| mismatch(format!("{table} has no row for ({id}): it was deleted, or this is another database")))?;
+        let (checkpoint, sent) = (parsed::<u64>(&checkpoint)?, self.outbox.sent()?);
+        let has = format!("{table} has checkpoint {checkpoint} for ({id})");
+        if checkpoint > version {
+            return Err(mismatch(format!(
+                "{has}, and the job is at {version}: its directory is an old copy, or a second process runs"
+            )));
+        }
+        if checkpoint < sent {
+            return Err(mismatch(format!("{has}, and {sent} was committed: the database was set back")));
+        }
+        Ok((checkpoint, parsed(&owner)?))
+    }
+
+    /// Applies a checkpoint's rows in one transaction, unless the database has them.
+    pub fn commit(&self, connection: &mut Connection, version: u64, pieces: &[String]) -> Talk<()> {
+        let Self { table, id, outbox, .. } = self;
+        let (checkpoint, owner) = self.lock(connection, version)?;
+        if owner != self.owner {
+            return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
+        }
+        if checkpoint < version {
+            let mut applied = Ok(());
+            let read = outbox.read(pieces, &mut |bytes: &[u8]| {
+                if !bytes.is_empty() {
+                    applied = block::apply(connection, bytes);
+                }
+                if applied.is_ok() { Ok(()) } else { Err(Diagnostic::new(Code::Internal, "a block was not applied")) }
+            });
+            applied?;
+            read?;
+        }
+        connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id}); COMMIT"))?;
+        Ok(outbox.note_sent(version, pieces)?)
+    }
+}

@@ -1,0 +1,282 @@
+//! The sink: exactly once through the outbox, with a transaction for each checkpoint; or at least once, from each core as rows come.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use arrow::datatypes::SchemaRef;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::ids::Epoch;
+use tiderace_connect::connect::outbox::{Outbox, OutboxWriter};
+use tiderace_connect::connect::{
+    ChangelogMode, Changes, ConnectorStatus, CoreInit, JobRun, Ring, RowKind, RunCheckpoints, Sink, SinkRef, SinkWriter,
+    TableSpec, parse_duration,
+};
+
+use super::block::{self, Block, Target};
+use super::ledger::{BEGIN, Ledger, commit_table};
+use crate::catalog::describe;
+use crate::connection::{Connection, identifier};
+use crate::fault::{Fault, Stop, Talk, Waiting, pause};
+use crate::server::Server;
+use crate::values::Printer;
+
+const GUARANTEE: &str = "sink.delivery-guarantee";
+
+#[derive(Debug)]
+struct Settings {
+    server: Server,
+    /// The table's name in the job, and in the database.
+    name: String,
+    table: String,
+    schema: SchemaRef,
+    key: Vec<usize>,
+    /// `None`: if the job has checkpoints.
+    is_exactly_once: Option<bool>,
+    commit_table: Option<String>,
+    flush_rows: u64,
+    flush_interval: Duration,
+    retries_max: u64,
+    waiting: Waiting,
+}
+
+pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
+    let ((server, table), options) = (super::address(spec)?, spec.options);
+    let flush_rows = options.integer("sink.buffer-flush.max-rows")?;
+    let flush_interval = options.parsed("sink.buffer-flush.interval", "a duration such as '1 s'", |text| {
+        text.parse().ok().map(Duration::from_millis).or_else(|| parse_duration(text))
+    })?;
+    let mut is_exactly_once = options.choice(GUARANTEE, super::GUARANTEES)?.map(|word| word == "exactly-once");
+    if (flush_rows.is_some() || flush_interval.is_some()) && is_exactly_once.replace(false) == Some(true) {
+        let error = options.invalid(GUARANTEE, "can't be exactly-once with 'sink.buffer-flush' options");
+        return Err(error.hint("leave these out: rows are written with each checkpoint"));
+    }
+    let settings = Settings {
+        name: spec.name.to_owned(),
+        schema: spec.schema.clone(),
+        key: spec.primary_key.clone(),
+        commit_table: if is_exactly_once == Some(false) { None } else { options.text("sink.commit-table").map(str::to_owned) },
+        flush_rows: flush_rows.filter(|rows| *rows > 0).unwrap_or(u64::MAX),
+        flush_interval: flush_interval.map_or(Duration::from_secs(1), |time| if time.is_zero() { Duration::MAX } else { time }),
+        retries_max: options.integer("sink.max-retries")?.unwrap_or(u64::MAX),
+        waiting: Waiting::default(),
+        server,
+        table,
+        is_exactly_once,
+    };
+    Ok(Arc::new(JdbcSink { settings: Arc::new(settings), run: Mutex::default(), unsent: AtomicU64::new(0) }))
+}
+
+/// A connection that is made anew when it breaks.
+struct Link {
+    settings: Arc<Settings>,
+    stop: Stop,
+    connection: Option<Connection>,
+}
+
+impl Link {
+    /// Runs a transaction until the server has confirmed it.
+    fn persist<T>(&mut self, transaction: impl Fn(&mut Connection) -> Talk<T>) -> Result<T> {
+        let Settings { server, waiting, retries_max, .. } = &*self.settings;
+        let mut failures = 0;
+        loop {
+            let connection = self.connection.take().map_or_else(|| Connection::open(server, &self.stop), Ok);
+            let paused = match connection.and_then(|mut connection| Ok((transaction(&mut connection)?, connection))) {
+                Ok((answer, connection)) => {
+                    self.connection = Some(connection);
+                    waiting.set(None);
+                    return Ok(answer);
+                }
+                Err(Fault::Away(why)) if u64::from(failures) < *retries_max => {
+                    waiting.set(Some(format!("{server}: {why}")));
+                    pause(failures, &self.stop)
+                }
+                Err(fault) => Err(fault),
+            };
+            paused.map_err(|fault| fault.told(server, Code::SinkUnavailable))?;
+            failures += 1;
+        }
+    }
+}
+
+/// What is known from the start of a run.
+struct Run {
+    target: Target,
+    /// `None`: at least once.
+    ledger: Option<Ledger>,
+    link: Link,
+}
+
+struct JdbcSink {
+    settings: Arc<Settings>,
+    run: Mutex<Option<Run>>,
+    /// Rows of the checkpoint that is being committed.
+    unsent: AtomicU64,
+}
+
+impl std::fmt::Debug for JdbcSink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.settings.fmt(f)
+    }
+}
+
+impl JdbcSink {
+    fn with_run<T>(&self, work: impl FnOnce(&mut Run) -> Result<T>) -> Result<T> {
+        let mut run = self.run.lock().unwrap_or_else(PoisonError::into_inner);
+        work(run.as_mut().ok_or_else(|| Diagnostic::new(Code::Internal, "a sink is used before its run began"))?)
+    }
+
+    fn claim(&self, connection: &mut Connection, target: &Target, checkpoints: &RunCheckpoints) -> Talk<Ledger> {
+        let table = commit_table(connection, self.settings.commit_table.as_deref(), &target.table)?;
+        Ledger::claim(connection, &table, &self.settings.name, checkpoints)
+    }
+
+    fn start(&self, run: &JobRun) -> Talk<Run> {
+        let (settings, job) = (&self.settings, run.clone());
+        let stop: Stop = Arc::new(move || job.is_aborted());
+        let mut connection = Connection::open(&settings.server, &stop)?;
+        let (table, attributes) = describe(&mut connection, &settings.table, &settings.schema)?;
+        let columns: Vec<String> = attributes.iter().map(|attribute| identifier(&attribute.name)).collect();
+        let target = Target { table, key: settings.key.iter().map(|at| columns[*at].clone()).collect(), columns };
+        // A missing right or unique index shows now, not when a checkpoint has rows that can't be sent.
+        connection.execute("BEGIN")?;
+        block::apply(&mut connection, &Block::new(target.clone()).take())?;
+        connection.execute("ROLLBACK")?;
+        let checkpoints = run.checkpoints.as_ref().filter(|_| settings.is_exactly_once != Some(false));
+        let ledger = checkpoints.map(|checkpoints| self.claim(&mut connection, &target, checkpoints)).transpose()?;
+        let link = Link { settings: settings.clone(), stop, connection: ledger.is_some().then_some(connection) };
+        Ok(Run { target, ledger, link })
+    }
+}
+
+impl Sink for JdbcSink {
+    fn accepts(&self, mode: ChangelogMode) -> bool {
+        mode == ChangelogMode::Append || mode == ChangelogMode::Upsert && !self.settings.key.is_empty()
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        if self.settings.is_exactly_once == Some(true) && run.checkpoints.is_none() {
+            let error = Diagnostic::new(Code::InvalidOption, format!("'{GUARANTEE}' = 'exactly-once' needs checkpoints"));
+            return Err(error.hint("give the job a checkpoint directory"));
+        }
+        let started = self.start(run).map_err(|fault| fault.told(&self.settings.server, Code::SinkUnavailable))?;
+        *self.run.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
+        Ok(())
+    }
+
+    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
+        self.with_run(|run| Ok(run.ledger.is_some()))
+    }
+
+    fn commit_version(&self, version: u64, pieces: &[String]) -> Result<()> {
+        self.unsent.store(Outbox::records(pieces), Ordering::Relaxed);
+        self.with_run(|Run { ledger, link, .. }| match ledger {
+            Some(ledger) if !pieces.is_empty() => link.persist(|connection| ledger.commit(connection, version, pieces)),
+            _ => Ok(()),
+        })?;
+        self.unsent.store(0, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
+        if Outbox::records_in(&earlier.folder, pieces) == 0 || Outbox::open(&earlier.folder)?.sent()? >= earlier.version {
+            return Ok(());
+        }
+        self.with_run(|Run { target, link, .. }| {
+            link.persist(|connection| self.claim(connection, target, earlier)?.commit(connection, earlier.version, pieces))
+        })
+    }
+
+    fn remove_uncommitted(&self) -> Result<()> {
+        self.with_run(|run| run.ledger.as_ref().map_or(Ok(()), |ledger| ledger.outbox.clear()))
+    }
+
+    fn end(&self) {
+        *self.run.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    fn status(&self) -> ConnectorStatus {
+        ConnectorStatus { behind: Some(self.unsent.load(Ordering::Relaxed)), ..self.settings.waiting.status() }
+    }
+
+    fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
+        let writer = self.with_run(|run| {
+            let outlet = match &run.ledger {
+                Some(ledger) => Outlet::Outbox(ledger.outbox.writer()),
+                None => Outlet::Server(Link { settings: self.settings.clone(), stop: run.link.stop.clone(), connection: None }),
+            };
+            Ok(Writer { block: Block::new(run.target.clone()), outlet, flushed: Instant::now() })
+        })?;
+        Ok(Box::new(writer))
+    }
+}
+
+enum Outlet {
+    Outbox(OutboxWriter),
+    Server(Link),
+}
+
+struct Writer {
+    block: Block,
+    outlet: Outlet,
+    flushed: Instant,
+}
+
+impl Writer {
+    fn flush(&mut self) -> Result<()> {
+        if self.block.rows == 0 {
+            return Ok(());
+        }
+        let (rows, bytes) = (self.block.rows, self.block.take());
+        self.flushed = Instant::now();
+        match &mut self.outlet {
+            // An empty record for each further row: the outbox's count is what users are told of unsent rows.
+            Outlet::Outbox(outbox) => outbox.append(&[&bytes]).and_then(|()| (1..rows).try_for_each(|_| outbox.append(&[]))),
+            Outlet::Server(link) => link.persist(|connection| {
+                connection.execute(BEGIN)?;
+                block::apply(connection, &bytes)?;
+                connection.execute("COMMIT")
+            }),
+        }
+    }
+}
+
+impl SinkWriter for Writer {
+    fn write(&mut self, _epoch: Epoch, Changes { rows, kinds }: &Changes) -> Result<()> {
+        let columns = rows.schema_ref().fields().iter().zip(rows.columns());
+        let columns = columns.map(|(field, array)| Printer::new(field, array)).collect::<Result<Vec<_>>>()?;
+        for row in 0..rows.num_rows() {
+            self.block.push(&columns, row, kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete));
+            if self.block.is_full() {
+                self.flush()?;
+            }
+        }
+        match &self.outlet {
+            Outlet::Server(link) if self.block.rows >= link.settings.flush_rows => self.flush(),
+            _ => Ok(()),
+        }
+    }
+
+    fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
+        match &self.outlet {
+            Outlet::Server(link) if self.flushed.elapsed() >= link.settings.flush_interval => self.flush(),
+            _ => Ok(()),
+        }
+    }
+
+    fn prepare(&mut self) -> Result<Vec<String>> {
+        self.flush()?;
+        match &mut self.outlet {
+            Outlet::Outbox(outbox) => outbox.prepare(),
+            Outlet::Server(_) => Ok(Vec::new()),
+        }
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        self.flush()
+    }
+}

@@ -1,0 +1,141 @@
+//! A table or view as a source: read once, by one query.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use serde_json::{Map, Value};
+use tiderace_base::batch::Weights;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_base::ids::SplitId;
+use tiderace_connect::connect::lookup::LookupRef;
+use tiderace_connect::connect::{
+    CoreInit, Rejected, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef, TableSpec,
+};
+use tiderace_connect::format::columns::FieldSet;
+use tiderace_connect::format::rejected;
+
+use super::lookup::Lookup;
+use crate::catalog::{Attribute, describe};
+use crate::connection::{Connection, identifier, list};
+use crate::fault::{Fault, Stop, Talk};
+use crate::message::Cell;
+use crate::server::Server;
+use crate::values::append;
+
+/// A batch ends at so many bytes of input.
+const BATCH_BYTES_MAX: usize = 8 << 20;
+const ROWS: SplitId = SplitId(0);
+/// A split without rows, which holds the watermark to the end: a table has no order.
+const REST: SplitId = SplitId(1);
+/// The OID of `char(n)`.
+const PADDED_TEXT: u32 = 1042;
+
+pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
+    let (server, table) = super::address(spec)?;
+    super::OPTIONS.iter().filter(|option| option.key.starts_with("sink.")).for_each(|option| spec.options.pass_over(option.key));
+    Ok(Arc::new(JdbcSource { server, table, schema: spec.schema.clone() }))
+}
+
+#[derive(Clone, Debug)]
+pub struct JdbcSource {
+    server: Server,
+    table: String,
+    pub schema: SchemaRef,
+}
+
+impl JdbcSource {
+    /// A connection, the query for all rows, and the columns of that.
+    pub fn connect(&self) -> Talk<(Connection, String, Vec<Attribute>)> {
+        let never: Stop = Arc::new(|| false);
+        let mut connection = Connection::open(&self.server, &never)?;
+        let (table, attributes) = describe(&mut connection, &self.table, &self.schema)?;
+        // With its blanks a key wouldn't equal the one that it was found by.
+        let column = |of: &Attribute| identifier(&of.name) + if of.kind.0 == PADDED_TEXT { "::text" } else { "" };
+        Ok((connection, format!("SELECT {} FROM {table}", list(attributes.iter().map(column))), attributes))
+    }
+
+    pub fn told(&self, fault: Fault) -> Diagnostic {
+        fault.told(&self.server, Code::SourceUnavailable)
+    }
+
+    /// Adds a row, or says why it is bad.
+    pub fn push(&self, fields: &mut FieldSet, cells: &[Cell<'_>]) -> Option<Rejected> {
+        let mut columns = fields.columns.iter_mut().enumerate();
+        let Err(flaw) = columns.try_for_each(|(at, column)| append(column, cells.get(at).copied().flatten())) else {
+            fields.end_row();
+            return None;
+        };
+        fields.kill_from(fields.rows());
+        let named = self.schema.fields().iter().zip(cells).map(|(field, cell)| (field.name().clone(), Value::from(*cell)));
+        let raw = Value::from(named.collect::<Map<_, _>>()).to_string();
+        Some(Rejected { position: None, ..rejected(*flaw, &self.table, 0, raw.as_bytes()) })
+    }
+}
+
+impl Source for JdbcSource {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn is_bounded(&self) -> bool {
+        true
+    }
+
+    fn is_append_only(&self) -> bool {
+        true
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn lookup(&self, key: &[usize]) -> Result<Option<LookupRef>> {
+        Ok(Some(Arc::new(Lookup { source: self.clone(), key: key.to_vec() })))
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        Ok(Box::new(Scan { source: self.clone(), connection: None, is_finished: init.core.0 != 0 }))
+    }
+}
+
+struct Scan {
+    source: JdbcSource,
+    connection: Option<Connection>,
+    is_finished: bool,
+}
+
+impl Scan {
+    fn read(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Talk<()> {
+        let Some(connection) = &mut self.connection else {
+            let (connection, select, _) = self.source.connect()?;
+            out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
+            return self.connection.insert(connection).ask(&select);
+        };
+        let (mut fields, mut rejected, mut bytes) = (FieldSet::new(&self.source.schema)?, Vec::new(), 0);
+        while fields.rows() < rows_max && bytes < BATCH_BYTES_MAX && !self.is_finished {
+            match connection.poll()? {
+                Some(b'D') => rejected.extend(self.source.push(&mut fields, &connection.cells()?)),
+                Some(tag) => self.is_finished = tag == b'Z',
+                None => break,
+            }
+            bytes += connection.body().0.len();
+        }
+        if fields.rows() > 0 {
+            let rows = fields.finish()?;
+            out.push(SourceEvent::Rows(SourceBatch { split: ROWS, weights: Weights::Ones(rows.num_rows()), rows, rejected }));
+        }
+        if self.is_finished {
+            out.extend([ROWS, REST].map(SourceEvent::SplitFinished));
+        }
+        Ok(())
+    }
+}
+
+impl SourceReader for Scan {
+    fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        if !self.is_finished {
+            self.read(rows_max, out).map_err(|fault| self.source.told(fault))?;
+        }
+        Ok(if self.is_finished { SourcePoll::Finished } else { SourcePoll::More })
+    }
+}

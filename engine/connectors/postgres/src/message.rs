@@ -1,0 +1,55 @@
+//! The fields of a server's message, read in place.
+
+use crate::fault::{Fault, Talk};
+
+/// What is left of a message.
+#[derive(Clone, Copy, Debug)]
+pub struct Body<'a>(pub &'a [u8]);
+
+/// A value as the server prints it; `None`: NULL.
+pub type Cell<'a> = Option<&'a str>;
+
+impl<'a> Body<'a> {
+    pub fn array<const N: usize>(&mut self) -> Talk<[u8; N]> {
+        let (first, rest) = self.0.split_first_chunk().ok_or_else(Fault::garbled)?;
+        self.0 = rest;
+        Ok(*first)
+    }
+
+    pub fn u8(&mut self) -> Talk<u8> {
+        self.array().map(u8::from_be_bytes)
+    }
+
+    pub fn u16(&mut self) -> Talk<u16> {
+        self.array().map(u16::from_be_bytes)
+    }
+
+    pub fn u32(&mut self) -> Talk<u32> {
+        self.array().map(u32::from_be_bytes)
+    }
+
+    pub fn u64(&mut self) -> Talk<u64> {
+        self.array().map(u64::from_be_bytes)
+    }
+
+    fn text(&mut self, length: usize) -> Talk<&'a str> {
+        let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::garbled)?;
+        self.0 = rest;
+        std::str::from_utf8(first).map_err(|_| Fault::garbled())
+    }
+
+    /// A text that ends with a zero.
+    pub fn name(&mut self) -> Talk<&'a str> {
+        let name = self.text(self.0.iter().position(|byte| *byte == 0).ok_or_else(Fault::garbled)?)?;
+        self.u8()?;
+        Ok(name)
+    }
+
+    /// A text behind its length.
+    pub fn cell(&mut self) -> Talk<Cell<'a>> {
+        match self.u32()? {
+            u32::MAX => Ok(None),
+            length => self.text(length as usize).map(Some),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Values as PostgreSQL prints and reads them.
+
+use std::fmt::Write as _;
+
+use arrow::array::{Array, ArrayRef, AsArray, ListArray};
+use arrow::datatypes::{DataType, Field, Schema};
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::format::cells::{self, Cells};
+use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_list, flaw, sql_type};
+use tiderace_connect::format::scalar::{Misfit, TimestampStandard};
+
+use crate::message::Cell;
+
+/// Refuses columns for which PostgreSQL has no plain type or array.
+pub fn check(schema: &Schema) -> Result<()> {
+    for field in schema.fields() {
+        cells::check_type(field, true)?;
+        let mut inner = field.data_type();
+        while let DataType::List(item) = inner {
+            inner = item.data_type();
+        }
+        if inner.is_nested() {
+            let message = format!("column '{}': PostgreSQL has no type for {}", field.name(), sql_type(field));
+            return Err(
+                Diagnostic::new(Code::UnsupportedSchema, message).hint("declare it as STRING, which takes the text of any type")
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Adds one slot, also when it fails.
+pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
+    let Some(text) = cell else {
+        column.append_filler();
+        if column.field.is_nullable() {
+            return Ok(());
+        }
+        return flaw(Code::MissingField, format!("column '{}' is declared NOT NULL, and is NULL", column.field.name()));
+    };
+    let rules = TextRules::default();
+    match &column.kind {
+        // Sessions are in UTC, so each kind of timestamp can be read as the other.
+        Kind::Timestamp(_, false) => column.append_text(text.strip_suffix("+00").unwrap_or(text), rules),
+        Kind::Timestamp(_, true) if !text.ends_with("+00") => column.append_text(&format!("{text}Z"), rules),
+        Kind::Bytes(_) => column.append_text(text, TextRules { raw_bytes: !text.starts_with(r"\x"), ..rules }),
+        Kind::List { .. } => {
+            // Bounds stand first where they don't begin at 1.
+            let mut rest = text.strip_prefix('[').and_then(|rest| rest.split_once('=')).map_or(text, |(_, rest)| rest);
+            array(column, &mut rest).unwrap_or_else(|| column.misfit(Misfit::Type, text))
+        }
+        _ => column.append_text(text, rules),
+    }
+}
+
+/// Takes `{…}` from the start of `rest`; `None`: it is no array of the column's dimensions.
+fn array(column: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
+    let Kind::List { child, offsets, validity } = &mut column.kind else { return None };
+    let answer = elements(child, rest);
+    close_list(child.len(), offsets, validity, true);
+    answer
+}
+
+fn elements(child: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
+    *rest = rest.strip_prefix('{')?;
+    let mut unquoted = String::new();
+    while !rest.starts_with('}') {
+        let answer = if rest.starts_with('{') {
+            array(child, rest)?
+        } else if let Some(quoted) = rest.strip_prefix('"') {
+            let mut letters = quoted.chars();
+            unquoted.clear();
+            loop {
+                match letters.next()? {
+                    '"' => break,
+                    '\\' => unquoted.push(letters.next()?),
+                    letter => unquoted.push(letter),
+                }
+            }
+            *rest = letters.as_str();
+            append(child, Some(&unquoted))
+        } else {
+            let (word, behind) = rest.split_at(rest.find([',', '}'])?);
+            *rest = behind;
+            append(child, (word != "NULL").then_some(word))
+        };
+        if answer.is_err() {
+            return Some(answer);
+        }
+        *rest = rest.strip_prefix(',').unwrap_or(rest);
+    }
+    *rest = &rest[1..];
+    Some(Ok(()))
+}
+
+/// A column whose values can be printed for the server.
+pub enum Printer {
+    Plain(Cells),
+    Array(ListArray, Box<Printer>),
+}
+
+impl Printer {
+    pub fn new(field: &Field, array: &ArrayRef) -> Result<Self> {
+        match (field.data_type(), array.as_list_opt::<i32>()) {
+            (DataType::List(item), Some(list)) => Ok(Self::Array(list.clone(), Box::new(Self::new(item, list.values())?))),
+            _ => Cells::new(field, array).map(Self::Plain),
+        }
+    }
+
+    pub fn is_null(&self, row: usize) -> bool {
+        match self {
+            Self::Plain(cells) => cells.is_null(row),
+            Self::Array(list, _) => list.is_null(row),
+        }
+    }
+
+    /// Appends a value that isn't NULL.
+    pub fn print(&self, row: usize, out: &mut String) {
+        match self {
+            Self::Plain(cells) => match cells.bytes(row).filter(|_| !cells.is_text()) {
+                Some(bytes) => {
+                    out.push_str(r"\x");
+                    for byte in bytes {
+                        let _infallible = write!(out, "{byte:02x}");
+                    }
+                }
+                None => cells.write_text(row, TimestampStandard::Sql, out),
+            },
+            Self::Array(list, child) => {
+                let (start, end) = (list.value_offsets()[row] as usize, list.value_offsets()[row + 1] as usize);
+                out.push('{');
+                for at in start..end {
+                    if at > start {
+                        out.push(',');
+                    }
+                    child.print_element(at, out);
+                }
+                out.push('}');
+            }
+        }
+    }
+
+    fn print_element(&self, at: usize, out: &mut String) {
+        if self.is_null(at) {
+            return out.push_str("NULL");
+        }
+        if matches!(self, Self::Array(..)) {
+            return self.print(at, out);
+        }
+        out.push('"');
+        let start = out.len();
+        self.print(at, out);
+        escape(out, start, &[('\\', '\\'), ('"', '"')]);
+        out.push('"');
+    }
+
+    /// Appends a value as `COPY` reads it.
+    pub fn print_for_copy(&self, row: usize, out: &mut String) {
+        if self.is_null(row) {
+            return out.push_str(r"\N");
+        }
+        let start = out.len();
+        self.print(row, out);
+        escape(out, start, &[('\\', '\\'), ('\t', 't'), ('\n', 'n'), ('\r', 'r')]);
+    }
+}
+
+/// From `start` on, writes the first letter of each pair as a backslash and the second.
+fn escape(out: &mut String, start: usize, pairs: &[(char, char)]) {
+    let escaped = |letter: char| pairs.iter().find(|(plain, _)| *plain == letter).map(|(_, escaped)| *escaped);
+    let Some(first) = out[start..].bytes().position(|byte| escaped(char::from(byte)).is_some()) else { return };
+    for letter in out.split_off(start + first).chars() {
+        match escaped(letter) {
+            Some(escaped) => out.extend(['\\', escaped]),
+            None => out.push(letter),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_adds_one_slot_to_an_array() {
+        const PARTS: [&str; 7] = ["{", "}", ",", "\"", "\\", "ä", "[0:1]="];
+        let field = Field::new("a", DataType::new_list(DataType::new_list(DataType::Utf8View, true), true), true);
+        let mut column = Column::new(&field.into()).expect("a type of text");
+        for number in 0..7_usize.pow(5) {
+            let text: String = (0..5).map(|place| PARTS[number / 7_usize.pow(place) % 7]).collect();
+            let _either = append(&mut column, Some(&text));
+            assert_eq!(column.len(), number + 1, "{text}");
+        }
+        column.finish().expect("a valid array");
+    }
+}

@@ -1,0 +1,72 @@
+//! The sink's protocol, with a crash at each step. The table has no key, so a row that is sent twice shows.
+
+use std::process::Command;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int32Array, RecordBatch};
+use arrow::datatypes::{DataType, Field};
+use tiderace_engine::connect::{ChangelogMode, Changes, CoreInit, JobRun, RunCheckpoints, SinkRef};
+use tiderace_engine::error::Code;
+use tiderace_engine::ids::{CoreId, Epoch};
+
+use crate::server::{Server, plan};
+
+fn prepare(sink: &SinkRef, n: i32) -> Vec<String> {
+    let rows = RecordBatch::try_from_iter([("n", Arc::new(Int32Array::from(vec![n])) as ArrayRef)]).unwrap();
+    let mut writer = sink.open(CoreInit { core: CoreId(0), cores: 1 }, rows.schema(), ChangelogMode::Append).unwrap();
+    writer.write(Epoch(1), &Changes { rows, kinds: None }).unwrap();
+    writer.prepare().unwrap()
+}
+
+#[test]
+fn a_crash_at_each_step_leaves_each_row_once() {
+    let server = Server::start();
+    server.sql("CREATE TABLE t (n int)");
+    let at = |job: &str, folder: &str, version| RunCheckpoints {
+        job: job.into(),
+        version,
+        folder: server.home.path().join(folder),
+        ..RunCheckpoints::default()
+    };
+    let start = |checkpoints| {
+        let url = format!("url=jdbc:postgresql://127.0.0.1:{}/tiderace", server.port);
+        let sink =
+            plan("jdbc", vec![Field::new("n", DataType::Int32, true)], &url, |spec, table| spec.sink.unwrap()(table).unwrap());
+        sink.begin(&JobRun::default().with_checkpoints(checkpoints)).map(|()| sink)
+    };
+    let rows = || server.sql("SELECT string_agg(n::text, ' ' ORDER BY n) FROM t");
+
+    // Before the manifest.
+    prepare(&start(at("j", "a", 0)).unwrap(), 1);
+    let first = start(at("j", "a", 0)).unwrap();
+    first.remove_uncommitted().unwrap();
+    let pieces = prepare(&first, 1);
+    assert!(Command::new("cp").args(["-r", "a", "b"]).current_dir(&server.home).status().unwrap().success());
+    // After the manifest; the first process isn't dead, though.
+    let second = start(at("j", "a", 1)).unwrap();
+    assert_eq!(first.commit_version(1, &pieces).unwrap_err().code, Code::CommitMismatch);
+    assert_eq!(rows(), "");
+    second.commit_version(1, &pieces).unwrap();
+    second.commit_version(1, &pieces).unwrap();
+    // After the database's commit, which the outbox doesn't know of.
+    let third = start(at("j", "b", 1)).unwrap();
+    third.commit_version(1, &pieces).unwrap();
+    assert_eq!(rows(), "1");
+    // Inside the commit: the session dies once, at the second piece.
+    server.sql(
+        "CREATE SEQUENCE s; ALTER TABLE t ADD CHECK
+           (CASE WHEN n <> 3 THEN true WHEN nextval('s') > 1 THEN true ELSE pg_terminate_backend(pg_backend_pid()) END)",
+    );
+    third.commit_version(2, &[prepare(&third, 2), prepare(&third, 3)].concat()).unwrap();
+    assert_eq!((rows(), server.sql("SELECT last_value FROM s")), ("1 2 3".into(), "2".into()));
+    // A changed job sends what the old one left.
+    let pieces = prepare(&third, 4);
+    start(at("changed", "c", 0)).unwrap().commit_earlier(&at("j", "b", 3), &pieces).unwrap();
+    assert_eq!(rows(), "1 2 3 4");
+
+    assert!(start(at("j", "a", 1)).unwrap_err().message.contains("an old copy"));
+    server.sql("UPDATE tiderace_commits SET checkpoint = 2");
+    assert!(start(at("j", "b", 3)).unwrap_err().message.contains("set back"));
+    server.sql("DELETE FROM tiderace_commits");
+    assert!(start(at("j", "b", 3)).unwrap_err().message.contains("has no row"));
+}

@@ -1,0 +1,7 @@
+//! Against a real PostgreSQL, which each test starts for itself by `e2e/services/postgres.sh`.
+#![allow(clippy::unwrap_used)]
+
+mod commit;
+mod hand_over;
+mod scenarios;
+mod server;

@@ -1,0 +1,162 @@
+//! The formats `avro`, `avro-confluent` and `debezium-avro-confluent`.
+
+mod debezium;
+mod derive;
+mod read;
+mod schema;
+mod write;
+
+use std::sync::Arc;
+
+use arrow::datatypes::Fields;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::OptionType;
+use tiderace_connect::format::FormatSpec;
+use tiderace_connect::format::records::{Decoders, Encoders, RecordFormat, RecordTable};
+
+use crate::decoder::{self, Compiled};
+use crate::encoder::{self, Fitted, unfit};
+use crate::options::{FormatOptions, option};
+use crate::registry::{Language, Proposal, Registered, Registry, Subject};
+use debezium::{ChangeReader, ChangeWriter, envelope};
+use derive::Mapping;
+use read::{Columns, Root, Rows};
+use schema::{Type, Types};
+
+const AVRO: Language = "AVRO";
+const SCHEMA_DOC: &str = "The schema that a sink writes, and whose defaults and aliases a source applies to older records.";
+
+pub static BARE: RecordFormat = RecordFormat {
+    spec: FormatSpec {
+        name: "avro",
+        doc: "Avro without a header: all records have one schema, which can't evolve.",
+        options: &[
+            option("avro.schema", OptionType::Text, "", "The records' schema; made from the table when left out."),
+            option("avro.encoding", OptionType::Choice(&["binary"]), "binary", "Avro's JSON encoding is not read."),
+            option(
+                "avro.timestamp_mapping.legacy",
+                OptionType::Bool,
+                "true",
+                "Whether TIMESTAMP is `timestamp-…` or `local-timestamp-…`; the bytes are the same.",
+            ),
+        ],
+        is_append_only: true,
+    },
+    of_running: &[],
+    metadata: &[],
+    decoders: |table| {
+        let (schema, columns) = (bare_schema(table)?, columns(table));
+        decoder::bare(table, options(table, &BARE), move || reader(&schema, None, &columns, Shape::Rows).map_err(unfit))
+    },
+    encoders: |table| {
+        let writer = writer(&bare_schema(table)?, table.schema.fields(), false).map_err(unfit)?;
+        Ok(encoder::bare(move || Ok(writer.clone())))
+    },
+};
+
+pub static CONFLUENT: RecordFormat = RecordFormat {
+    spec: FormatSpec {
+        name: "avro-confluent",
+        doc: "Avro whose records name their schema in a registry.",
+        options: with_registry!("avro-confluent", option("avro-confluent.schema", Text, "", SCHEMA_DOC)),
+        is_append_only: true,
+    },
+    of_running: of_running!("avro-confluent"),
+    metadata: &[],
+    decoders: |table| framed_decoders(table, options(table, &CONFLUENT), Shape::Rows),
+    encoders: |table| framed_encoders(table, options(table, &CONFLUENT), false),
+};
+
+pub static DEBEZIUM: RecordFormat = RecordFormat {
+    spec: FormatSpec {
+        name: "debezium-avro-confluent",
+        doc: "Debezium's changes as `avro-confluent`.",
+        options: with_registry!(
+            "debezium-avro-confluent",
+            option("debezium-avro-confluent.schema", Text, "", SCHEMA_DOC),
+            option(
+                "debezium-avro-confluent.whole-old-rows",
+                Bool,
+                "false",
+                "Whether a deleted row that has nothing but its key is believed."
+            ),
+        ),
+        is_append_only: false,
+    },
+    of_running: of_running!("debezium-avro-confluent", "debezium-avro-confluent.whole-old-rows"),
+    metadata: &[],
+    decoders: |table| {
+        let options = options(table, &DEBEZIUM);
+        framed_decoders(table, options, Shape::Changes { are_whole: options.bool("whole-old-rows")?.unwrap_or(false) })
+    },
+    encoders: |table| framed_encoders(table, options(table, &DEBEZIUM), true),
+};
+
+#[derive(Clone, Copy)]
+enum Shape {
+    Rows,
+    Changes { are_whole: bool },
+}
+
+fn options<'a>(table: &RecordTable<'a>, format: &RecordFormat) -> FormatOptions<'a> {
+    FormatOptions { all: table.options, format: format.spec.name }
+}
+
+fn columns(table: &RecordTable<'_>) -> Columns {
+    Columns { built: table.schema.fields().clone(), declared: table.declared.fields().clone() }
+}
+
+fn given(options: FormatOptions<'_>) -> Result<Option<Registered>> {
+    let Some(schema) = options.text("schema").map(|text| Registered::alone(AVRO, text)) else { return Ok(None) };
+    Types::default().add(&schema).map_err(|why| options.invalid("schema", format!("is no schema of Avro: {why}")))?;
+    Ok(Some(schema))
+}
+
+fn given_or_derived(options: FormatOptions<'_>, columns: &Fields, is_legacy: bool) -> Result<Registered> {
+    if let Some(schema) = given(options)? {
+        return Ok(schema);
+    }
+    let mapping = Mapping { is_legacy };
+    Ok(Registered::alone(AVRO, mapping.schema(columns).map_err(|why| Diagnostic::new(Code::UnsupportedSchema, why))?))
+}
+
+fn bare_schema(table: &RecordTable<'_>) -> Result<Registered> {
+    let options = options(table, &BARE);
+    options.choice("encoding", &["binary"])?;
+    given_or_derived(options, table.declared.fields(), options.bool("timestamp_mapping.legacy")?.unwrap_or(true))
+}
+
+fn reader(written: &Registered, wanted: Option<&Registered>, columns: &Columns, shape: Shape) -> Compiled {
+    let mut types = Types::default();
+    let (writer, reader) = (types.add(written)?, wanted.map(|wanted| types.add(wanted)).transpose()?);
+    Ok(match shape {
+        Shape::Rows => Box::new(Rows { root: Root::new(&types, writer, reader, columns)?, types }),
+        Shape::Changes { are_whole } => Box::new(ChangeReader::new(types, writer, reader, columns, are_whole)?),
+    })
+}
+
+fn writer(schema: &Registered, columns: &Fields, has_changes: bool) -> Fitted {
+    let mut types = Types::default();
+    let root = types.add(schema)?;
+    let step = write::Step::root(&types, root, columns)?;
+    Ok(if has_changes { Arc::new(ChangeWriter(step)) } else { Arc::new(step) })
+}
+
+fn framed_decoders(table: &RecordTable<'_>, options: FormatOptions<'_>, shape: Shape) -> Result<Decoders> {
+    let (wanted, columns) = (given(options)?, columns(table));
+    decoder::framed(table, options, AVRO, move |written| reader(written, wanted.as_ref(), &columns, shape))
+}
+
+fn framed_encoders(table: &RecordTable<'_>, options: FormatOptions<'_>, has_changes: bool) -> Result<Encoders> {
+    options.pass_over(&["whole-old-rows"]);
+    let columns = if has_changes { envelope(table.schema.fields()) } else { table.schema.fields().clone() };
+    let own = given_or_derived(options, &columns, true)?;
+    writer(&own, &columns, has_changes).map_err(unfit)?;
+    let mut types = Types::default();
+    let root = types.add(&own).map_err(unfit)?;
+    let record = if let Type::Record { name, .. } = types.essence(root) { name.clone() } else { String::new() };
+    let is_given = options.text("schema").is_some();
+    let proposal = Proposal { language: AVRO, record, schema: Ok(own.text), is_given };
+    let (registry, subject) = (Registry::read(options)?, Subject::read(table, options)?);
+    Ok(encoder::framed(registry, subject, move || Ok(proposal.clone()), move |schema| writer(schema, &columns, has_changes)))
+}

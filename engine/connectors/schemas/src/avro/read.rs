@@ -1,0 +1,303 @@
+//! From Avro's binary encoding into columns.
+
+use arrow::datatypes::{DataType, Field, Fields};
+use tiderace_base::error::Code;
+use tiderace_connect::format::columns::{Column, Decode, FieldSet, Kind, close_list, flaw};
+
+use super::schema::{Meaning, Member, Plain, STEPS_MAX, Type, TypeId, Types, Unit};
+use super::write::default_bytes;
+use crate::datum::{Datum, mismatch, position};
+use crate::decoder::RowReader;
+use crate::input::{DEPTH_MAX, Input, damaged};
+use crate::view::entry;
+
+/// How one value gets into its column.
+pub enum Step {
+    Null,
+    Plain(Plain),
+    /// Debezium's record of a scale and digits.
+    VariableDecimal,
+    Array(Box<Step>),
+    Map(Box<Step>),
+    Union(Vec<Step>),
+    Record(Vec<Part>),
+    /// What the schema has instead. Only records that have such a value are bad.
+    Mismatch(&'static str),
+}
+
+/// Of a record: first a part for each field, in their order.
+pub enum Part {
+    Read(usize, Step),
+    Skip(TypeId),
+    /// A column that the writer didn't know, with the bytes of its default.
+    Absent(usize, Step, Vec<u8>),
+}
+
+/// How a whole row is read.
+pub enum Root {
+    Parts(Vec<Part>),
+    Union(Vec<Root>),
+    /// Why such a record is no row.
+    Bad(&'static str),
+}
+
+/// The needed columns, and all of them.
+#[derive(Clone)]
+pub struct Columns {
+    pub built: Fields,
+    pub declared: Fields,
+}
+
+struct Compiler<'a> {
+    types: &'a Types,
+    steps: usize,
+}
+
+impl Root {
+    /// `reader`: a schema with defaults and aliases for the columns.
+    pub fn new(types: &Types, writer: TypeId, reader: Option<TypeId>, columns: &Columns) -> Result<Self, String> {
+        Compiler { types, steps: 0 }.root(writer, reader, columns)
+    }
+
+    pub fn read(&self, types: &Types, input: &mut Input<'_>, fields: &mut FieldSet) -> Decode<()> {
+        match self {
+            Self::Parts(parts) => read_parts(types, parts, input, &mut fields.columns).map(|()| fields.end_row()),
+            Self::Union(branches) => pick(branches, input)?.read(types, input, fields),
+            Self::Bad(why) => flaw(Code::FieldType, *why),
+        }
+    }
+}
+
+impl Compiler<'_> {
+    fn count(&mut self, steps: usize) -> Result<(), String> {
+        self.steps += steps;
+        if self.steps > STEPS_MAX { Err(format!("it unfolds to more than {STEPS_MAX} fields")) } else { Ok(()) }
+    }
+
+    fn root(&mut self, writer: TypeId, reader: Option<TypeId>, columns: &Columns) -> Result<Root, String> {
+        let types = self.types;
+        Ok(match (&types[writer], columns.built.first()) {
+            (Type::Record { fields, .. }, _) => {
+                let all = self.parts(fields, reader, &columns.declared, &columns.declared)?;
+                if all.iter().any(|part| matches!(part, Part::Read(..))) || columns.declared.is_empty() {
+                    Root::Parts(self.parts(fields, reader, &columns.built, &columns.declared)?)
+                } else {
+                    Root::Bad("the record's schema has none of the table's columns")
+                }
+            }
+            (Type::Union(branches), _) => {
+                Root::Union(branches.iter().map(|id| self.root(*id, reader, columns)).collect::<Result<_, _>>()?)
+            }
+            _ if columns.declared.len() != 1 => {
+                Root::Bad("the record is a single value, and the table has several columns for it")
+            }
+            // Keys often are.
+            (_, Some(only)) => Root::Parts(vec![Part::Read(0, self.step(writer, None, only)?)]),
+            (_, None) => Root::Parts(vec![Part::Skip(writer)]),
+        })
+    }
+
+    fn parts(
+        &mut self,
+        fields: &[Member],
+        reader: Option<TypeId>,
+        columns: &Fields,
+        declared: &Fields,
+    ) -> Result<Vec<Part>, String> {
+        self.count(fields.len() + columns.len())?;
+        let types = self.types;
+        let find = |among: &[Member], name: &str| position(among.iter().map(|field| field.name.as_str()), name, declared);
+        let wanted = reader.map_or(&[][..], |id| types.members(id));
+        let mut parts: Vec<Part> = fields.iter().map(|field| Part::Skip(field.kind)).collect();
+        for (at, column) in columns.iter().enumerate() {
+            let wanted = find(wanted, column.name()).map(|at| &wanted[at]);
+            // Renamed since the record was written, or since the table was.
+            let is_alias = |field: &Member| {
+                wanted.is_some_and(|wanted| wanted.aliases.contains(&field.name)) || field.aliases.contains(column.name())
+            };
+            let renamed = || fields.iter().position(|field| is_alias(field) && declared.find(&field.name).is_none());
+            match (find(fields, column.name()).or_else(renamed), wanted) {
+                (Some(found), _) if matches!(parts[found], Part::Skip(_)) => {
+                    parts[found] = Part::Read(at, self.step(fields[found].kind, wanted.map(|wanted| wanted.kind), column)?);
+                }
+                (Some(found), _) => return Err(format!("its field '{}' matches two columns", fields[found].name)),
+                (None, Some(wanted)) if wanted.default.is_some() => {
+                    parts.push(Part::Absent(at, self.step(wanted.kind, None, column)?, default_bytes(types, wanted)?));
+                }
+                (None, _) => parts.push(Part::Absent(at, Step::Null, Vec::new())),
+            }
+        }
+        Ok(parts)
+    }
+
+    fn step(&mut self, writer: TypeId, reader: Option<TypeId>, column: &Field) -> Result<Step, String> {
+        self.count(1)?;
+        let types = self.types;
+        let inner = reader.and_then(|id| match types.essence(id) {
+            Type::Array(inner) | Type::Map(inner) => Some(*inner),
+            _ => None,
+        });
+        Ok(match (&types[writer], column.data_type()) {
+            (Type::Null, _) => Step::Null,
+            (Type::Union(branches), _) => {
+                Step::Union(branches.iter().map(|id| self.step(*id, reader, column)).collect::<Result<_, _>>()?)
+            }
+            (Type::Plain(Plain::Number { is_long, meaning }), wanted) => {
+                // A bare number is read as in Flink; a column of numbers takes any as it stands.
+                let meaning = match (meaning, wanted) {
+                    (Meaning::None, DataType::Date32) => Meaning::Date,
+                    (Meaning::None, DataType::Time32(_) | DataType::Time64(_)) => Meaning::Time(Unit::Milli),
+                    (Meaning::None, DataType::Timestamp(..)) if *is_long => Meaning::Timestamp(Unit::Milli),
+                    _ if wanted.is_numeric() => Meaning::None,
+                    _ => *meaning,
+                };
+                Step::Plain(Plain::Number { is_long: *is_long, meaning })
+            }
+            (Type::Plain(Plain::Bytes { size, .. }), DataType::Binary | DataType::BinaryView) => {
+                Step::Plain(Plain::Bytes { size: *size, decimal: None })
+            }
+            (Type::Plain(plain), _) => Step::Plain(plain.clone()),
+            (Type::Array(items), DataType::List(item)) => Step::Array(Box::new(self.step(*items, inner, item)?)),
+            (Type::Array(_), _) => Step::Mismatch("an array"),
+            (Type::Map(values), wanted) => match entry(wanted) {
+                Some((_, value)) => Step::Map(Box::new(self.step(*values, inner, value)?)),
+                None => Step::Mismatch("a map"),
+            },
+            (Type::Record { fields, .. }, DataType::Struct(columns)) => {
+                Step::Record(self.parts(fields, reader, columns, columns)?)
+            }
+            (Type::Record { name, .. }, _) if name == "io.debezium.data.VariableScaleDecimal" => Step::VariableDecimal,
+            (Type::Record { .. }, _) => Step::Mismatch("a record"),
+        })
+    }
+}
+
+/// The branch of a union, or the symbol of an enum.
+#[inline]
+pub fn pick<'t, T>(among: &'t [T], input: &mut Input<'_>) -> Decode<&'t T> {
+    among.get(input.long()? as usize).map_or_else(|| damaged("a union or enum has no such member"), Ok)
+}
+
+#[inline]
+fn bytes<'a>(input: &mut Input<'a>) -> Decode<&'a [u8]> {
+    let length = input.long()?;
+    input.take(length as u64)
+}
+
+/// Calls `each` for the items of an array or map.
+fn items<'a>(input: &mut Input<'a>, mut each: impl FnMut(&mut Input<'a>) -> Decode<()>) -> Decode<()> {
+    loop {
+        let count = input.long()?;
+        if count == 0 {
+            return Ok(());
+        }
+        if count < 0 {
+            let _block_bytes = input.long()?;
+        }
+        for _ in 0..count.unsigned_abs() {
+            input.count_value()?;
+            each(input)?;
+        }
+    }
+}
+
+#[inline]
+pub fn plain<'a: 'd, 'd>(kind: &'d Plain, input: &mut Input<'a>) -> Decode<Datum<'d>> {
+    let micros = |number: i64, unit: &Unit| match unit {
+        Unit::Milli => number.saturating_mul(1000),
+        Unit::Micro => number,
+        Unit::Nano => number.div_euclid(1000),
+    };
+    Ok(match kind {
+        Plain::Boolean => match input.array()? {
+            [byte @ (0 | 1)] => Datum::Bool(byte == 1),
+            _ => return damaged("a boolean is neither 0 nor 1"),
+        },
+        Plain::Number { meaning, .. } => match (input.long()?, meaning) {
+            (number, Meaning::None) => Datum::Int(number),
+            (number, Meaning::Date) => Datum::Date(number),
+            (number, Meaning::Time(unit)) => Datum::Time(micros(number, unit)),
+            (number, Meaning::Timestamp(unit)) => Datum::Timestamp(micros(number, unit)),
+        },
+        Plain::Float => Datum::Float(f32::from_le_bytes(input.array()?)),
+        Plain::Double => Datum::Double(f64::from_le_bytes(input.array()?)),
+        Plain::String => Datum::text(bytes(input)?)?,
+        Plain::Bytes { size, decimal } => {
+            let bytes = if let Some(size) = size { input.take(*size)? } else { bytes(input)? };
+            decimal.map_or(Ok(Datum::Bytes(bytes)), |(_, scale)| Datum::decimal(bytes, scale))?
+        }
+        Plain::Enum(symbols) => Datum::Text(pick(&symbols[..], input)?.as_str()),
+    })
+}
+
+fn read_parts(types: &Types, parts: &[Part], input: &mut Input<'_>, columns: &mut [Column]) -> Decode<()> {
+    parts.iter().try_for_each(|part| match part {
+        Part::Read(at, step) => read(types, step, input, &mut columns[*at]),
+        Part::Skip(id) => skip(types, *id, input, 0),
+        Part::Absent(at, step, default) => read(types, step, &mut Input::new(default), &mut columns[*at]),
+    })
+}
+
+fn read(types: &Types, mut step: &Step, input: &mut Input<'_>, column: &mut Column) -> Decode<()> {
+    while let Step::Union(branches) = step {
+        step = pick(branches, input)?;
+    }
+    match (step, &mut column.kind) {
+        (Step::Plain(kind), _) => plain(kind, input)?.append_to(column)?,
+        (Step::Null, _) => Datum::Null.append_to(column)?,
+        (Step::VariableDecimal, _) => {
+            let scale = input.long()?;
+            Datum::decimal(bytes(input)?, scale)?.append_to(column)?;
+        }
+        (Step::Array(item), Kind::List { child, offsets, validity }) => {
+            items(input, |input| read(types, item, input, child))?;
+            close_list(child.len(), offsets, validity, true);
+        }
+        (Step::Map(value), Kind::Map { keys, values, offsets, validity, .. }) => {
+            items(input, |input| {
+                Datum::text(bytes(input)?)?.append_to(keys)?;
+                read(types, value, input, values)
+            })?;
+            close_list(keys.len(), offsets, validity, true);
+        }
+        (Step::Record(parts), Kind::Struct { children, validity, .. }) => {
+            read_parts(types, parts, input, children)?;
+            validity.append_non_null();
+        }
+        (Step::Mismatch(found), _) => return mismatch(column, found),
+        _ => return flaw(Code::Internal, "a step of Avro was compiled for another column"),
+    }
+    Ok(())
+}
+
+pub fn skip(types: &Types, id: TypeId, input: &mut Input<'_>, depth: usize) -> Decode<()> {
+    match &types[id] {
+        Type::Null => input.count_value(),
+        Type::Plain(Plain::String | Plain::Bytes { size: None, .. }) => bytes(input).map(drop),
+        Type::Plain(Plain::Bytes { size: Some(size), .. }) => input.take(*size).and_then(|_| input.count_value()),
+        Type::Plain(kind) => plain(kind, input).map(drop),
+        _ if depth == DEPTH_MAX => damaged("its values are nested too deeply"),
+        Type::Union(branches) => skip(types, *pick(branches, input)?, input, depth + 1),
+        Type::Array(item) => items(input, |input| skip(types, *item, input, depth + 1)),
+        Type::Map(value) => items(input, |input| bytes(input).and_then(|_| skip(types, *value, input, depth + 1))),
+        Type::Record { fields, .. } => {
+            input.count_value()?;
+            fields.iter().try_for_each(|field| skip(types, field.kind, input, depth + 1))
+        }
+    }
+}
+
+/// A row for each record.
+pub struct Rows {
+    pub types: Types,
+    pub root: Root,
+}
+
+impl RowReader for Rows {
+    fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()> {
+        let mut input = Input::new(record);
+        self.root.read(&self.types, &mut input, fields)?;
+        weights.push(1);
+        input.end()
+    }
+}

@@ -1,0 +1,183 @@
+//! What all decoders do around reading a record: find its schema, keep count of rows, set bad records apart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use tiderace_base::batch::Weights;
+use tiderace_base::error::{Code, Result};
+use tiderace_connect::connect::Rejected;
+use tiderace_connect::format::Decoded;
+use tiderace_connect::format::columns::{Decode, FieldSet, flaw};
+use tiderace_connect::format::records::{Decoders, RecordDecoder, RecordTable};
+
+use crate::datum::settle;
+use crate::options::FormatOptions;
+use crate::registry::{Asked, Language, Registered, Registry, SCHEMAS_MAX, SchemaCache, Subject};
+
+/// Reads records of one schema.
+pub trait RowReader: Send {
+    /// Appends rows, and a weight for each. After an error the caller drops what was appended.
+    fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()>;
+}
+
+/// Or why the schema can't be used.
+pub type Compiled = Result<Box<dyn RowReader>, String>;
+
+/// The id of a record's schema, and what follows it.
+pub fn unframe(record: &[u8]) -> Decode<(u32, &[u8])> {
+    match record {
+        [0, a, b, c, d, rest @ ..] => Ok((u32::from_be_bytes([*a, *b, *c, *d]), rest)),
+        _ => flaw(
+            Code::BadRecord,
+            "the record doesn't begin with a zero and the id of a schema: it wasn't written with a schema registry",
+        ),
+    }
+}
+
+/// All of a batch but its columns.
+#[derive(Clone, Default)]
+pub struct Tally {
+    record_bytes_max: usize,
+    /// Of the good rows.
+    pub weights: Vec<i64>,
+    ordinals: Vec<i64>,
+    rejected: Vec<Rejected>,
+    /// Rows in the columns, bad ones too.
+    rows: usize,
+}
+
+impl Tally {
+    pub fn new(options: FormatOptions<'_>) -> Result<Self> {
+        Ok(Self { record_bytes_max: options.record_bytes_max()?, ..Self::default() })
+    }
+
+    pub fn check_size(&self, record: &[u8]) -> Decode<()> {
+        if record.len() <= self.record_bytes_max {
+            return Ok(());
+        }
+        flaw(Code::RecordTooLong, format!("the record has {} bytes; at most {} are allowed", record.len(), self.record_bytes_max))
+    }
+
+    /// Ends a record.
+    pub fn note(&mut self, fields: &mut FieldSet, ordinal: u64, record: &[u8], answer: Decode<()>) {
+        if let Err(flaw) = answer {
+            fields.columns.iter_mut().for_each(settle);
+            fields.kill_from(self.rows);
+            self.weights.truncate(self.ordinals.len());
+            let raw = BASE64_STANDARD.encode(&record[..record.len().min(Rejected::RAW_BYTES_MAX / 4 * 3)]);
+            self.rejected.push(Rejected {
+                code: flaw.code,
+                message: flaw.message,
+                origin: String::new(),
+                position: Some(ordinal),
+                raw,
+            });
+        }
+        self.ordinals.resize(self.weights.len(), ordinal as i64);
+        self.rows = fields.rows();
+    }
+
+    pub fn finish(&mut self, fields: &mut FieldSet) -> Result<Decoded> {
+        let empty = Self { record_bytes_max: self.record_bytes_max, ..Self::default() };
+        let Self { weights, ordinals, rejected, .. } = std::mem::replace(self, empty);
+        Ok(Decoded { rows: fields.finish()?, weights: Weights::from_vec(weights), lines: ordinals, rejected })
+    }
+}
+
+/// For records that all have one schema.
+pub fn bare(
+    table: &RecordTable<'_>,
+    options: FormatOptions<'_>,
+    reader: impl Fn() -> Result<Box<dyn RowReader>> + Send + Sync + 'static,
+) -> Result<Decoders> {
+    decoders(table, options, move || reader().map(Readers::One))
+}
+
+/// For records that name their schema.
+pub fn framed(
+    table: &RecordTable<'_>,
+    options: FormatOptions<'_>,
+    language: Language,
+    compile: impl Fn(&Registered) -> Compiled + Send + Sync + 'static,
+) -> Result<Decoders> {
+    options.pass_over(Subject::OPTIONS);
+    let cache = Arc::new(SchemaCache::new(Registry::read(options)?));
+    let compile: Compile = Arc::new(move |schema| schema.must_be(language).and_then(|()| compile(schema)));
+    decoders(table, options, move || Ok(Readers::ById { cache: cache.clone(), compile: compile.clone(), known: BTreeMap::new() }))
+}
+
+fn decoders(
+    table: &RecordTable<'_>,
+    options: FormatOptions<'_>,
+    readers: impl Fn() -> Result<Readers> + Send + Sync + 'static,
+) -> Result<Decoders> {
+    let (schema, tally) = (table.schema.clone(), Tally::new(options)?);
+    FieldSet::new(&schema)?;
+    Ok(Arc::new(move || Ok(Box::new(Decoder { readers: readers()?, fields: FieldSet::new(&schema)?, tally: tally.clone() }))))
+}
+
+type Compile = Arc<dyn Fn(&Registered) -> Compiled + Send + Sync>;
+
+enum Readers {
+    One(Box<dyn RowReader>),
+    ById { cache: Arc<SchemaCache>, compile: Compile, known: BTreeMap<u32, Compiled> },
+}
+
+struct Decoder {
+    readers: Readers,
+    fields: FieldSet,
+    tally: Tally,
+}
+
+impl Decoder {
+    fn read(&mut self, record: &[u8]) -> Decode<()> {
+        self.tally.check_size(record)?;
+        let (reader, rest) = match &mut self.readers {
+            Readers::One(reader) => (reader, record),
+            Readers::ById { known, .. } => {
+                let (id, rest) = unframe(record)?;
+                match known.get_mut(&id) {
+                    Some(Ok(reader)) => (reader, rest),
+                    Some(Err(why)) => {
+                        return flaw(Code::UnusableSchema, format!("the record's schema {id} can't be used: {why}"));
+                    }
+                    None => {
+                        return flaw(Code::UnusableSchema, format!("the registry has no schema {id}, which the record names"));
+                    }
+                }
+            }
+        };
+        reader.read(rest, &mut self.fields, &mut self.tally.weights)
+    }
+}
+
+impl RecordDecoder for Decoder {
+    fn waits_for(&mut self, record: &[u8]) -> Result<Option<String>> {
+        if let Readers::ById { cache, compile, known } = &mut self.readers
+            && let Ok((id, _)) = unframe(record)
+            && !known.contains_key(&id)
+        {
+            match cache.get(id)? {
+                Asked::Waits(registry) => return Ok(Some(format!("schema {id} from {registry}"))),
+                Asked::Has(None) => {}
+                Asked::Has(Some(schema)) => {
+                    if known.len() == SCHEMAS_MAX {
+                        known.pop_first();
+                    }
+                    known.insert(id, compile(&schema));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn push(&mut self, ordinal: u64, record: &[u8]) {
+        let answer = self.read(record);
+        self.tally.note(&mut self.fields, ordinal, record, answer);
+    }
+
+    fn finish(&mut self) -> Result<Decoded> {
+        self.tally.finish(&mut self.fields)
+    }
+}

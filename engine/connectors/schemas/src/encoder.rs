@@ -1,0 +1,98 @@
+//! What all encoders do around writing a row: agree on a schema with the registry, and put its id in front.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::RecordBatch;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::RowKind;
+use tiderace_connect::format::records::{Encoders, RecordEncoder, Records};
+
+use crate::registry::{Asked, Proposal, Registered, Registry, Request, Subject};
+
+/// Writes records of one schema.
+pub trait RowWriter: Send + Sync {
+    /// Each record begins with `frame`.
+    fn write(&self, frame: &[u8], rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()>;
+}
+
+/// Or why the table doesn't fit the schema.
+pub type Fitted = Result<Arc<dyn RowWriter>, String>;
+
+/// Why a value can't be written. Each level of nesting puts its field's name in front.
+pub struct Unwritable {
+    path: Vec<String>,
+    why: &'static str,
+}
+
+impl From<&'static str> for Unwritable {
+    fn from(why: &'static str) -> Self {
+        Self { path: Vec::new(), why }
+    }
+}
+
+impl Unwritable {
+    #[cold]
+    pub fn within(mut self, field: &str) -> Self {
+        self.path.insert(0, field.to_owned());
+        self
+    }
+}
+
+impl From<Unwritable> for Diagnostic {
+    fn from(Unwritable { path, why }: Unwritable) -> Self {
+        Self::new(Code::NotOfSchema, format!("a value of '{}' can't be written: {why}", path.join(".")))
+    }
+}
+
+pub fn unfit(why: String) -> Diagnostic {
+    Diagnostic::new(Code::UnsupportedSchema, format!("the table doesn't fit the schema: {why}"))
+}
+
+struct Bare(Arc<dyn RowWriter>);
+
+pub fn bare(writer: impl Fn() -> Result<Arc<dyn RowWriter>> + Send + Sync + 'static) -> Encoders {
+    Arc::new(move || Ok(Box::new(Bare(writer()?))))
+}
+
+impl RecordEncoder for Bare {
+    fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
+        self.0.write(&[], rows, kinds, out)
+    }
+}
+
+type Agreed = (u32, Arc<dyn RowWriter>);
+
+struct Framed {
+    /// One for all cores, so that they write the same schema.
+    request: Arc<Mutex<Request<Agreed>>>,
+    agreed: Option<Agreed>,
+}
+
+pub fn framed(
+    registry: Arc<Registry>,
+    subject: Subject,
+    propose: impl Fn() -> Result<Proposal> + Send + Sync + 'static,
+    fit: impl Fn(&Registered) -> Fitted + Send + Sync + 'static,
+) -> Encoders {
+    let request = Arc::new(Mutex::new(Request::new(registry, move |client| subject.agree(client, &propose()?, &fit))));
+    Arc::new(move || Ok(Box::new(Framed { request: request.clone(), agreed: None })))
+}
+
+impl RecordEncoder for Framed {
+    fn waits_for(&mut self) -> Result<Option<String>> {
+        if self.agreed.is_none() {
+            match self.request.lock().unwrap_or_else(PoisonError::into_inner).poll()? {
+                Asked::Waits(registry) => return Ok(Some(registry)),
+                Asked::Has(agreed) => self.agreed = Some(agreed),
+            }
+        }
+        Ok(None)
+    }
+
+    fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
+        let (id, writer) =
+            self.agreed.as_ref().ok_or_else(|| Diagnostic::new(Code::Internal, "rows came before their schema"))?;
+        let [a, b, c, d] = id.to_be_bytes();
+        writer.write(&[0, a, b, c, d], rows, kinds, out)
+    }
+}

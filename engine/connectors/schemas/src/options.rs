@@ -1,0 +1,91 @@
+//! The options that the formats share, each behind its format's name.
+
+use tiderace_base::error::{Diagnostic, Result};
+use tiderace_connect::connect::{OptionSpec, OptionType, Options};
+
+pub const STRATEGIES: &[&str] = &["topic", "record", "topic-record"];
+
+pub const fn option(key: &'static str, kind: OptionType, default: &'static str, doc: &'static str) -> OptionSpec {
+    OptionSpec { key, kind, default: if default.is_empty() { None } else { Some(default) }, required: false, doc }
+}
+
+/// The options of a format with a registry, and then its own.
+macro_rules! with_registry {
+    ($format:literal $(, $own:expr)* $(,)?) => {{
+        use tiderace_connect::connect::OptionType::{Bool, Choice, Text};
+        use $crate::options::{STRATEGIES, option};
+        &[
+            option(concat!($format, ".url"), Text, "", "The schema registry; several with commas between them are tried in turn."),
+            option(concat!($format, ".subject"), Text, "", "The subject of a sink; by its strategy when left out."),
+            option(concat!($format, ".subject-name-strategy"), Choice(STRATEGIES), "topic", "`<topic>-value` or `-key`, `<record>`, or `<topic>-<record>`."),
+            option(concat!($format, ".auto.register.schemas"), Bool, "true", "Whether a sink may add a schema to its subject."),
+            option(concat!($format, ".basic-auth.credentials-source"), Choice(&["USER_INFO", "URL"]), "USER_INFO", "Where user and password stand."),
+            option(concat!($format, ".basic-auth.user-info"), Text, "", "`user:password`."),
+            option(concat!($format, ".bearer-auth.credentials-source"), Choice(&["STATIC_TOKEN"]), "STATIC_TOKEN", "Where the token comes from."),
+            option(concat!($format, ".bearer-auth.token"), Text, "", "The token."),
+            option(concat!($format, ".ssl.truststore.location"), Text, "", "The trusted certificates, PEM or its file; the system's when left out."),
+            option(concat!($format, ".ssl.keystore.location"), Text, "", "The client's certificate and key, PEM or its file."),
+            option(concat!($format, ".ssl.*.password"), Text, "", "Refused: stores are PEM, without a password."),
+            option(concat!($format, ".schema-registry.*"), Text, "", "The older names of `url`, `subject` and `schema`."),
+            $($own,)*
+        ]
+    }};
+}
+
+/// Those of them that change no result.
+macro_rules! of_running {
+    ($format:literal $(, $own:expr)*) => {
+        &[
+            concat!($format, ".url"),
+            concat!($format, ".schema-registry.url"),
+            concat!($format, ".auto.register.schemas"),
+            concat!($format, ".basic-auth.*"),
+            concat!($format, ".bearer-auth.*"),
+            concat!($format, ".ssl.*"),
+            $($own,)*
+        ]
+    };
+}
+
+/// A table's options, without the name of the format.
+#[derive(Clone, Copy)]
+pub struct FormatOptions<'a> {
+    pub all: &'a Options,
+    pub format: &'static str,
+}
+
+impl<'a> FormatOptions<'a> {
+    /// As the user has written it.
+    pub fn key(self, name: &str) -> String {
+        let older = format!("{}.schema-registry.{name}", self.format);
+        if self.all.iter().any(|(key, _)| key == older) { older } else { format!("{}.{name}", self.format) }
+    }
+
+    pub fn text(self, name: &str) -> Option<&'a str> {
+        self.all.text(&self.key(name))
+    }
+
+    pub fn bool(self, name: &str) -> Result<Option<bool>> {
+        self.all.bool(&self.key(name))
+    }
+
+    pub fn choice(self, name: &str, choices: &[&'static str]) -> Result<Option<&'static str>> {
+        self.all.choice(&self.key(name), choices)
+    }
+
+    pub fn invalid(self, name: &str, why: impl std::fmt::Display) -> Diagnostic {
+        self.all.invalid(&self.key(name), why)
+    }
+
+    /// These are for the other side of a table that is both read and written.
+    pub fn pass_over(self, names: &[&str]) {
+        names.iter().for_each(|name| self.all.pass_over(&self.key(name)));
+    }
+
+    pub fn record_bytes_max(self) -> Result<usize> {
+        match self.all.bytes("max-record-size")?.unwrap_or(1 << 20) {
+            bytes @ 16..=0x1000_0000 => Ok(bytes as usize),
+            _ => Err(self.all.invalid("max-record-size", "must lie between 16 B and 256 MiB")),
+        }
+    }
+}

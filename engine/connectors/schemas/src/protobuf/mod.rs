@@ -1,0 +1,159 @@
+//! The format `protobuf`: bare messages of a given schema, or with a `url` those of a registry.
+
+mod descriptor;
+mod read;
+mod scalar;
+mod write;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use prost_reflect::MessageDescriptor;
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::format::FormatSpec;
+use tiderace_connect::format::records::{Decoders, Encoders, RecordFormat, RecordTable};
+
+use crate::decoder;
+use crate::encoder::{self, Fitted, unfit};
+use crate::options::FormatOptions;
+use crate::registry::{Language, Proposal, Registered, Registry, Subject};
+use descriptor::{Given, compile, message};
+use read::{AnyMessage, Message, Rules};
+
+const PROTOBUF: Language = "PROTOBUF";
+
+pub static FORMAT: RecordFormat = RecordFormat {
+    spec: FormatSpec {
+        name: "protobuf",
+        doc: "Protocol Buffers: bare messages, or with a `url` messages that name their schema in a registry.",
+        options: with_registry!(
+            "protobuf",
+            option("protobuf.schema", Text, "", "The text of a `.proto` file."),
+            option("protobuf.schema-file", Text, "", "A `.proto` file, or a descriptor set with its imports."),
+            option(
+                "protobuf.message-class-name",
+                Text,
+                "",
+                "The message, by its own or its Java class's name. Left out: the first, or the one that a record names."
+            ),
+            option(
+                "protobuf.read-default-values",
+                Bool,
+                "false",
+                "Whether absent fields are their defaults, not NULL. Plain proto3 fields always are."
+            ),
+            option(
+                "protobuf.write-null-string-literal",
+                Text,
+                "",
+                "What is written for a NULL among the strings of an array or map; the empty string when left out."
+            ),
+            option("protobuf.ignore-parse-errors", Bool, "false", "`true` is refused: see `on_error`."),
+        ),
+        is_append_only: true,
+    },
+    of_running: of_running!("protobuf"),
+    metadata: &[],
+    decoders,
+    encoders,
+};
+
+struct Settings {
+    given: Option<Given>,
+    class: Option<String>,
+    has_registry: bool,
+}
+
+impl Settings {
+    fn read(options: FormatOptions<'_>) -> Result<Self> {
+        if options.bool("ignore-parse-errors")? == Some(true) {
+            return Err(options
+                .invalid("ignore-parse-errors", "is not used here, since it loses records without a count")
+                .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));
+        }
+        let given = options.text("schema").map(|text| Given::Text(text.to_owned()));
+        let given = given.or_else(|| options.text("schema-file").map(|path| Given::File(path.into())));
+        let has_registry = options.text("url").is_some();
+        if given.is_none() && !has_registry {
+            return Err(Diagnostic::new(Code::MissingOption, "format 'protobuf' needs a schema: no Java class can be loaded")
+                .hint(
+                    "add 'protobuf.schema-file' = 'orders.proto', its text as 'protobuf.schema', or a registry's 'protobuf.url'",
+                ));
+        }
+        Ok(Self { given, class: options.text("message-class-name").map(str::to_owned), has_registry })
+    }
+}
+
+fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
+    let options = FormatOptions { all: table.options, format: "protobuf" };
+    options.pass_over(&["write-null-string-literal"]);
+    let Settings { given, class, has_registry } = Settings::read(options)?;
+    let rules = Rules { reads_defaults: options.bool("read-default-values")?.unwrap_or(false), is_strict: !has_registry };
+    let (columns, declared) = (table.schema.fields().clone(), table.declared.fields().clone());
+    let Some(given) = given.filter(|_| !has_registry) else {
+        return decoder::framed(table, options, PROTOBUF, move |schema| {
+            let file = compile(schema, None)?;
+            let only = class.as_deref().map(|class| message(&file, Some(class))).transpose()?;
+            Ok(Box::new(AnyMessage {
+                file,
+                only,
+                columns: columns.clone(),
+                declared: declared.clone(),
+                rules,
+                known: BTreeMap::new(),
+            }))
+        });
+    };
+    let is_here = matches!(given, Given::Text(_));
+    let decoders = decoder::bare(table, options, move || {
+        Ok(Box::new(Message::new(&given.load(class.as_deref())?.0, &columns, &declared, rules).map_err(unfit)?))
+    })?;
+    if is_here {
+        decoders()?;
+    }
+    Ok(decoders)
+}
+
+fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
+    let options = FormatOptions { all: table.options, format: "protobuf" };
+    options.pass_over(&["read-default-values"]);
+    let Settings { given, class, has_registry } = Settings::read(options)?;
+    let (columns, null_text) =
+        (table.schema.fields().clone(), options.text("write-null-string-literal").unwrap_or_default().to_owned());
+    let writer =
+        move |message: &MessageDescriptor| -> Fitted { Ok(Arc::new(write::Writer::new(message, &columns, &null_text)?)) };
+    if let Some(given @ Given::Text(_)) = &given {
+        writer(&given.load(class.as_deref())?.0).map_err(unfit)?;
+    }
+    if let Some(given) = given.clone().filter(|_| !has_registry) {
+        return Ok(encoder::bare(move || writer(&given.load(class.as_deref())?.0).map_err(unfit)));
+    }
+    let named = class.clone();
+    let fit = move |schema: &Registered| {
+        let file = compile(schema, None)?;
+        let message = message(&file, named.as_deref())?;
+        // A record can only name a message of the file itself.
+        if message.parent_file() == file { writer(&message) } else { Err(format!("it only imports {}", message.full_name())) }
+    };
+    Ok(encoder::framed(
+        Registry::read(options)?,
+        Subject::read(table, options)?,
+        move || proposal(given.as_ref(), class.as_deref()),
+        fit,
+    ))
+}
+
+/// No schema is made from the table: its numbers would shift with each new column.
+fn proposal(given: Option<&Given>, class: Option<&str>) -> Result<Proposal> {
+    let (record, schema) = match given.map(|given| given.load(class)).transpose()? {
+        Some((message, text)) => {
+            let alone = text.filter(|text| compile(&Registered::alone(PROTOBUF, text), None).is_ok());
+            (
+                message.full_name().to_owned(),
+                alone.ok_or("a descriptor set or a file with imports of its own must be registered beforehand"),
+            )
+        }
+        None => (class.unwrap_or_default().to_owned(), Err("neither 'protobuf.schema' nor 'protobuf.schema-file' gives one")),
+    };
+    Ok(Proposal { language: PROTOBUF, record, is_given: schema.is_ok(), schema: schema.map_err(str::to_owned) })
+}

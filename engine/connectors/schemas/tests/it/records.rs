@@ -1,0 +1,166 @@
+//! Records of other libraries, damaged records, and a registry that fails.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use serde_json::{Value, json};
+use tiderace_engine::Pipeline;
+use tiderace_engine::connect::{Options, RowKind};
+use tiderace_engine::error::Code;
+use tiderace_engine::format::Decoded;
+use tiderace_engine::format::records::{RecordDecoder, RecordFormat, RecordTable, Records};
+
+use crate::cases::{Case, cases, connectors, json, until};
+
+/// Serves a case's schemas to `user:hidden`, with their numbers as ids and subjects. Fails with the status, unless that is 200.
+fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, status) = (format!("http://user:hidden@{}", listener.local_addr().unwrap()), Arc::new(AtomicU16::new(200)));
+    let (schemas, told) = (case.schemas.clone(), status.clone());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let head: Vec<String> =
+                BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+            let id = head[0].split(['/', ' ']).find_map(|part| part.parse().ok()).unwrap_or(schemas.len() - 1);
+            let (status, mut body) = match (told.load(Ordering::Relaxed), schemas.get(id)) {
+                _ if !head.iter().any(|line| line.ends_with("Basic dXNlcjpoaWRkZW4=")) => (401, json!({})),
+                (200, Some(schema)) => (200, schema.clone()),
+                (200, None) => (404, json!({ "error_code": 40403 })),
+                (status, _) => (status, json!({})),
+            };
+            body["id"] = id.into();
+            drop(stream.write_all(format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").as_bytes()));
+        }
+    });
+    (url, status)
+}
+
+fn planned<T>(case: &Case, url: &str, make: impl Fn(&RecordFormat, &RecordTable<'_>) -> T) -> T {
+    let pipeline =
+        Pipeline::start(&format!("CREATE TABLE t ({}) WITH ('connector' = 'memory'); SELECT * FROM t", case.columns)).unwrap();
+    let schema = pipeline.input("t").unwrap().schema().clone();
+    let options = &Options::new(case.options(url).into_iter().map(|(key, value)| (key, value, None)));
+    let table = RecordTable { declared: schema.clone(), schema, metadata: Vec::new(), is_key: false, topic: Some("t"), options };
+    make(connectors().format(&case.format).unwrap(), &table)
+}
+
+fn decoder(case: &Case, url: &str) -> Box<dyn RecordDecoder> {
+    planned(case, url, |format, table| (format.decoders)(table).unwrap()().unwrap())
+}
+
+fn decode(decoder: &mut dyn RecordDecoder, records: &[Vec<u8>]) -> (Decoded, Vec<Value>) {
+    for (ordinal, record) in (0..).zip(records) {
+        until(|| decoder.waits_for(record).unwrap().is_none());
+        decoder.push(ordinal, record);
+    }
+    let (decoded, mut outcomes) = (decoder.finish().unwrap(), vec![json!([]); records.len()]);
+    for bad in &decoded.rejected {
+        outcomes[bad.position.unwrap() as usize] = bad.code.to_string().into();
+    }
+    for (at, row) in json(&decoded.rows).into_iter().enumerate() {
+        outcomes[decoded.lines[at] as usize].as_array_mut().unwrap().push(json!([decoded.weights.get(at), row]));
+    }
+    (decoded, outcomes)
+}
+
+#[test]
+fn records_of_other_libraries_are_read_and_written() {
+    for case in cases() {
+        let (url, records) = (registry(&case).0, case.records(|at| at as u32));
+        let (decoded, outcomes) = decode(&mut *decoder(&case, &url), &records);
+        assert_eq!(outcomes, case.expected(), "{}: {:?}", case.name, decoded.rejected);
+        if case.writes {
+            let mut encoder = planned(&case, &url, |format, table| (format.encoders)(table).unwrap()().unwrap());
+            until(|| encoder.waits_for().unwrap().is_none());
+            let kinds: Vec<_> = (0..records.len())
+                .map(|at| if decoded.weights.get(at) > 0 { RowKind::Insert } else { RowKind::Delete })
+                .collect();
+            let mut out = Records::default();
+            encoder.encode(&decoded.rows, Some(&kinds), &mut out).unwrap();
+            assert_eq!(out.iter().map(|(_, bytes)| bytes.unwrap().to_vec()).collect::<Vec<_>>(), records, "{}", case.name);
+        }
+    }
+}
+
+#[test]
+fn a_damaged_record_costs_only_itself() {
+    let mut state = 1_u64;
+    let mut below = |bound: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as usize % bound
+    };
+    for case in cases() {
+        let frame = if case.schemas.is_empty() { 0 } else { 5 };
+        let mut good: Vec<_> = case.records(|at| at as u32).into_iter().zip(case.expected()).collect();
+        good.retain(|(record, expected)| expected.is_array() && record.len() > frame);
+        let mut records = Vec::new();
+        for (record, _) in good.iter().cycle().take(600) {
+            let (mut damaged, at) = (record.clone(), frame + below(record.len() - frame));
+            match below(3) {
+                0 => damaged.truncate(at),
+                1 => damaged[at] = below(256) as u8,
+                _ => drop(damaged.splice(at..at, vec![0xFF; below(10)])),
+            }
+            records.extend([damaged, record.clone()]);
+        }
+        let (decoded, outcomes) = decode(&mut *decoder(&case, &registry(&case).0), &records);
+        assert!(!decoded.rejected.is_empty() && decoded.rejected.iter().all(|bad| bad.code != Code::Internal));
+        for (pair, (_, expected)) in outcomes.chunks(2).zip(good.iter().cycle()) {
+            assert_eq!(pair[1], *expected, "{}", case.name);
+        }
+    }
+}
+
+#[test]
+fn no_record_is_given_up_for_a_fault_of_the_registry() {
+    let case = cases().into_iter().find(|case| case.name == "evolution").unwrap();
+    let ((url, status), records) = (registry(&case), case.records(|at| at as u32));
+    let mut decoder = decoder(&case, &url);
+    decode(&mut *decoder, &records[..1]);
+    for refusal in [401, 404] {
+        status.store(refusal, Ordering::Relaxed);
+        until(|| {
+            decoder
+                .waits_for(&records[1])
+                .map(Option::unwrap)
+                .is_err_and(|e| e.code == Code::RegistryRefused && !e.message.contains("hidden"))
+        });
+    }
+    status.store(503, Ordering::Relaxed);
+    until(|| decoder.waits_for(&records[1]).unwrap().unwrap().contains("answers 503"));
+    assert_eq!(decoder.waits_for(&records[0]).unwrap(), None, "a known schema doesn't wait");
+    status.store(200, Ordering::Relaxed);
+    assert_eq!(decode(&mut *decoder, &records).1, case.expected());
+}
+
+#[test]
+fn https_with_a_certificate_and_a_token() {
+    let [ours, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
+    let (provider, mut roots) = (Arc::new(rustls::crypto::ring::default_provider()), rustls::RootCertStore::empty());
+    roots.add(other.cert.der().clone()).unwrap();
+    let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
+    let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(ours.signing_key.serialize_der().into());
+    let config =
+        Arc::new(config.with_client_cert_verifier(clients).with_single_cert(vec![ours.cert.der().clone()], key).unwrap());
+    let mut case = cases().into_iter().find(|case| case.name == "primitive").unwrap();
+    let (listener, body) = (TcpListener::bind("127.0.0.1:0").unwrap(), case.schemas[0].to_string());
+    let (url, records) = (format!("https://{}", listener.local_addr().unwrap()), case.records(|_| 1));
+    std::thread::spawn(move || {
+        for socket in listener.incoming().map(Result::unwrap) {
+            let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), socket);
+            if BufReader::new(&mut stream).lines().map_while(Result::ok).any(|line| line.ends_with("Bearer token")) {
+                drop(stream.write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()));
+            }
+        }
+    });
+    case.options.insert("bearer-auth.token".into(), "token".into());
+    case.options.insert("ssl.keystore.location".into(), other.cert.pem() + &other.signing_key.serialize_pem());
+    case.options.insert("ssl.truststore.location".into(), other.cert.pem());
+    let mut distrusting = decoder(&case, &url);
+    until(|| distrusting.waits_for(&records[0]).unwrap().unwrap().contains("invalid peer certificate"));
+    case.options.insert("ssl.truststore.location".into(), ours.cert.pem());
+    assert_eq!(decode(&mut *decoder(&case, &url), &records).1, case.expected());
+}
