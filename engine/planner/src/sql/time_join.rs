@@ -61,7 +61,8 @@ pub(super) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>
             form: if is_asof { ASOF_FORM } else { PROBE_FORM },
             out: Vec::new(),
         };
-        if !(is_asof || clause.takes("PROBE")) || !clause.join_words()? {
+        let is_join = (is_asof || clause.takes("PROBE")) && clause.join_words()?;
+        if !is_join {
             continue;
         }
         joins += 1;

@@ -46,7 +46,7 @@ impl JoinSettings {
     }
 }
 
-fn hinted_us(input: &LogicalPlan) -> Option<i64> {
+pub(in crate::plan) fn hinted_us(input: &LogicalPlan) -> Option<i64> {
     match input {
         LogicalPlan::SubqueryAlias(alias) => state_ttl::of_alias(alias.alias.table()).or_else(|| hinted_us(&alias.input)),
         LogicalPlan::Projection(projection) => hinted_us(&projection.input),

@@ -17,6 +17,7 @@ use crate::plan::build::Builder;
 use crate::plan::compile::{LogicalStep, is_proctime};
 use crate::plan::emission::Emission;
 use crate::plan::explain::NodeInfo;
+use crate::plan::join::settings::hinted_us;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 
@@ -34,6 +35,10 @@ struct Pick {
 
 /// Plans any [`TimeJoin`].
 pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emission) -> Result<Stream> {
+    if hinted_us(&join.left).or(hinted_us(&join.right)).is_some() {
+        let what = "the hint STATE_TTL has no effect on an ASOF, temporal or lookup join";
+        return Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"));
+    }
     let left = builder.build(&join.left, &Emission::default())?;
     let is_now =
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
@@ -237,7 +242,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
                 time += &format!(" (holds the watermark back by {})", length(plan.delay_us()));
             }
             // No watermark can wait for a row that looks ahead without a limit.
-            let roles = roles_behind(&sides.streams[0], Some(left).filter(|_| direction == Direction::Backward));
+            let roles = roles_behind(&sides.streams[0], Some(left).filter(|_| direction == Direction::Backward), false);
             (info.time(time).state("rows of both sides until both watermarks have passed them", bound), roles)
         }
         None => (info.time("processing time").state("rows of the running epoch", bound), sides.streams[0].roles.clone()),

@@ -7,7 +7,7 @@ use datafusion::logical_expr::{Expr, Join};
 
 use super::bounds::Bounds;
 use super::length;
-use super::sides::{Sides, behind, clock_of, late_rows, output, position, roles_behind, shown_sides};
+use super::sides::{Sides, behind, clock_of, is_padded, late_rows, output, position, roles_behind, shown_sides};
 use crate::error::Result;
 use crate::ids::NodeId;
 use crate::operators::Operator;
@@ -70,7 +70,8 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &E
         );
     let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(IntervalJoin::new(&plan, node)?) as Box<dyn Operator>));
     builder.operator("IntervalJoin", factory, vec![left_edge, right_edge], schema.inner().clone(), info);
-    let roles = shown_sides(kind).iter().flat_map(|side| roles_behind(&sides.streams[*side], Some(times[*side])));
+    let roles =
+        shown_sides(kind).iter().flat_map(|side| roles_behind(&sides.streams[*side], Some(times[*side]), is_padded(kind, *side)));
     Ok(Some(behind(builder, node, schema, roles.collect(), sides.shown(kind))))
 }
 

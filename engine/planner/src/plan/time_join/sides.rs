@@ -35,9 +35,15 @@ pub(super) fn clock_of(role: TimeRole) -> Option<(Clock, i64)> {
 }
 
 /// The roles of a side's columns behind a join that keeps its rows: the watermark is only held back for the column `time`.
-pub(super) fn roles_behind(side: &Stream, time: Option<usize>) -> Vec<TimeRole> {
+pub(super) fn roles_behind(side: &Stream, time: Option<usize>, is_padded: bool) -> Vec<TimeRole> {
+    // A window over that very column ends behind it, so it is still open when its row comes out.
+    let name = time.filter(|_| !is_padded).map(|at| side.schema.field(at).name());
+    let open =
+        side.window.as_ref().filter(|window| window.id.session.is_none() && name == Some(window.input.field(window.time).name()));
+    let open = open.map(|window| window.id);
     let role = |(at, role): (usize, &TimeRole)| match role {
         TimeRole::Processing => TimeRole::Processing,
+        TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) if Some(*id) == open => *role,
         _ if Some(at) == time => TimeRole::Event,
         _ => TimeRole::None,
     };
@@ -191,9 +197,14 @@ pub(super) fn shown_sides(kind: JoinType) -> &'static [usize] {
     }
 }
 
+/// Whether a side's columns are NULL beside rows of the other that have no partner.
+pub(super) fn is_padded(kind: JoinType, side: usize) -> bool {
+    kind == JoinType::Full || kind == [JoinType::Right, JoinType::Left][side]
+}
+
 fn fields(inputs: [&JoinInput; 2], kind: JoinType) -> Vec<FieldRef> {
     let of_side = |side: &usize| {
-        let is_padded = kind == JoinType::Full || kind == [JoinType::Right, JoinType::Left][*side];
+        let is_padded = is_padded(kind, *side);
         let own = inputs[*side].schema.fields().iter().take(inputs[*side].width);
         own.map(move |field| Arc::new(field.as_ref().clone().with_nullable(is_padded || field.is_nullable())))
     };
