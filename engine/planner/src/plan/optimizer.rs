@@ -3,6 +3,7 @@
 //! Left out, and why: `SingleDistinctToGroupBy` (we keep distinct state ourselves), `PushDownLimit` and `EliminateLimit` (LIMIT over a stream
 //! is state), `PropagateEmptyRelation` (a source is never empty), `UnionsToFilter`, `FilterNullJoinKeys`. `now()` and the like are our own
 //! volatile functions, so `SimplifyExpressions` has nothing to fold.
+//! `EliminateJoin` trusts keys that are none (a group's, behind UNNEST). Subqueries have rules of our own (`join::rules`).
 
 use std::sync::Arc;
 
@@ -17,7 +18,6 @@ use datafusion::optimizer::eliminate_cross_join::EliminateCrossJoin;
 use datafusion::optimizer::eliminate_duplicated_expr::EliminateDuplicatedExpr;
 use datafusion::optimizer::eliminate_filter::EliminateFilter;
 use datafusion::optimizer::eliminate_group_by_constant::EliminateGroupByConstant;
-use datafusion::optimizer::eliminate_join::EliminateJoin;
 use datafusion::optimizer::eliminate_outer_join::EliminateOuterJoin;
 use datafusion::optimizer::optimize_projections::OptimizeProjections;
 use datafusion::optimizer::optimize_unions::OptimizeUnions;
@@ -57,7 +57,6 @@ pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_col
         Arc::new(CheckConstants),
         Arc::new(SimplifyExpressions::new()),
         Arc::new(ReplaceDistinctWithAggregate::new()),
-        Arc::new(EliminateJoin::new()),
         Arc::new(super::join::rules::ExtractKeys),
         Arc::new(EliminateDuplicatedExpr::new()),
         Arc::new(EliminateFilter::new()),

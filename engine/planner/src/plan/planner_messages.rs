@@ -342,6 +342,12 @@ fn shape(line: &str) -> Option<Diagnostic> {
         let field = between(line, "Field ", " not found").unwrap_or("?");
         return Some(Diagnostic::new(Code::UnknownColumn, format!("the ROW has no field {}", backquoted(field))));
     }
+    if lower.contains("subquery should only return one column") {
+        return Some(
+            Diagnostic::new(Code::UnsupportedJoin, "a subquery in this place must have one column")
+                .hint("compare several columns with EXISTS or NOT EXISTS"),
+        );
+    }
     if lower.contains("scalarsubquery") || lower.contains("scalar subquery") {
         return Some(
             Diagnostic::new(Code::UnsupportedJoin, "a scalar subquery can't be run in this place")

@@ -2,23 +2,25 @@
 //! number (`id_1`), as columns that are written out do (`sql::unique_names`).
 
 use std::collections::HashSet;
+use std::ops::ControlFlow;
 
 use datafusion::common::TableReference;
 use datafusion::logical_expr::planner::ContextProvider;
 use sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, WildcardAdditionalOptions,
+    SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
 use super::join::using;
 use super::session::Session;
 use super::wide_select::WIDE;
+use crate::sql::names::matches;
 use crate::sql::unique_names::{numbered, of_expr};
 use crate::sql::window::{WINDOW_COLUMNS, as_window_call};
 
 /// Gives names to the columns of `query`, and of the queries that it reads, where `*` would give one twice.
 pub(super) fn make(query: &mut Query, session: &Session) {
-    Names { session, with: Vec::new() }.query(query);
+    Names { session, with: Vec::new(), scopes: Vec::new() }.query(query);
 }
 
 /// The names of columns, in their order; `None` where only the planner can tell.
@@ -28,6 +30,47 @@ struct Names<'s> {
     session: &'s Session,
     /// What WITH has named so far.
     with: Vec<(String, Columns)>,
+    /// The FROM of each SELECT whose expressions are being visited, the innermost last.
+    scopes: Vec<Vec<Relation>>,
+}
+
+/// Goes into the subqueries of a clause.
+struct Clause<'n, 's> {
+    names: &'n mut Names<'s>,
+    depth: usize,
+    /// Whether names get the spelling of their definitions. `plan::names` can't see those of an outer query.
+    respells: bool,
+}
+
+impl VisitorMut for Clause<'_, '_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if self.depth == 0 {
+            self.names.query(query);
+        }
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match expr {
+            _ if self.depth > 0 || !self.respells => {}
+            Expr::Identifier(column) => self.names.respell(None, column),
+            Expr::CompoundIdentifier(parts) => {
+                if let [table, column] = parts.as_mut_slice() {
+                    self.names.respell(Some(table), column);
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// What stands in FROM.
@@ -37,6 +80,30 @@ struct Relation {
 }
 
 impl Names<'_> {
+    /// Gives a column the spelling that it has in the innermost scope that may have it.
+    fn respell(&self, table: Option<&mut Ident>, column: &mut Ident) {
+        for scope in self.scopes.iter().rev() {
+            let mut found = Vec::new();
+            for relation in scope {
+                let (name, Some(columns)) = (relation.name.as_deref().unwrap_or_default(), &relation.columns) else { return };
+                if table.as_deref().is_none_or(|table| matches(table, name)) {
+                    found.extend(columns.iter().filter(|own| matches(column, own)).map(|own| (name, own)));
+                }
+            }
+            match found[..] {
+                [] => continue,
+                [(name, own)] => {
+                    column.value.clone_from(own);
+                    if let Some(table) = table {
+                        table.value = name.to_owned();
+                    }
+                }
+                _ => {}
+            }
+            return;
+        }
+    }
+
     fn query(&mut self, query: &mut Query) -> Columns {
         let before = self.with.len();
         for cte in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
@@ -70,6 +137,12 @@ impl Names<'_> {
                 relations.push(self.relation(&mut join.relation));
             }
         }
+        let respells = !self.scopes.is_empty();
+        self.scopes.push(relations);
+        let _: ControlFlow<()> = select.selection.visit(&mut Clause { names: self, depth: 0, respells });
+        let _: ControlFlow<()> = select.projection.visit(&mut Clause { names: self, depth: 0, respells: false });
+        let _: ControlFlow<()> = select.having.visit(&mut Clause { names: self, depth: 0, respells: false });
+        let relations = self.scopes.pop()?;
         if has_using {
             let tables: Option<Vec<_>> = relations.iter().map(|one| one.name.as_ref().zip(one.columns.as_ref())).collect();
             *select = using::written_out(select, &tables?)?;

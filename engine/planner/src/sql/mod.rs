@@ -27,6 +27,7 @@ mod options;
 mod parser;
 pub(crate) mod query;
 mod rewrite;
+mod row_in;
 mod spelling;
 pub(crate) mod state_ttl;
 mod statement;

@@ -4,7 +4,7 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, Query, Visit, VisitMut, VisitorMut};
+use sqlparser::ast::{Expr, Query, Select, Visit, VisitMut, VisitorMut};
 
 use super::ast::{ColumnKind, Statement, StatementKind};
 use super::{balance, fetch, group_window, grouping, hints, ignored, interval, number, spelling, unique_names, unnest};
@@ -71,6 +71,11 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         balance::expression(expr);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        super::row_in::rewrite(select);
         ControlFlow::Continue(())
     }
 

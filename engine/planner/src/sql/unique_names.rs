@@ -22,6 +22,12 @@ fn body(set: &mut SetExpr) {
 }
 
 fn select(select: &mut Select) {
+    // The planner would call all subqueries alike.
+    for item in &mut select.projection {
+        if let SelectItem::UnnamedExpr(expr @ (Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. })) = item {
+            *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', of_expr(expr)), expr: expr.clone() };
+        }
+    }
     let names: Vec<Option<String>> = select.projection.iter().map(name).collect();
     let mut taken: HashSet<String> = HashSet::new();
     let all: HashSet<String> = names.iter().flatten().cloned().collect();

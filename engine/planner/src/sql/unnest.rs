@@ -32,6 +32,14 @@ fn in_select(select: &mut Select) -> Result<()> {
     // A comma is a CROSS JOIN; only such as have an UNNEST behind one relation concern us.
     let is_unnest = |factor: &TableFactor| matches!(factor, TableFactor::UNNEST { .. });
     let is_crossed = |join: &Join| matches!(join.join_operator, JoinOperator::CrossJoin(_)) && is_unnest(&join.relation);
+    // Other joins behind those with UNNEST read their result.
+    let mut later = Vec::new();
+    if let [only] = select.from.as_mut_slice()
+        && !is_unnest(&only.relation)
+        && let Some(at @ 1..) = only.joins.iter().position(|join| !is_crossed(join))
+    {
+        later = only.joins.split_off(at);
+    }
     let commas = select.from.get(1..).unwrap_or_default();
     let is_ours = select.from.first().is_some_and(|first| !is_unnest(&first.relation) && first.joins.iter().all(is_crossed))
         && commas.iter().all(|item| is_unnest(&item.relation) && item.joins.iter().all(is_crossed))
@@ -52,7 +60,7 @@ fn in_select(select: &mut Select) -> Result<()> {
         }
         relation = beside(relation, element.list, element.column);
     }
-    select.from = vec![TableWithJoins { relation, joins: Vec::new() }];
+    select.from = vec![TableWithJoins { relation, joins: later }];
     let _: ControlFlow<()> = select.visit(&mut Unqualify { renamed });
     Ok(())
 }

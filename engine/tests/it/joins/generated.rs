@@ -24,7 +24,7 @@ fn inputs(mut tables: Vec<Table>, sql: &str, rng: &mut Rng) -> (Vec<Table>, Vec<
 #[test]
 fn queries_end_with_the_rows_of_the_model() {
     let mut failures = Vec::new();
-    for seed in seeds(600) {
+    for seed in seeds(700) {
         let (rng, tables) = (&mut Rng::new(seed * 7919), tables(seed, 18));
         let query = query(rng, &tables, [1, 1, 2, 1, 2, 1, 3][seed as usize % 7]);
         let (tables, inputs) = inputs(tables, &query.sql, rng);

@@ -145,6 +145,10 @@ pub fn query(rng: &mut Rng, tables: &[Table], depth: u64) -> Query {
             let sql = format!("SELECT k, max(v) AS v, count(*) AS w FROM ({}) g GROUP BY k", query.sql);
             Query { sql, rows: groups.iter().map(|(k, rows)| [*k, max(rows), Some(rows.len() as i64)]).collect() }
         }
+        3 => {
+            let rows: BTreeSet<Row> = query.rows.into_iter().collect();
+            Query { sql: format!("SELECT DISTINCT * FROM ({}) d", query.sql), rows: rows.into_iter().collect() }
+        }
         1 | 2 => {
             let (filter, holds) = pick(rng, FILTERS);
             Query {

@@ -286,3 +286,16 @@ fn a_pair_whose_condition_fails_goes_to_the_row_policy() {
     assert_eq!(job.insert("a", &["1,6"]).insert("b", &["1,2", "1,0", "1,3", "1,6"]).tick(1), ["+1 6|2", "+1 6|3"]);
     assert_eq!(job.accounts.rejected, [(Code::DivisionByZero, 1)]);
 }
+
+#[test]
+fn state_is_little_more_than_the_columns() {
+    // As the bids of Nexmark's q20: 200 bytes each, 15 a key, which come in three batches.
+    let mut job = Steps::new("SELECT a.v, b.v FROM a JOIN b ON a.k = b.k");
+    let text = "x".repeat(200);
+    for batch in 0..120 {
+        job.insert("a", &(0..1500).map(|row| format!("{},{text}", batch * 100 + row % 300)).collect::<Vec<_>>());
+    }
+    let ratio = job.shard.used_bytes() as f64 / f64::from(120 * 1500 * 204);
+    println!("{ratio:.3} times the columns");
+    assert!(ratio < 1.2, "{ratio}");
+}

@@ -9,16 +9,18 @@ use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DataFusionError, NullEquality, Result};
+use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
-    Aggregate, Distinct, Expr, Join, JoinConstraint, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection,
-    binary_expr, lit, when,
+    Aggregate, Distinct, Expr, FetchType, Join, JoinConstraint, JoinType, Limit, LogicalPlan, LogicalPlanBuilder, Operator,
+    Projection, SkipType, Window, binary_expr, lit, when,
 };
 
 use super::condition::equality;
 use crate::error::{Code, Diagnostic};
 use crate::operators::aggregate::AggregateFunction;
 use crate::plan::diagnose::external;
+use crate::plan::rank::window_function;
 
 /// Gives out names that no other table or column of a query has.
 #[derive(Default)]
@@ -123,9 +125,10 @@ impl Outer<'_> {
                 let on: Vec<Expr> = inner.on.iter().map(|(a, b)| a.clone().eq(b.clone())).chain(inner.filter.clone()).collect();
                 self.filter(Flat { rows, conditions, columns }, &on, &inner.schema)
             }
+            LogicalPlan::Limit(limit) => self.top_n(limit),
+            LogicalPlan::Sort(sort) if sort.fetch.is_none() => self.flatten(&sort.input),
             other => {
                 let place = match other {
-                    LogicalPlan::Limit(_) | LogicalPlan::Sort(_) => "ORDER BY or LIMIT",
                     LogicalPlan::Union(_) => "UNION",
                     LogicalPlan::Unnest(_) => "UNNEST",
                     LogicalPlan::Join(_) => "an outer join or another subquery",
@@ -170,15 +173,52 @@ impl Outer<'_> {
         Ok(flat)
     }
 
+    /// Conditions as (value of `rows`, equality, value of the outer query), if all are such.
+    fn links(&self, conditions: &[Expr], rows: &LogicalPlan) -> Option<Vec<(Expr, Operator, Expr)>> {
+        let links = conditions.iter().map(|condition| {
+            let (a, b, is_null_safe) = equality(condition)?;
+            let (inner, outer) = [(a, b), (b, a)].into_iter().find(|(a, b)| reads_only(a, rows) && reads_only(b, &self.plan))?;
+            Some((inner.clone(), if is_null_safe { Operator::IsNotDistinctFrom } else { Operator::Eq }, outer.clone()))
+        });
+        links.collect()
+    }
+
+    /// `ORDER BY … LIMIT` for each outer row is a Top-N for each key.
+    fn top_n(&mut self, limit: &Limit) -> Result<Flat> {
+        let refused = || {
+            let what = "a subquery with LIMIT needs ORDER BY, and may compare with the outer query only by equalities";
+            unsupported(what, "use an aggregate such as arg_max, or an ASOF JOIN")
+        };
+        // A projection drops the columns that only ORDER BY reads.
+        let (sort, columns) = match limit.input.as_ref() {
+            LogicalPlan::Projection(projection) => (projection.input.as_ref(), projection.expr.clone()),
+            other => (other, columns_of(other.schema())),
+        };
+        let (LogicalPlan::Sort(sort), SkipType::Literal(skip), FetchType::Literal(Some(fetch))) =
+            (sort, limit.get_skip_type()?, limit.get_fetch_type()?)
+        else {
+            return Err(refused());
+        };
+        let (flat, schema) = (self.flatten(&sort.input)?, sort.input.schema());
+        let order: Vec<Expr> = sort.expr.iter().map(|by| by.expr.clone()).collect();
+        let (order, columns) = (self.bind(&order, schema, &flat)?, self.bind(&columns, schema, &flat)?);
+        let rows = flat.rows.filter(|rows| order.iter().all(|by| reads_only(by, rows))).ok_or_else(refused)?;
+        let mut call = WindowFunction::new(Arc::new(window_function("row_number")), Vec::new());
+        call.params.partition_by =
+            self.links(&flat.conditions, &rows).ok_or_else(refused)?.into_iter().map(|link| link.0).collect();
+        call.params.order_by = sort.expr.iter().zip(order).map(|(by, expr)| by.with_expr(expr)).collect();
+        let name = self.fresh.name();
+        let ranked = LogicalPlan::Window(Window::try_new(vec![Expr::from(call).alias(&name)], Arc::new(rows))?);
+        let (rank, skip) = (Expr::Column(Column::new_unqualified(name)), skip as i64);
+        let within = rank.clone().lt_eq(lit(skip.saturating_add(fetch as i64)));
+        let within = if skip > 0 { within.and(rank.gt(lit(skip))) } else { within };
+        Ok(Flat { rows: Some(LogicalPlanBuilder::from(ranked).filter(within)?.build()?), conditions: flat.conditions, columns })
+    }
+
     /// Aggregates the rows that `input` has for each outer row.
     pub(super) fn aggregate(&mut self, mut keys: Vec<Expr>, mut calls: Vec<Expr>, input: Flat) -> Result<Flat> {
         let mut rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
-        let links = input.conditions.iter().map(|condition| {
-            let (a, b, is_null_safe) = equality(condition)?;
-            let (inner, outer) = [(a, b), (b, a)].into_iter().find(|(a, b)| reads_only(a, &rows) && reads_only(b, &self.plan))?;
-            Some((inner.clone(), if is_null_safe { Operator::IsNotDistinctFrom } else { Operator::Eq }, outer.clone()))
-        });
-        let links: Option<Vec<(Expr, Operator, Expr)>> = links.collect();
+        let links = self.links(&input.conditions, &rows);
         let links = match links.filter(|_| keys.iter().chain(&calls).all(|expr| reads_only(expr, &rows))) {
             Some(links) => links,
             None => {

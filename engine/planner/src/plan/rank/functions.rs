@@ -18,7 +18,7 @@ pub(in crate::plan) fn window_functions() -> impl Iterator<Item = WindowUDF> {
     WITHOUT_ARGUMENTS.into_iter().chain(WITH_ARGUMENTS).map(window_function)
 }
 
-pub(super) fn window_function(name: &'static str) -> WindowUDF {
+pub(in crate::plan) fn window_function(name: &'static str) -> WindowUDF {
     let signature = if WITHOUT_ARGUMENTS.contains(&name) { Signature::nullary } else { Signature::user_defined };
     WindowUDF::from(PlannedFunction { name, signature: signature(Volatility::Immutable) })
 }

@@ -17,7 +17,7 @@ use datafusion::common::{DFSchema, DFSchemaRef};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr};
 
 pub(super) use self::distinct_on::distinct_on_as_rank;
-pub(super) use self::functions::window_functions;
+pub(super) use self::functions::{window_function, window_functions};
 pub(super) use self::over::over;
 pub(super) use self::top_n::{Planned, bounded, limit, sort, versions};
 use super::build::Builder;
