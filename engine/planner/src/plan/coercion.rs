@@ -26,7 +26,7 @@ use super::compile::column_at;
 use super::edition::Edition;
 use super::kept_names::keep_names;
 use super::number_types::{By, Side, arithmetic, compared, cut, float_of};
-use crate::functions::{DecimalMath, cast_constant, casts_numbers, exact_decimal, number_cast};
+use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, number_cast};
 
 /// Functions whose value is one of their arguments, or made of them: these become one type.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "nullif", "greatest", "least", "make_array", "array_concat"];
@@ -152,6 +152,11 @@ impl Types<'_> {
     fn of(&self, expr: Expr) -> Result<(Expr, DataType)> {
         match expr {
             Expr::BinaryExpr(_) => self.chain(expr),
+            // Its type was a guess, made before its factors had theirs: see `LongProduct`.
+            Expr::ScalarFunction(mut call) if call.name() == DECIMAL_PRODUCT && call.args.len() == 2 => {
+                let right = call.args.remove(1);
+                self.chain(call.args.remove(0) * right)
+            }
             Expr::Literal(value, metadata) => {
                 let value = literal(value);
                 let kind = value.data_type();
@@ -168,13 +173,25 @@ impl Types<'_> {
             }
             other => {
                 let expr = other.map_children(|child| Ok(Transformed::yes(self.of(child)?.0)))?.data;
-                let expr = self.together(expr)?;
+                let expr = self.together(self.length_of_list(expr)?)?;
                 let expr = TypeCoercionRewriter::new(self.schema).f_up(expr)?.data;
                 let expr = self.computed(self.rounding(expr)?)?;
                 let kind = expr.get_type(self.schema)?;
                 Ok((expr, kind))
             }
         }
+    }
+
+    /// `length` of an array counts its elements, not the characters of its text.
+    fn length_of_list(&self, expr: Expr) -> Result<Expr> {
+        if let Expr::ScalarFunction(call) = &expr
+            && let ("character_length", [list]) = (call.name(), call.args.as_slice())
+            && matches!(list.get_type(self.schema)?, DataType::List(_))
+        {
+            let length = datafusion::functions_nested::expr_fn::array_length(list.clone());
+            return Ok(Expr::Cast(Cast::new(Box::new(length), DataType::Int32)));
+        }
+        Ok(expr)
     }
 
     /// `a op b op c …`, which leans to the left and may be long: from the innermost one outwards.

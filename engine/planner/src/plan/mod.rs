@@ -36,6 +36,7 @@ mod grouping_sets;
 mod join;
 mod kept_names;
 mod known_rows;
+mod long_product;
 mod names;
 mod not_null;
 mod number_types;

@@ -63,7 +63,16 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     let wrong = |message: String| Diagnostic::new(Code::UnknownFunction, message).hint(LIST);
     if let Some(name) = between(line, "Invalid function '", "'") {
         let error = Diagnostic::new(Code::UnknownFunction, format!("there is no function `{name}`"));
-        return Some(match between(text, "Did you mean '", "'") {
+        // Names of other systems, whose nearest spelling here means something else.
+        let known_as = match name {
+            "strftime" => Some("date_format"),
+            "strptime" => Some("to_timestamp"),
+            "date_diff" | "datediff" => Some("timestampdiff"),
+            "arg_max" | "max_by" => Some("first_value(x ORDER BY y DESC NULLS LAST)"),
+            "arg_min" | "min_by" => Some("first_value(x ORDER BY y)"),
+            _ => None,
+        };
+        return Some(match known_as.or_else(|| between(text, "Did you mean '", "'")) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
             None => error.hint(LIST),
         });

@@ -22,6 +22,7 @@ use super::deep_syntax::Parts;
 use super::diagnose::external;
 use super::edition::Edition;
 use super::field_access::FieldAccess;
+use super::long_product::LongProduct;
 use super::views::View;
 use super::window_node::WindowTvfPlanner;
 use crate::error::{Code, Diagnostic};
@@ -189,8 +190,8 @@ pub(super) fn read_as_ours(options: &mut ConfigOptions) {
 }
 
 /// What plans expressions of ours that DataFusion has no rule for, or another.
-pub(super) fn own_planners() -> [Arc<dyn ExprPlanner>; 3] {
-    [Arc::new(Parts), Arc::new(DateInterval), Arc::new(FieldAccess)]
+pub(super) fn own_planners() -> [Arc<dyn ExprPlanner>; 4] {
+    [Arc::new(Parts), Arc::new(DateInterval), Arc::new(LongProduct), Arc::new(FieldAccess)]
 }
 
 impl ContextProvider for Session {

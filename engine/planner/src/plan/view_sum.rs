@@ -6,8 +6,8 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType, Decimal256Type, Field, FieldRef, Int64Type, i256};
-use datafusion::common::{Result, ScalarValue};
+use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType, Decimal256Type, Field, FieldRef, Float64Type, Int64Type, i256};
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::functions_aggregate::average::Avg;
 use datafusion::functions_aggregate::sum::Sum;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -18,6 +18,7 @@ use super::diagnose::external;
 use crate::error::{Code, Diagnostic};
 use crate::functions::average;
 use crate::operators::aggregate::AggregateFunction;
+use crate::operators::aggregate::exact::Exact;
 
 /// `sum` or `avg`: whole numbers and DECIMALs are added up in 256 bits and brought back at the end; all others are left to DataFusion's.
 #[derive(Debug, Default)]
@@ -130,7 +131,62 @@ impl AggregateUDFImpl for ExactTotal {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        if is_exact(&of_first(args.expr_fields)) { self.accumulator(args) } else { self.inner().create_sliding_accumulator(args) }
+        match of_first(args.expr_fields) {
+            of if is_exact(&of) => self.accumulator(args),
+            DataType::Float64 if !args.is_distinct => {
+                Ok(Box::new(SlidingTotal { is_average: self.is_average, sum: Exact::default(), count: 0 }))
+            }
+            _ => self.inner().create_sliding_accumulator(args),
+        }
+    }
+}
+
+/// The total of the doubles in a frame. Subtracting a large one that leaves it would lose the small ones.
+#[derive(Debug)]
+struct SlidingTotal {
+    is_average: bool,
+    sum: Exact<false>,
+    count: i64,
+}
+
+impl SlidingTotal {
+    fn add_all(&mut self, values: &ArrayRef, weight: i64) {
+        for value in values.as_primitive::<Float64Type>().iter().flatten() {
+            self.sum.add_double(value, weight);
+            self.count += weight;
+        }
+    }
+}
+
+impl Accumulator for SlidingTotal {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_all(&values[0], 1);
+        Ok(())
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_all(&values[0], -1);
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        internal_err!("a frame has no partial totals")
+    }
+
+    fn merge_batch(&mut self, _states: &[ArrayRef]) -> Result<()> {
+        internal_err!("a frame has no partial totals")
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        Ok(ScalarValue::Float64((self.count > 0).then(|| self.sum.over(if self.is_average { self.count } else { 1 }))))
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self)
     }
 }
 

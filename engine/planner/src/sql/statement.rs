@@ -26,7 +26,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("DELETE", "filter with WHERE in a query"),
     ("MERGE", "write a query that gives the new rows"),
     ("TRUNCATE", "remove the sink's data by its own means"),
-    ("COPY", "use the filesystem connector"),
+    ("COPY", "use the filesystem connector, or tiderace query -o FILE"),
     ("USE", "there is one catalog; leave USE out"),
     ("ADD", "JARs can't be loaded; leave ADD JAR out"),
     ("GRANT", "rights are not kept here"),

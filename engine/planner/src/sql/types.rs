@@ -5,7 +5,7 @@ pub use tiderace_base::types::*;
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use arrow::datatypes::{DataType, Field};
+    use arrow::datatypes::{DataType, Field, TimeUnit};
 
     use super::*;
     use crate::error::{Code, Result};

@@ -16,8 +16,7 @@ pub mod exact;
 pub mod group;
 pub mod local_distinct;
 mod numbers;
-#[doc(hidden)]
-pub mod numeric;
+pub(crate) mod numeric;
 pub mod phases;
 mod recent;
 mod rounding;

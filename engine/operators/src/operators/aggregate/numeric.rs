@@ -2,28 +2,28 @@
 
 /// A signed 192-bit integer, `high · 2¹²⁸ + low`: holds any sum of 2⁶³ decimals of 38 digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct I192 {
-    pub low: u128,
-    pub high: i64,
+pub(crate) struct I192 {
+    pub(crate) low: u128,
+    pub(crate) high: i64,
 }
 
 impl I192 {
-    pub const BYTES: usize = 24;
+    pub(crate) const BYTES: usize = 24;
     /// Where `high` of the numbers to be added is below it, their sum wraps nowhere.
-    pub const ROOM: u64 = 1 << 62;
+    pub(crate) const ROOM: u64 = 1 << 62;
 
-    pub fn add(self, other: Self) -> Self {
+    pub(crate) fn add(self, other: Self) -> Self {
         let (low, carry) = self.low.overflowing_add(other.low);
         Self { low, high: self.high.wrapping_add(other.high).wrapping_add(i64::from(carry)) }
     }
 
-    pub fn negated(self) -> Self {
+    pub(crate) fn negated(self) -> Self {
         let (low, carry) = (!self.low).overflowing_add(1);
         Self { low, high: (!self.high).wrapping_add(i64::from(carry)) }
     }
 
     /// `value · weight`.
-    pub fn product(value: i128, weight: i64) -> Self {
+    pub(crate) fn product(value: i128, weight: i64) -> Self {
         if weight == 1 {
             return value.into();
         }
@@ -35,7 +35,7 @@ impl I192 {
     }
 
     /// `self · 2^by`, while `high` stays below [`ROOM`](Self::ROOM).
-    pub fn shifted_left(self, by: u32) -> Option<Self> {
+    pub(crate) fn shifted_left(self, by: u32) -> Option<Self> {
         if by == 0 || self == Self::default() {
             return Some(self);
         }
@@ -45,7 +45,7 @@ impl I192 {
     }
 
     /// `self / 2^by`, rounded down; `by < 128`.
-    pub fn shifted_right(self, by: u32) -> Self {
+    pub(crate) fn shifted_right(self, by: u32) -> Self {
         if by == 0 {
             return self;
         }
@@ -54,18 +54,18 @@ impl I192 {
     }
 
     /// By how many twos it can be divided; 192 for 0.
-    pub fn trailing_zeros(self) -> u32 {
+    pub(crate) fn trailing_zeros(self) -> u32 {
         if self.low == 0 { 128 + self.high.trailing_zeros() } else { self.low.trailing_zeros() }
     }
 
     /// The same number in 128 bits, if it fits.
-    pub fn to_i128(self) -> Option<i128> {
+    pub(crate) fn to_i128(self) -> Option<i128> {
         let low = self.low as i128;
         (self.high == (low >> 127) as i64).then_some(low)
     }
 
     /// `self · 10^digits / count`, rounded half away from zero; `None` when it has more than 38 digits. `count > 0`, `digits <= 38`.
-    pub fn average(self, count: i64, digits: u32) -> Option<i128> {
+    pub(crate) fn average(self, count: i64, digits: u32) -> Option<i128> {
         let negative = self.high < 0;
         let magnitude = if negative { self.negated() } else { self };
         let divisor = u128::from(count.unsigned_abs());
@@ -93,12 +93,12 @@ impl I192 {
         Some(if negative { -result } else { result })
     }
 
-    pub fn write(self, out: &mut [u8]) {
+    pub(crate) fn write(self, out: &mut [u8]) {
         out[..16].copy_from_slice(&self.low.to_le_bytes());
         out[16..24].copy_from_slice(&self.high.to_le_bytes());
     }
 
-    pub fn read(from: &[u8]) -> Self {
+    pub(crate) fn read(from: &[u8]) -> Self {
         Self { low: u128::from_le_bytes(array(from, 0)), high: i64::from_le_bytes(array(from, 16)) }
     }
 }
@@ -110,11 +110,11 @@ impl From<i128> for I192 {
 }
 
 /// 10³⁸: the first number that DECIMAL(38) can't hold.
-pub const DECIMAL_END: i128 = 100_000_000_000_000_000_000_000_000_000_000_000_000;
+pub(crate) const DECIMAL_END: i128 = 100_000_000_000_000_000_000_000_000_000_000_000_000;
 
 /// `N` bytes of a slot. The layout of a slot is fixed when it is compiled, so the range is always inside.
 #[inline]
-pub fn array<const N: usize>(slot: &[u8], at: usize) -> [u8; N] {
+pub(crate) fn array<const N: usize>(slot: &[u8], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&slot[at..at + N]);
     out

@@ -12,6 +12,7 @@ use sqlparser::ast::Statement;
 
 use crate::error::{Code, Diagnostic, Result};
 use crate::plan::coercion::analyzer_rules;
+use crate::plan::join::batch::BatchJoins;
 use crate::plan::session::{own_planners, read_as_ours};
 use crate::plan::time_rules::TimeRules;
 use crate::plan::view_deviation::deviations;
@@ -32,6 +33,7 @@ pub(in crate::plan) fn session_state(zone: Zone, environment: Option<Arc<Runtime
         .with_default_features()
         .with_analyzer_rules(analyzer_rules())
         .with_analyzer_rule(Arc::new(TimeRules { zone }))
+        .with_analyzer_rule(Arc::new(BatchJoins))
         .with_analyzer_rule(Arc::new(CheckedExpressions));
     if let Some(environment) = environment {
         builder = builder.with_runtime_env(environment);

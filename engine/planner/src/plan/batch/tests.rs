@@ -179,3 +179,23 @@ fn a_sort_that_has_no_room_goes_on_on_disk_and_a_join_is_refused() {
         ask_in(&mut session, &at("SELECT count(*) FROM '@/a.csv' a JOIN '@/a.csv' b ON a.text = b.text AND a.id = b.id"));
     assert_eq!(joined.unwrap_err().code, Code::MemoryExceeded);
 }
+
+#[test]
+fn counts_nulls_and_small_numbers_are_not_lost() {
+    let tables = "WITH a(x) AS (VALUES (1), (1), (1), (2), (NULL), (NULL)), b(y) AS (VALUES (1), (NULL)),
+        v(i, x) AS (VALUES (1, 1e30::DOUBLE), (2, 1), (3, 2), (4, 3))";
+    for (sql, wanted) in [
+        ("SELECT x FROM a EXCEPT ALL SELECT y FROM b ORDER BY 1", "1\n1\n2\n\n"),
+        ("SELECT x FROM a INTERSECT ALL SELECT y FROM b ORDER BY 1", "1\n\n"),
+        ("SELECT x FROM a EXCEPT SELECT y FROM b", "2\n"),
+        ("SELECT x FROM a WHERE x NOT IN (SELECT y FROM b) OR x = 9", ""),
+        ("SELECT count(*) FROM a WHERE x IN (SELECT y FROM b) OR x = (SELECT i FROM v WHERE i = 2)", "4\n"),
+        ("SELECT DISTINCT x, x IN (SELECT y FROM b) AS found FROM a ORDER BY 1", "1|true\n2|\n|\n"),
+        ("SELECT sum(x) OVER (ORDER BY i ROWS 1 PRECEDING) FROM v ORDER BY i OFFSET 2", "3.0\n5.0\n"),
+        ("SELECT avg(x) OVER (ORDER BY i ROWS 1 PRECEDING) FROM v ORDER BY i OFFSET 2", "1.5\n2.5\n"),
+        ("SELECT len(ARRAY['abc', 'd']), length(array_remove(ARRAY[1], 1))", "2|0\n"),
+        ("SELECT avg(i) * avg(i) * avg(i) = 15.625 FROM v", "true\n"),
+    ] {
+        assert_eq!(ask_in(&mut session(), &format!("{tables} {sql}")), Ok(wanted.to_owned()), "{sql}");
+    }
+}

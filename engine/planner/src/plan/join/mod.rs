@@ -4,6 +4,7 @@
 //! syntax ─ using ─▶ logical plan ─ subquery, set_operation ─▶ optimizer (rules) ─▶ Join ─ condition, input ─▶ EquiJoin
 //! ```
 
+pub(super) mod batch;
 mod condition;
 mod decorrelate;
 mod input;

@@ -1,0 +1,78 @@
+//! What DataFusion's joins get wrong in batch queries: INTERSECT ALL and EXCEPT ALL ignore counts, and an `IN (SELECT …)` inside of an
+//! expression is false where it is NULL.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{NullEquality, Result};
+use datafusion::functions_aggregate::min_max::min_udaf;
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Distinct, Expr, ExprFunctionExt, Join, LogicalPlan, LogicalPlanBuilder};
+use datafusion::optimizer::AnalyzerRule;
+
+use super::decorrelate::{Fresh, columns_of, project};
+use super::rules::any_expression;
+use super::subquery;
+
+/// Gives both the values that they have in a job.
+#[derive(Debug)]
+pub(in crate::plan) struct BatchJoins;
+
+impl AnalyzerRule for BatchJoins {
+    fn name(&self) -> &str {
+        "batch_joins"
+    }
+
+    fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
+        let fresh = Fresh::default();
+        let done = plan.transform_up_with_subqueries(|node| match node {
+            LogicalPlan::Join(join) if counts_rows(&join) => numbered(join).map(Transformed::yes),
+            node if reads_value_of_in(&node) => subquery::as_joins(node, &fresh)?.map_data(with_batch_min),
+            node => Ok(Transformed::no(node)),
+        })?;
+        Ok(done.data)
+    }
+}
+
+/// Whether it is a set operation whose left side may have a row twice.
+fn counts_rows(join: &Join) -> bool {
+    join.null_equality == NullEquality::NullEqualsNull && !matches!(*join.left, LogicalPlan::Distinct(Distinct::All(_)))
+}
+
+/// The n-th copy of a row matches the n-th copy on the other side.
+fn numbered(mut join: Join) -> Result<LogicalPlan> {
+    let columns = columns_of(&join.schema);
+    let number = |side: &mut Arc<LogicalPlan>, keys: Vec<Expr>, name: &str| -> Result<Expr> {
+        let copy = row_number().partition_by(keys).build()?.alias(name);
+        *side = Arc::new(LogicalPlanBuilder::from(side.clone()).window([copy])?.build()?);
+        Ok(datafusion::logical_expr::col(name))
+    };
+    let (left, right) = join.on.iter().cloned().unzip();
+    join.on.push((number(&mut join.left, left, "__left_copy")?, number(&mut join.right, right, "__right_copy")?));
+    project(LogicalPlan::Join(join).recompute_schema()?, columns)
+}
+
+/// Whether an `IN (SELECT …)` stands elsewhere than as a whole condition of WHERE.
+fn reads_value_of_in(node: &LogicalPlan) -> bool {
+    let is_in = |expr: &Expr| matches!(expr, Expr::InSubquery(_));
+    let has_in = |expr: &Expr| expr.exists(|part| Ok(is_in(part))).unwrap_or(false);
+    match node {
+        LogicalPlan::Filter(filter) => split_conjunction(&filter.predicate).into_iter().any(|part| !is_in(part) && has_in(part)),
+        LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => any_expression(node, has_in),
+        _ => false,
+    }
+}
+
+/// Scalar subqueries become a `min` that only a job's operators can compute.
+fn with_batch_min(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let replace = |expr| match expr {
+        Expr::AggregateFunction(mut call) if call.func.name() == "min" => {
+            call.func = min_udaf();
+            Ok(Transformed::yes(Expr::AggregateFunction(call)))
+        }
+        other => Ok(Transformed::no(other)),
+    };
+    Ok(plan.transform_up(|node| node.map_expressions(|expr| expr.transform_up(replace)))?.data)
+}
