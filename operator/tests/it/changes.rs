@@ -22,6 +22,7 @@ async fn a_bad_change_after_a_good_one_leaves_a_worker() {
     assert_eq!(condition(&job, "Stalled")["reason"], "PlanInvalid", "{job:#}");
     world.change(json!({"sql": {"inline": "SELECT 3"}}));
     world.until_ready("Running").await;
+    assert!(!world.server.state().workers.planned_by.contains(&"worker"), "planning takes no memory of the running job");
 }
 
 /// A worker whose changed pod could not come to its volume is not stopped for it.
