@@ -62,6 +62,7 @@ mod table_check;
 mod temporal_filter;
 mod time_join;
 mod time_rules;
+mod unnest_keys;
 mod upserts;
 mod usage;
 mod view_deviation;

@@ -72,7 +72,11 @@ pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_col
         rules.push(Arc::new(OptimizeProjections::new()));
     }
     let context = OptimizerContext::new_with_config_options(config.clone()).without_query_execution_start_time();
-    not_null::answer(Optimizer::with_rules(rules).optimize(not_null::ask(plan)?, &context, |_, _| {})?)
+    not_null::answer(Optimizer::with_rules(super::unnest_keys::guarded(rules)).optimize(
+        not_null::ask(plan)?,
+        &context,
+        |_, _| {},
+    )?)
 }
 
 /// Refuses arithmetic between integer constants whose result its type can't hold, before `SimplifyExpressions` folds it with wrapped digits.

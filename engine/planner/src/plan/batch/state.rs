@@ -6,6 +6,7 @@ use datafusion::common::DataFusionError;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
 use datafusion::logical_expr::{AggregateUDF, LogicalPlan};
+use datafusion::optimizer::Optimizer;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement as PlannerStatement;
 use sqlparser::ast::Statement;
@@ -15,6 +16,7 @@ use crate::plan::coercion::analyzer_rules;
 use crate::plan::join::batch::BatchJoins;
 use crate::plan::session::{own_planners, read_as_ours};
 use crate::plan::time_rules::TimeRules;
+use crate::plan::unnest_keys;
 use crate::plan::view_deviation::deviations;
 use crate::plan::view_expressions::CheckedExpressions;
 use crate::plan::view_sum::ExactTotal;
@@ -31,6 +33,7 @@ pub(in crate::plan) fn session_state(zone: Zone, environment: Option<Arc<Runtime
         .with_expr_planners(own_planners().to_vec())
         .with_type_planner(Arc::new(TideraceTypes))
         .with_default_features()
+        .with_optimizer_rules(unnest_keys::guarded(Optimizer::new().rules))
         .with_analyzer_rules(analyzer_rules())
         .with_analyzer_rule(Arc::new(TimeRules { zone }))
         .with_analyzer_rule(Arc::new(BatchJoins))

@@ -187,6 +187,7 @@ fn counts_nulls_and_small_numbers_are_not_lost() {
     for (sql, wanted) in [
         ("SELECT x FROM a EXCEPT ALL SELECT y FROM b ORDER BY 1", "1\n1\n2\n\n"),
         ("SELECT x FROM a INTERSECT ALL SELECT y FROM b ORDER BY 1", "1\n\n"),
+        ("SELECT DISTINCT i FROM (SELECT i, unnest(ARRAY[1, 2]) FROM (SELECT i FROM v GROUP BY i)) WHERE i = 1", "1\n"),
         ("SELECT x FROM a EXCEPT SELECT y FROM b", "2\n"),
         ("SELECT x FROM a WHERE x NOT IN (SELECT y FROM b) OR x = 9", ""),
         ("SELECT count(*) FROM a WHERE x IN (SELECT y FROM b) OR x = (SELECT i FROM v WHERE i = 2)", "4\n"),
