@@ -303,7 +303,7 @@ impl Pipeline {
     /// Whether the job has ended, well or not: [`wait`](Self::wait) returns at once.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.job.is_finished()
+        self.job.is_settled()
     }
 
     /// Rows, event time and memory of each node, as of its last mark.
