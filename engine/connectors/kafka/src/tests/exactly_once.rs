@@ -139,7 +139,7 @@ fn a_commit_that_the_broker_has_forgotten_is_left_to_the_user() {
 }
 
 #[test]
-#[ignore = "fails now and then for an unknown cause, see docs/design/kafka.md; make soak runs it"]
+#[ignore = "a lone broker that comes back sometimes skips the markers of a transaction, see docs/design/kafka.md; make soak runs it"]
 fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row() {
     let (broker, folder) = (Broker::start(), tempfile::tempdir().unwrap());
     let short = "'properties.transaction.timeout.ms' = '4000', 'properties.request.timeout.ms' = '3000'";
