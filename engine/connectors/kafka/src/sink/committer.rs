@@ -239,7 +239,7 @@ impl Committer {
     }
 
     fn begin(&self, sender: &Sender) -> Result<Instant> {
-        self.call(sender, |producer| producer.begin_transaction()).map(|()| Instant::now())
+        self.call(sender, Producer::begin_transaction).map(|()| Instant::now())
     }
 
     fn end(&self, sender: &Sender, marker: Marker) -> Result<()> {
