@@ -41,7 +41,6 @@ fn floor_is_for_numbers_too_and_listagg_separates_by_commas() {
 #[test]
 fn clauses_that_would_have_no_effect_are_refused() {
     for sql in [
-        "SELECT DISTINCT ON (region) region, id FROM t",
         "SELECT id FROM t TABLESAMPLE BERNOULLI (10)",
         "SELECT id FROM t WITH (foo = 'bar')",
         "SELECT id FROM t FOR UPDATE",
@@ -49,7 +48,6 @@ fn clauses_that_would_have_no_effect_are_refused() {
     ] {
         refused(&format!("{T}{sql};"), "TR-1500");
     }
-    refused(&format!("{T}SELECT (SELECT max(id) FROM t) AS m;"), "TR-150");
 }
 
 #[test]

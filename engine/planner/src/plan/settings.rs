@@ -439,6 +439,9 @@ mod tests {
             "two",
             "always",
             "1 s",
+            "100",
+            "1 h",
+            "false",
             "false",
             "/tmp/state",
             "false",
@@ -447,6 +450,7 @@ mod tests {
             "true",
             "trim_pad",
             "Asia/Tokyo",
+            "30 s",
             "1 d",
         ]) {
             Settings::default().set(spec.key, value, None).unwrap();

@@ -220,7 +220,7 @@ fn old_group_windows_become_table_functions() {
         (
             "SELECT B.bidder, count(*) AS n, TUMBLE_START(B.ts, INTERVAL '10' SECOND) AS s, TUMBLE_END(B.ts, INTERVAL '10' SECOND) FROM bid B \
              GROUP BY B.bidder, TUMBLE(B.ts, INTERVAL '10' SECOND) HAVING TUMBLE_END(B.ts, INTERVAL '10' SECOND) > x",
-            "SELECT B.bidder, count(*) AS n, window_start AS s, window_end FROM TUMBLE(bid, DESCRIPTOR(B.ts), INTERVAL '10 seconds', PARTITION_KEYS => __group_by) B \
+            "SELECT B.bidder, count(*) AS n, window_start AS s, window_end FROM TUMBLE(bid, DESCRIPTOR(B.ts), INTERVAL '10 seconds') B \
              GROUP BY B.bidder, window_start, window_end HAVING window_end > x",
         ),
         (
@@ -398,7 +398,7 @@ fn published_nexmark_sql_parses_unchanged() {
             let StatementKind::Insert(insert) = &script.statements.last().unwrap().kind else { panic!() };
             assert_eq!(
                 insert.query.query.to_string(),
-                "SELECT B.bidder, count(*) AS bid_count, window_start AS starttime, window_end AS endtime FROM SESSION(bid, DESCRIPTOR(B.dateTime), INTERVAL '10 seconds') B \
+                "SELECT B.bidder, count(*) AS bid_count, window_start AS starttime, window_end AS endtime FROM SESSION(bid, DESCRIPTOR(B.dateTime), INTERVAL '10 seconds', PARTITION_KEYS => __group_by) B \
                  GROUP BY B.bidder, window_start, window_end"
             );
         }
