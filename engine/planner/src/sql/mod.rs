@@ -13,6 +13,7 @@
 pub mod ast;
 pub(crate) mod balance;
 mod dialect;
+mod distinct_on;
 mod emit;
 mod fetch;
 mod group_window;
@@ -21,6 +22,7 @@ mod hints;
 mod ignored;
 pub mod interval;
 mod keyword;
+mod named_window;
 pub mod names;
 mod number;
 mod options;

@@ -76,6 +76,8 @@ impl VisitorMut for Rewriter<'_> {
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         super::row_in::rewrite(select);
+        self.errors.extend(super::named_window::rewrite(select).err());
+        self.errors.extend(super::distinct_on::rewrite(select).err());
         ControlFlow::Continue(())
     }
 
@@ -83,6 +85,7 @@ impl VisitorMut for Rewriter<'_> {
         hints::check(query, self.errors);
         ignored::check(query, self.errors);
         self.errors.extend(super::state_ttl::rewrite(query).err());
+        self.errors.extend(super::named_window::rewrite_order(query).err());
         unique_names::make(query);
         if let Err(error) = unnest::rewrite(query) {
             self.errors.push(error);
