@@ -52,7 +52,17 @@ fn adapt(folder: &Path, corrected: &str) {
             for (test, reason) in corrected.lines().filter_map(|line| line.strip_prefix("program ")?.split_once(": ")) {
                 text = text.replace(&format!("\nfn {test}("), &format!("\n#[ignore = {reason:?}]\nfn {test}("));
             }
+            for (old, new) in corrected.lines().filter_map(|line| line.strip_prefix("line ")?.split_once(" => ")) {
+                text = text.replace(old, new);
+            }
             fs::write(&path, text).unwrap();
+        } else if path.extension().is_some_and(|extension| extension == "slt") {
+            let text = fs::read_to_string(&path).unwrap();
+            let runs = |case: &str| {
+                let mut queries = corrected.lines().filter_map(|line| line.strip_prefix("runs "));
+                case.starts_with("error ") && queries.any(|query| case.trim_end().ends_with(query))
+            };
+            fs::write(&path, text.split("\n\n").filter(|case| !runs(case)).collect::<Vec<_>>().join("\n\n")).unwrap();
         }
     }
 }
