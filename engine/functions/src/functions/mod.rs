@@ -5,7 +5,7 @@
 //! [`Diagnostic`](crate::error::Diagnostic) inside [`DataFusionError::External`](datafusion::common::DataFusionError::External).
 //!
 //! Some functions are only another way to write an expression (`IF`, `MOD`, `FLOOR(ts TO DAY)`, …): the parser rewrites those
-//! ([`crate::sql`]), and they are listed in [`REWRITTEN`].
+//! (`tiderace_engine::sql`), and they are listed in [`REWRITTEN`].
 
 mod array;
 mod call;
