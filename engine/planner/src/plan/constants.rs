@@ -20,6 +20,7 @@ use super::diagnose::external;
 use crate::error::{Code, Diagnostic, Span};
 use crate::operators::chain::classify;
 use crate::sql::span_of;
+use crate::sql::walk;
 
 /// Functions of DataFusion that are computed with harmless values, too. Any error of theirs is one of the constants.
 const FOREIGN: &[&str] = &[
@@ -218,7 +219,7 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
 
 fn placed(fault: Fault, ast: &impl Visit) -> DataFusionError {
     let mut search = Search { fault: &fault, best: None };
-    let _ = ast.visit(&mut search);
+    let _ = walk::tree(ast, &mut search);
     let span = search.best.map(|(_, span)| span);
     external(fault.error.at(span))
 }

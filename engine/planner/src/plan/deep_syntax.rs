@@ -22,6 +22,8 @@ use datafusion::logical_expr::{
 };
 use sqlparser::ast::{self, BinaryOperator, Query, Value, VisitMut, VisitorMut};
 
+use crate::sql::walk;
+
 /// How many levels of an expression the planner sees at once.
 const DEPTH: usize = 32;
 
@@ -31,7 +33,7 @@ const MARK: &str = "\u{1}part";
 /// Marks the parts of deep expressions; whether there were any.
 pub(super) fn mark(ast: &mut impl VisitMut) -> bool {
     let mut marker = Marker { depths: Vec::new(), has_marked: false };
-    let _: ControlFlow<()> = ast.visit(&mut marker);
+    let _: ControlFlow<()> = walk::tree_mut(ast, &mut marker);
     marker.has_marked
 }
 

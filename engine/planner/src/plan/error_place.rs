@@ -12,6 +12,7 @@ use sqlparser::ast::{CastKind, Expr, Value, Visit, VisitMut, Visitor, VisitorMut
 use crate::error::Span;
 use crate::error::library_messages::closing;
 use crate::sql::span_of_node;
+use crate::sql::walk;
 
 /// The most plans that are made to find a place.
 const ATTEMPTS_MAX: usize = 60;
@@ -26,7 +27,7 @@ pub(super) fn find<A: Clone + Visit + VisitMut>(
     attempt: impl Fn(&A) -> Result<(), DataFusionError>,
 ) -> Option<Span> {
     let mut count = Count(0);
-    let _: ControlFlow<()> = Visit::visit(ast, &mut count);
+    let _: ControlFlow<()> = walk::tree(ast, &mut count);
     if count.0 > EXPRESSIONS_MAX {
         return None;
     }
@@ -37,11 +38,11 @@ pub(super) fn find<A: Clone + Visit + VisitMut>(
         left = left.checked_sub(1)?;
         let mut changed = ast.clone();
         let _: ControlFlow<()> =
-            VisitMut::visit(&mut changed, &mut Outermost { depth: 0, count: 0, replace: Some((at, expr)), found: Vec::new() });
+            walk::tree_mut(&mut changed, &mut Outermost { depth: 0, count: 0, replace: Some((at, expr)), found: Vec::new() });
         Some(attempt(&changed).is_err_and(|error| error.strip_backtrace() == wanted))
     };
     let mut outermost = Outermost { depth: 0, count: 0, replace: None, found: Vec::new() };
-    let _: ControlFlow<()> = VisitMut::visit(&mut ast.clone(), &mut outermost);
+    let _: ControlFlow<()> = walk::tree_mut(&mut ast.clone(), &mut outermost);
     let null = Expr::Value(Value::Null.with_empty_span());
     let mut culprits = Vec::new();
     for at in 0..outermost.found.len() {
@@ -135,7 +136,7 @@ fn children(expr: &Expr) -> Vec<Expr> {
         }
     }
     let mut parts = Parts { depth: 0, found: Vec::new() };
-    let _: ControlFlow<()> = Visit::visit(expr, &mut parts);
+    let _: ControlFlow<()> = walk::tree(expr, &mut parts);
     parts.found
 }
 

@@ -3,13 +3,13 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{
-    AccessExpr, Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, VisitMut, VisitorMut,
-};
+use sqlparser::ast::{AccessExpr, Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins, VisitorMut};
+
+use crate::sql::walk;
 
 /// Gives a name to each select item that is a field of a ROW column and has none.
 pub(super) fn name_fields(query: &mut Query) {
-    let _: ControlFlow<()> = query.visit(&mut Namer);
+    let _: ControlFlow<()> = walk::tree_mut(query, &mut Namer);
 }
 
 /// Gives a name, its own text, to each computed column of a view that has none: the planner's would be `t.id + Int64(1)`.

@@ -12,6 +12,7 @@ use sqlparser::ast::{self, Visit, Visitor};
 
 use crate::error::{Code, Diagnostic, Span};
 use crate::functions::FLINK_DIFFERENCES;
+use crate::sql::walk;
 use crate::sql::{span_of, span_of_node};
 
 /// What was found in the job's expressions: differences by their place in the table, each with where it stands first.
@@ -84,7 +85,7 @@ fn place(word: &'static str, ast: &impl Visit) -> Option<Span> {
             if found.is_some() { ControlFlow::Break(found) } else { ControlFlow::Continue(()) }
         }
     }
-    match ast.visit(&mut Find(word)) {
+    match walk::tree(ast, &mut Find(word)) {
         ControlFlow::Break(found) => found,
         ControlFlow::Continue(()) => None,
     }

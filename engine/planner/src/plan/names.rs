@@ -9,14 +9,12 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use datafusion::common::{Column, DataFusionError, SchemaError};
-use sqlparser::ast::{
-    AccessExpr, Expr, Ident, Select, SelectItem, TableFactor, Visit, VisitMut, VisitorMut, visit_expressions,
-    visit_expressions_mut,
-};
+use sqlparser::ast::{AccessExpr, Expr, Ident, Select, SelectItem, TableFactor, Visit, VisitMut, VisitorMut};
 
 use super::diagnose::{external, schema};
 use crate::error::{Code, Diagnostic};
 use crate::sql;
+use crate::sql::walk;
 
 /// The most times that one query is planned again.
 const MENDED_MAX: usize = 500;
@@ -66,7 +64,7 @@ pub(super) fn as_written(error: Diagnostic, text: &str) -> Diagnostic {
 fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
     let Some(found @ SchemaError::FieldNotFound { field, .. }) = schema_error(&error) else { return error };
     let mut place = None;
-    let _: ControlFlow<()> = visit_expressions(ast, |expr: &Expr| {
+    let _: ControlFlow<()> = walk::expressions(ast, |expr: &Expr| {
         let ident = match expr {
             Expr::Identifier(ident) => Some(ident),
             Expr::CompoundIdentifier(idents) => idents.last(),
@@ -151,8 +149,8 @@ fn respell_all<A: VisitMut>(ast: &mut A, valid: &[Column]) {
         spellings.entry(name.to_ascii_lowercase()).and_modify(|one| *one = one.filter(|one| *one == name)).or_insert(Some(name));
     }
     let mut given = Given(HashSet::new());
-    let _: ControlFlow<()> = ast.visit(&mut given);
-    let _: ControlFlow<()> = visit_expressions_mut(ast, |expr: &mut Expr| {
+    let _: ControlFlow<()> = walk::tree_mut(ast, &mut given);
+    let _: ControlFlow<()> = walk::expressions_mut(ast, |expr: &mut Expr| {
         let name = match expr {
             Expr::Identifier(name) => Some(name),
             // Not the field of a ROW.
@@ -212,7 +210,7 @@ fn respell<A: VisitMut>(ast: &mut A, wrong: &[String], right: &[String]) -> bool
             changed = true;
         }
     };
-    let _: ControlFlow<()> = visit_expressions_mut(ast, |expr: &mut Expr| {
+    let _: ControlFlow<()> = walk::expressions_mut(ast, |expr: &mut Expr| {
         match expr {
             Expr::Identifier(ident) => mend(std::slice::from_mut(ident)),
             Expr::CompoundIdentifier(idents) => mend(idents),

@@ -11,7 +11,6 @@ use datafusion::logical_expr::{
     BinaryExpr, Cast, EmptyRelation, Expr, ExprSchemable, LogicalPlan, Operator, Projection, Volatility,
 };
 use datafusion::sql::planner::{PlannerContext, SqlToRel};
-use sqlparser::ast::visit_expressions;
 
 use super::build::Builder;
 use super::compile::{LogicalStep, compile, physical, references, unqualified};
@@ -37,6 +36,7 @@ use crate::operators::chain::PLACE_COLUMNS;
 use crate::runtime::graph::{Role, SourceSpec};
 use crate::sql::types::data_type_name;
 use crate::sql::types::with_time_digits;
+use crate::sql::walk;
 use crate::time::WatermarkSpec;
 
 /// A table of the catalog with its expressions planned.
@@ -205,7 +205,7 @@ impl Known {
     /// Those whose names stand in an expression: planning it takes time by its own length, not by the width of the table.
     fn named_in(&self, expr: &sqlparser::ast::Expr) -> Result<DFSchemaRef, DataFusionError> {
         let mut found = BTreeSet::new();
-        let _: ControlFlow<()> = visit_expressions(expr, |part| {
+        let _: ControlFlow<()> = walk::expressions(expr, |part| {
             let names = match part {
                 sqlparser::ast::Expr::Identifier(name) => std::slice::from_ref(name),
                 sqlparser::ast::Expr::CompoundIdentifier(names) => names.as_slice(),

@@ -8,7 +8,7 @@ use datafusion::common::TableReference;
 use datafusion::logical_expr::planner::ContextProvider;
 use sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, VisitMut, VisitorMut, WildcardAdditionalOptions,
+    SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, VisitorMut, WildcardAdditionalOptions,
 };
 
 use super::join::using;
@@ -16,6 +16,7 @@ use super::session::Session;
 use super::wide_select::WIDE;
 use crate::sql::names::matches;
 use crate::sql::unique_names::{numbered, of_expr};
+use crate::sql::walk;
 use crate::sql::window::{WINDOW_COLUMNS, as_window_call};
 
 /// Gives names to the columns of `query`, and of the queries that it reads, where `*` would give one twice.
@@ -139,9 +140,9 @@ impl Names<'_> {
         }
         let respells = !self.scopes.is_empty();
         self.scopes.push(relations);
-        let _: ControlFlow<()> = select.selection.visit(&mut Clause { names: self, depth: 0, respells });
-        let _: ControlFlow<()> = select.projection.visit(&mut Clause { names: self, depth: 0, respells: false });
-        let _: ControlFlow<()> = select.having.visit(&mut Clause { names: self, depth: 0, respells: false });
+        let _: ControlFlow<()> = walk::tree_mut(&mut select.selection, &mut Clause { names: self, depth: 0, respells });
+        let _: ControlFlow<()> = walk::tree_mut(&mut select.projection, &mut Clause { names: self, depth: 0, respells: false });
+        let _: ControlFlow<()> = walk::tree_mut(&mut select.having, &mut Clause { names: self, depth: 0, respells: false });
         let relations = self.scopes.pop()?;
         if has_using {
             let tables: Option<Vec<_>> = relations.iter().map(|one| one.name.as_ref().zip(one.columns.as_ref())).collect();

@@ -13,7 +13,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::common::DataFusionError;
 use datafusion::datasource::MemTable;
 use datafusion::prelude::SessionContext;
-use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, Statement, visit_relations_mut};
+use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, Statement};
 
 use super::batch::{logical, runtime, session_state};
 use super::diagnose::diagnose;
@@ -22,6 +22,7 @@ use super::names::with_spelling;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::operators::materialize::ViewHandle;
 use crate::sql::ast::{Emit, StreamQuery};
+use crate::sql::walk;
 use crate::sql::{self, StatementKind};
 use crate::time::Zone;
 
@@ -119,7 +120,7 @@ fn spell_views(statement: &mut Statement, views: &BTreeMap<String, ViewHandle>) 
         named_here.extend(query.with.iter().flat_map(|with| &with.cte_tables).map(|cte| cte.alias.name.value.clone()));
     }
     let mut read = Vec::new();
-    let outcome = visit_relations_mut(statement, |name| match spell(name, views, &named_here) {
+    let outcome = walk::relations_mut(statement, |name| match spell(name, views, &named_here) {
         Ok(found) => {
             read.extend(found);
             ControlFlow::Continue(())

@@ -11,6 +11,8 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection};
 use sqlparser::ast::{self, GroupByExpr, Query, Select, SelectItem, SetExpr};
 
+use crate::sql::walk;
+
 /// How many columns are planned at a time.
 const PART: usize = 64;
 /// What stands around the columns is planned once for each part, so it may not be longer.
@@ -93,7 +95,7 @@ fn groups_by_columns(select: &Select) -> bool {
 /// Whether an item may become several columns or rows.
 fn spreads(expr: &ast::Expr) -> bool {
     let mut found = false;
-    let _: std::ops::ControlFlow<()> = ast::visit_expressions(expr, |part| {
+    let _: std::ops::ControlFlow<()> = walk::expressions(expr, |part| {
         found |= matches!(part, ast::Expr::Function(call)
             if call.over.is_some() || call.name.to_string().eq_ignore_ascii_case("unnest"));
         std::ops::ControlFlow::Continue(())

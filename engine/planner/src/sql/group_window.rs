@@ -11,10 +11,11 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArgumentList, FunctionArguments, GroupByExpr,
     Ident, ObjectName, ObjectNamePart, OrderByKind, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
-    TableFunctionArgs, Value, VisitMut, VisitorMut,
+    TableFunctionArgs, Value, VisitorMut,
 };
 
 use super::tokens::{span_of, span_of_node};
+use super::walk;
 use super::{query, window};
 use crate::error::{Code, Diagnostic, Result};
 
@@ -242,7 +243,7 @@ fn keys(exprs: Vec<Expr>, projection: &[SelectItem], found: &mut Option<GroupWin
 /// Puts the window's columns where `expr` says TUMBLE_START, TUMBLE and so on; says whether the window's time is among them.
 fn replace(expr: &mut Expr, window: Option<&GroupWindow>) -> Result<bool> {
     let mut replacer = Replacer { window, error: None, depth: 0, takes_time: false };
-    let _ = expr.visit(&mut replacer);
+    let _ = walk::tree_mut(expr, &mut replacer);
     replacer.error.map_or(Ok(replacer.takes_time), Err)
 }
 

@@ -4,10 +4,11 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     Expr, Function, FunctionArgumentClause, FunctionArguments, GroupByExpr, Query, Select, SelectFlavor, SelectItem, SetExpr,
-    TableFactor, visit_expressions,
+    TableFactor,
 };
 
 use super::tokens::span_of_node;
+use super::walk;
 use crate::error::{Code, Diagnostic, Span};
 
 /// What of `query` itself, not of its subqueries, would have no effect.
@@ -111,7 +112,7 @@ fn has_modifiers(group_by: &GroupByExpr) -> bool {
 /// Whether some function of the SELECT list has OVER.
 fn has_over(select: &Select) -> bool {
     let mut found = false;
-    let _: ControlFlow<()> = visit_expressions(&select.projection, |expr: &Expr| {
+    let _: ControlFlow<()> = walk::expressions(&select.projection, |expr: &Expr| {
         found |= matches!(expr, Expr::Function(function) if function.over.is_some());
         ControlFlow::Continue(())
     });

@@ -42,6 +42,7 @@ pub mod types;
 mod typography;
 pub(crate) mod unique_names;
 mod unnest;
+pub(crate) mod walk;
 pub mod window;
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Query, Select, SetExpr, VisitMut, WindowFrame, WindowSpec, WindowType,
-    visit_expressions_mut,
 };
 
+use super::walk;
 use super::{names, span_of};
 use crate::error::{Code, Diagnostic, Result};
 
@@ -48,7 +48,7 @@ fn write_out(node: &mut impl VisitMut, windows: &[NamedWindowDefinition]) -> Res
         function.over = Some(WindowType::WindowSpec(spec));
         Ok(())
     };
-    let flow = visit_expressions_mut(node, |expr| one(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue));
+    let flow = walk::expressions_mut(node, |expr| one(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue));
     flow.break_value().map_or(Ok(()), Err)
 }
 

@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 
 use arrow::datatypes::{Decimal128Type, DecimalType as _};
-use sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, Query, Value, ValueWithSpan, visit_expressions_mut};
+use sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, Query, Value, ValueWithSpan};
 
 use super::ast::{ColumnKind, Statement, StatementKind};
 use super::tokens::span_of;
+use super::walk;
 use crate::error::{Code, Diagnostic, Result};
 
 /// The most digits, and zeros behind them, that the planner reads.
@@ -57,11 +58,11 @@ pub fn write_out_numbers(statement: &mut Statement) {
         StatementKind::CreateTable(table) => {
             for column in &mut table.columns {
                 if let ColumnKind::Computed(expr) = &mut column.kind {
-                    let _all = visit_expressions_mut(expr, written_out);
+                    let _all = walk::expressions_mut(expr, written_out);
                 }
             }
             if let Some(watermark) = &mut table.watermark {
-                let _all = visit_expressions_mut(&mut watermark.expr, written_out);
+                let _all = walk::expressions_mut(&mut watermark.expr, written_out);
             }
         }
         StatementKind::CreateSink(sink) => write_out_numbers_of(&mut sink.query.query),
@@ -78,7 +79,7 @@ pub fn write_out_numbers(statement: &mut Statement) {
 
 /// The same of one query.
 pub fn write_out_numbers_of(query: &mut Query) {
-    let _all = visit_expressions_mut(query, written_out);
+    let _all = walk::expressions_mut(query, written_out);
 }
 
 fn written_out(expr: &mut Expr) -> ControlFlow<()> {

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, Query, Select, Visit, VisitMut, VisitorMut};
 
 use super::ast::{ColumnKind, Statement, StatementKind};
+use super::walk;
 use super::{balance, fetch, group_window, grouping, hints, ignored, interval, number, spelling, unique_names, unnest};
 use crate::error::Diagnostic;
 
@@ -52,7 +53,7 @@ pub(super) fn query(query: &mut Query, errors: &mut Vec<Diagnostic>) {
 
 fn node(node: &mut (impl Visit + VisitMut), errors: &mut Vec<Diagnostic>) {
     let mut rewriter = Rewriter { errors };
-    let flow = node.visit(&mut rewriter);
+    let flow = walk::tree_mut(node, &mut rewriter);
     debug_assert!(flow.is_continue(), "the rewriter never stops early");
 }
 

@@ -5,11 +5,12 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, Join, JoinOperator, ObjectName,
-    Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins, VisitMut, VisitorMut,
+    Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins, VisitorMut,
 };
 
 use super::query::select_all;
 use super::tokens::span_of;
+use super::walk;
 use crate::error::{Code, Diagnostic, Result};
 
 /// Rewrites each SELECT of `query`, not those of its subqueries.
@@ -61,7 +62,7 @@ fn in_select(select: &mut Select) -> Result<()> {
         relation = beside(relation, element.list, element.column);
     }
     select.from = vec![TableWithJoins { relation, joins: later }];
-    let _: ControlFlow<()> = select.visit(&mut Unqualify { renamed });
+    let _: ControlFlow<()> = walk::tree_mut(select, &mut Unqualify { renamed });
     Ok(())
 }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, TableAlias, TableFactor, VisitMut, VisitorMut, visit_relations};
+use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, TableAlias, TableFactor, VisitorMut};
 
 use crate::error::{Code, Diagnostic, Result};
+use crate::sql::walk;
 use crate::sql::{self, StatementKind, names, query::table};
 
 /// Calls `change` for each relation in FROM that no WITH of the query names.
@@ -52,7 +53,7 @@ impl<F: FnMut(&mut TableFactor) -> Result<()>> Relations<F> {
 
 /// Calls `change` for each relation that `query` reads and does not define itself.
 pub(super) fn change(query: &mut Query, change: impl FnMut(&mut TableFactor) -> Result<()>) -> Result<()> {
-    match query.visit(&mut Relations { with: Vec::new(), change }) {
+    match walk::tree_mut(query, &mut Relations { with: Vec::new(), change }) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break(error) => Err(error),
     }
@@ -60,7 +61,7 @@ pub(super) fn change(query: &mut Query, change: impl FnMut(&mut TableFactor) -> 
 
 /// Whether `query` reads the view `name`, itself or through others.
 pub(super) fn reads(query: &Query, name: &str, views: &BTreeMap<String, Box<Query>>) -> bool {
-    let found = visit_relations(query, |relation: &ObjectName| {
+    let found = walk::relations(query, |relation: &ObjectName| {
         let ident = names::last_ident(relation).filter(|_| relation.0.len() == 1);
         let view = ident.and_then(|ident| views.iter().find(|(view, _)| names::matches(ident, view)));
         match view {

@@ -6,10 +6,11 @@ use std::ops::ControlFlow;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Query, Select, SelectItem, TableAlias, TableFactor,
-    VisitMut, VisitorMut, WildcardAdditionalOptions,
+    VisitorMut, WildcardAdditionalOptions,
 };
 
 use crate::sql::names;
+use crate::sql::walk;
 
 /// A column of FROM.
 #[derive(Clone)]
@@ -76,7 +77,7 @@ pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<Str
             _ => select.projection.push(old),
         }
     }
-    let _: ControlFlow<()> = select.visit(&mut Resolve { columns: &all, depth: 0 });
+    let _: ControlFlow<()> = walk::tree_mut(&mut select, &mut Resolve { columns: &all, depth: 0 });
     Some(Select { from, ..select })
 }
 
@@ -89,7 +90,7 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
         }
         JoinConstraint::On(condition) => {
             left.extend(right);
-            let _: ControlFlow<()> = condition.visit(&mut Resolve { columns: &left, depth: 0 });
+            let _: ControlFlow<()> = walk::tree_mut(condition, &mut Resolve { columns: &left, depth: 0 });
             return Some(left);
         }
         JoinConstraint::None => return Some([left, right].concat()),

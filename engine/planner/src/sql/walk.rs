@@ -1,0 +1,104 @@
+//! Walks over syntax trees. sqlparser compiles its walk anew for each type of visitor, half a megabyte each time.
+//! Here all visitors stand behind one type that reads and one that changes. Clippy forbids the direct way.
+#![allow(clippy::disallowed_methods)]
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{
+    Expr, ObjectName, Query, Select, Statement, TableFactor, ValueWithSpan, Visit, VisitMut, Visitor, VisitorMut,
+};
+
+/// Shows `node` and all below it to `visitor`, until that breaks.
+pub(crate) fn tree<V: Visitor>(node: &impl Visit, visitor: &mut V) -> ControlFlow<V::Break> {
+    let mut keeper = KeepBreak { visitor, flow: ControlFlow::Continue(()) };
+    let _ = node.visit(&mut Erased(&mut keeper as &mut dyn Visitor<Break = ()>));
+    keeper.flow
+}
+
+/// As [`tree`], for a visitor that changes the tree.
+pub(crate) fn tree_mut<V: VisitorMut>(node: &mut impl VisitMut, visitor: &mut V) -> ControlFlow<V::Break> {
+    let mut keeper = KeepBreak { visitor, flow: ControlFlow::Continue(()) };
+    let _ = node.visit(&mut Erased(&mut keeper as &mut dyn VisitorMut<Break = ()>));
+    keeper.flow
+}
+
+/// Each expression, before its parts.
+pub(crate) fn expressions<B>(node: &impl Visit, each: impl FnMut(&Expr) -> ControlFlow<B>) -> ControlFlow<B> {
+    tree(node, &mut Expressions(each))
+}
+
+/// Each expression, after its parts: what `each` puts in isn't visited.
+pub(crate) fn expressions_mut<B>(node: &mut impl VisitMut, each: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
+    tree_mut(node, &mut Expressions(each))
+}
+
+/// Each name of a table.
+pub(crate) fn relations<B>(node: &impl Visit, each: impl FnMut(&ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
+    tree(node, &mut Relations(each))
+}
+
+/// Each name of a table, to be changed.
+pub(crate) fn relations_mut<B>(node: &mut impl VisitMut, each: impl FnMut(&mut ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
+    tree_mut(node, &mut Relations(each))
+}
+
+struct Expressions<F>(F);
+struct Relations<F>(F);
+
+macro_rules! closure_as_visitor {
+    ($visitor:ident for $closure:ident: $method:ident($node:ty)) => {
+        impl<B, F: FnMut($node) -> ControlFlow<B>> $visitor for $closure<F> {
+            type Break = B;
+
+            fn $method(&mut self, node: $node) -> ControlFlow<B> {
+                self.0(node)
+            }
+        }
+    };
+}
+closure_as_visitor!(Visitor for Expressions: pre_visit_expr(&Expr));
+closure_as_visitor!(VisitorMut for Expressions: post_visit_expr(&mut Expr));
+closure_as_visitor!(Visitor for Relations: pre_visit_relation(&ObjectName));
+closure_as_visitor!(VisitorMut for Relations: post_visit_relation(&mut ObjectName));
+
+/// A visitor of any type.
+struct Erased<'a, V: ?Sized>(&'a mut V);
+
+/// Keeps the value with which a visitor breaks, so that the walk needn't know its type.
+struct KeepBreak<'a, V, B> {
+    visitor: &'a mut V,
+    flow: ControlFlow<B>,
+}
+
+macro_rules! forward {
+    ($visitor:ident: $($method:ident($node:ty))*) => {
+        impl<V: $visitor<Break = ()> + ?Sized> $visitor for Erased<'_, V> {
+            type Break = ();
+
+            $(fn $method(&mut self, node: $node) -> ControlFlow<()> {
+                self.0.$method(node)
+            })*
+        }
+
+        impl<V: $visitor> $visitor for KeepBreak<'_, V, V::Break> {
+            type Break = ();
+
+            $(fn $method(&mut self, node: $node) -> ControlFlow<()> {
+                self.visitor.$method(node).map_break(|value| self.flow = ControlFlow::Break(value))
+            })*
+        }
+    };
+    ($($pre:ident $post:ident $node:ty,)*) => {
+        forward!(Visitor: $($pre(&$node) $post(&$node))*);
+        forward!(VisitorMut: $($pre(&mut $node) $post(&mut $node))*);
+    };
+}
+forward! {
+    pre_visit_query post_visit_query Query,
+    pre_visit_select post_visit_select Select,
+    pre_visit_relation post_visit_relation ObjectName,
+    pre_visit_table_factor post_visit_table_factor TableFactor,
+    pre_visit_expr post_visit_expr Expr,
+    pre_visit_statement post_visit_statement Statement,
+    pre_visit_value post_visit_value ValueWithSpan,
+}
