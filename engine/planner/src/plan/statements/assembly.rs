@@ -1,0 +1,137 @@
+//! One graph for all queries of a job.
+
+use std::collections::{BTreeMap, HashMap};
+
+use super::{Destination, Output, Planner};
+use crate::connect::table_options;
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::operators::materialize::ViewHandle;
+use crate::plan::QueryResult;
+use crate::plan::build::Builder;
+use crate::plan::diagnose::diagnose;
+use crate::plan::emission::Emission;
+use crate::plan::explain::NodeInfo;
+use crate::plan::shared_views::{SharedView, SharedViews};
+use crate::plan::sink::Target;
+use crate::plan::source::Tables;
+use crate::plan::stream::StateBound;
+use crate::plan::time_rules::TimeRules;
+use crate::plan::usage;
+
+#[derive(Default)]
+pub(super) struct Assembled {
+    pub graph: crate::runtime::graph::Graph,
+    pub infos: Vec<NodeInfo>,
+    pub views: BTreeMap<String, ViewHandle>,
+    pub results: Vec<QueryResult>,
+    /// Bare queries so far.
+    pub queries: usize,
+}
+
+impl Planner<'_> {
+    /// The graph with shared views. A view that can only be run as a part of its readers leaves all views so.
+    pub(super) fn assemble_shared(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
+        let shared = self.with_shared_views(outputs).and_then(|outputs| self.assemble(&outputs, whole).ok());
+        shared.map_or_else(|| self.assemble(outputs, whole), Ok)
+    }
+
+    /// `outputs`, and a stream for each shared view before its first reader; `None` if there is none.
+    fn with_shared_views(&self, outputs: &[Output]) -> Option<Vec<Output>> {
+        if !self.settings.view_sharing.applies_to(outputs.iter().map(|output| &output.plan)) {
+            return None;
+        }
+        let zone = self.session.zone();
+        // An EMIT clause reaches into the views of its query.
+        let shares =
+            |output: &Output| output.zone == zone && Emission::from_clause(&output.emit).is_ok_and(|e| e == Emission::default());
+        let mut views = SharedViews::choose(&self.views, outputs.iter().filter(|o| shares(o)).map(|o| &o.analyzed), zone)?;
+        let mut all = Vec::new();
+        for output in outputs {
+            let (mut output, mut first) = (output.clone(), Vec::new());
+            if shares(&output) {
+                output.plan = self.optimize(views.cut_out(output.analyzed.clone(), &mut first).ok()?, false, output.span).ok()?;
+            }
+            for SharedView { name, analyzed, span } in first {
+                let plan = self.optimize(analyzed.clone(), false, span).ok()?;
+                let destination = Destination::Shared { name, is_materialized: false };
+                all.push(Output { plan, analyzed, destination, span, ..output.clone() });
+            }
+            all.push(output);
+        }
+        Some(all)
+    }
+
+    fn assemble(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
+        let mut usages = BTreeMap::new();
+        for output in outputs {
+            usage::collect(&output.plan, &mut usages).map_err(|e| vec![diagnose(&e, output.span)])?;
+        }
+        if !self.settings.projects_sources {
+            for (name, used) in &mut usages {
+                if let Some(table) = self.tables.get(name) {
+                    used.want_all(table.schema.fields().len());
+                }
+            }
+        }
+        let tables = Tables { planned: &self.tables, usages, built: HashMap::new() };
+        let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1));
+        builder.program = self.program;
+        builder.consistency = self.settings.consistency;
+        builder.allowed_future_us = self.settings.max_future_us;
+        builder.joins = self.settings.joins.for_queries(outputs.iter().map(|output| &output.plan));
+        builder.phases = self.settings.phases;
+        builder.lengths = self.settings.lengths;
+        let mut done = Assembled::default();
+        let mut errors = Vec::new();
+        let mut sinks: HashMap<String, Target> = HashMap::new();
+        for output in outputs {
+            builder.statement = output.span;
+            builder.times = TimeRules { zone: output.zone };
+            if let Err(error) = self.output(&mut builder, output, &mut done, &mut sinks) {
+                let place = error.span.unwrap_or(output.span);
+                errors.push(error.at(place));
+            }
+        }
+        if errors.is_empty()
+            && let Err(error) = self.dead_letters(&mut builder, &mut sinks, whole)
+        {
+            errors.push(error);
+        }
+        if self.settings.require_bound {
+            for info in &builder.infos {
+                if let StateBound::Keys(how) = &info.bound {
+                    errors.push(
+                        Diagnostic::new(Code::UnboundedState, format!("the state of {} has no bound: {how}", info.name))
+                            .at(whole)
+                            .hint("bound it by a window, an interval or a time to live, or SET 'state.require_bound' = 'false'"),
+                    );
+                }
+            }
+        }
+        // Every option must have been asked for by now; of tables that nobody reads or writes, too.
+        for (name, planned) in &self.tables {
+            if self.is_used(name, outputs, &builder) || sinks.contains_key(name) {
+                if let Err(unknown) = planned.def.options.finish(&table_options::options_of(&planned.def.options)) {
+                    errors.extend(unknown.into_iter().map(|e| crate::plan::source::in_table(e, name, planned.def.span)));
+                }
+            } else {
+                // Nobody has planned it: what no table of this kind can have is refused all the same.
+                let mut unknown = table_options::unknown_options(&planned.def.options);
+                // An option that its connector has refused has the better reason.
+                unknown.retain(|one| !errors.iter().chain(&self.errors).any(|told| told.span == one.span));
+                errors.extend(unknown.into_iter().map(|e| crate::plan::source::in_table(e, name, planned.def.span)));
+            }
+        }
+        if !errors.is_empty() {
+            return Err(errors);
+        }
+        done.graph = builder.graph;
+        done.infos = builder.infos;
+        Ok(done)
+    }
+
+    fn is_used(&self, name: &str, outputs: &[Output], builder: &Builder<'_>) -> bool {
+        builder.tables.built.contains_key(name)
+            || outputs.iter().any(|o| matches!(&o.destination, Destination::Table { name: n, .. } if n == name))
+    }
+}
