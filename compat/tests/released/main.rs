@@ -11,17 +11,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The folders of all releases: one a format of stored data.
+/// The folders of the releases that have jobs: one a format of stored data. Only the newest is ever recorded.
 fn releases() -> Vec<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut all: Vec<PathBuf> = fs::read_dir(here)
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.file_name().unwrap().to_str().unwrap().parse::<u32>().is_ok())
+        .filter(|path| path.file_name().unwrap().to_str().unwrap().parse::<u32>().is_ok() && path.join("jobs").exists())
         .collect();
     all.sort();
     assert!(!all.is_empty());
-    all
+    if is_recording() { all.split_off(all.len() - 1) } else { all }
 }
 
 fn is_recording() -> bool {

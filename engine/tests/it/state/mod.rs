@@ -4,6 +4,7 @@ mod analysis;
 mod catalog;
 mod lenient;
 mod records;
+mod released;
 mod views;
 
 use std::sync::Arc;
