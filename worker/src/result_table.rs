@@ -28,11 +28,14 @@ pub struct ResultTable {
 }
 
 impl ResultTable {
-    /// What a bare query says in the end, sorted by its columns.
+    /// What a bare query says in the end, in its own order or else sorted by its columns.
     pub fn of_sink(result: &QueryResult) -> Result<Self> {
-        let net = result.rows()?;
+        let ordered = result.ordered_rows()?;
+        let is_ordered = ordered.is_some();
+        let net = ordered.map_or_else(|| result.rows(), Ok)?;
+        let indexes = if is_ordered { (0..net.num_rows()).collect() } else { sorted(&net.rows) };
         let mut order = Vec::new();
-        for index in sorted(&net.rows) {
+        for index in indexes {
             let weight = usize::try_from(net.weights.get(index))
                 .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the result retracts a row that was never there"))?;
             order.extend(std::iter::repeat_n(index, weight));

@@ -81,7 +81,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::NotGrouped, Plan("SELECT k, id, count(*) FROM t GROUP BY k")),
     (Code::StillInUse, Plan("CREATE VIEW w AS SELECT id FROM t; DROP TABLE t")),
     (Code::Unsupported, Plan("UPDATE t SET id = 1")),
-    (Code::UnsupportedJoin, Plan("SELECT t.id FROM t LEFT JOIN plain ON t.id IN (SELECT id FROM plain)")),
+    (Code::UnsupportedJoin, Plan("SELECT t.id FROM t FULL JOIN plain ON t.id + plain.id IN (SELECT id FROM plain)")),
     (
         Code::CrossJoinTooLarge,
         Run("SET 'join.cross.max-rows' = '1'; SELECT a, b FROM (VALUES (1), (2)) AS v (a), (VALUES (1), (2)) AS w (b)"),

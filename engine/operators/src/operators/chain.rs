@@ -12,6 +12,7 @@ use arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
 use datafusion::physical_plan::PhysicalExpr;
 
+use super::failures::Failures;
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowAccounts, Watermark};
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::connect::Rejected;
@@ -68,6 +69,9 @@ pub struct ChainCx<'a> {
     pub rows: &'a mut RowAccounts,
 }
 
+/// Takes a row that has failed, as a batch of its own.
+type OnFailure<'f> = dyn FnMut(&DeltaBatch, Rejected, &mut RowAccounts) -> Result<()> + 'f;
+
 impl FusedChain {
     /// A chain of `steps` over `input`. With `uses_time` the first step sees two more columns behind `input`'s: [`EPOCH_TIME_COLUMN`]
     /// and [`WATERMARK_COLUMN`].
@@ -110,6 +114,16 @@ impl FusedChain {
     /// Filters and computes; rows that fail go to `cx.rows`. Weights stay with their rows, and rows in their order. One batch comes out, or
     /// several of about [`Self::JOINED_BYTES_MAX`] bytes where one would be too large.
     pub fn apply(&self, batch: DeltaBatch, cx: &mut ChainCx<'_>) -> Result<Vec<DeltaBatch>> {
+        self.apply_or(batch, cx, &mut |_, bad, accounts| accounts.reject(bad))
+    }
+
+    /// The same, but rows that fail go to `failed`.
+    pub(crate) fn apply_or(
+        &self,
+        batch: DeltaBatch,
+        cx: &mut ChainCx<'_>,
+        failed: &mut OnFailure<'_>,
+    ) -> Result<Vec<DeltaBatch>> {
         let batch = if self.uses_time { append_time(batch, cx)? } else { batch };
         let keeps_rows = self.steps.iter().all(|step| matches!(step, Step::Project { .. }));
         let error = match self.run(&batch) {
@@ -119,7 +133,7 @@ impl FusedChain {
             Err(error) => error,
         };
         let mut parts = Vec::new();
-        self.bisect(&batch, &error, cx, &mut parts)?;
+        self.bisect(&batch, &error, cx, failed, &mut parts)?;
         self.joined(parts)
     }
 
@@ -174,18 +188,20 @@ impl FusedChain {
         batch: &DeltaBatch,
         error: &DataFusionError,
         cx: &mut ChainCx<'_>,
+        failed: &mut OnFailure<'_>,
         parts: &mut Vec<DeltaBatch>,
     ) -> Result<()> {
         if batch.num_rows() <= 1 {
-            return cx.rows.reject(rejection(error, &batch.rows, &cx.rows.node));
+            let bad = rejection(error, &batch.rows, &cx.rows.node);
+            return if batch.num_rows() == 0 { cx.rows.reject(bad) } else { failed(batch, bad, cx.rows) };
         }
         let half = batch.num_rows() / 2;
         for (offset, len) in [(0, half), (half, batch.num_rows() - half)] {
             let part = DeltaBatch::new(batch.rows.slice(offset, len), batch.weights.slice(offset, len));
             match self.run(&part) {
-                Ok(done) if self.lacks_times(&done) => self.bisect(&part, &no_event_time(), cx, parts)?,
+                Ok(done) if self.lacks_times(&done) => self.bisect(&part, &no_event_time(), cx, failed, parts)?,
                 Ok(done) => parts.push(done),
-                Err(error) => self.bisect(&part, &error, cx, parts)?,
+                Err(error) => self.bisect(&part, &error, cx, failed, parts)?,
             }
         }
         Ok(())
@@ -378,27 +394,38 @@ fn is_hidden(name: &str) -> bool {
 #[derive(Debug)]
 pub struct ChainOperator {
     chain: FusedChain,
+    failures: Option<Failures>,
 }
 
 impl ChainOperator {
     /// A node that applies `chain`.
     #[must_use]
     pub fn new(chain: FusedChain) -> Self {
-        Self { chain }
+        Self { chain, failures: None }
+    }
+
+    /// The same for the changes of a join: a row that fails is only bad if its epoch doesn't retract it.
+    #[must_use]
+    pub fn behind_join(chain: FusedChain) -> Self {
+        Self { chain, failures: Some(Failures::default()) }
     }
 }
 
 impl Operator for ChainOperator {
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let mut chain_cx = ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows };
-        for part in self.chain.apply(batch, &mut chain_cx)? {
+        let parts = self.chain.apply_or(batch, &mut chain_cx, &mut |row, bad, accounts| match &mut self.failures {
+            Some(failures) => failures.hold(&row.rows, row.weights.get(0), bad, accounts),
+            None => accounts.reject(bad),
+        })?;
+        for part in parts {
             out.emit(PORT_MAIN, part);
         }
         Ok(())
     }
 
-    fn on_mark(&mut self, _mark: &EpochMark, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
-        Ok(Progress::Done)
+    fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
+        self.failures.as_mut().map_or(Ok(Progress::Done), |failures| failures.settle(cx.rows))
     }
 }
 

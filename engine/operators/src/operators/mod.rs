@@ -14,6 +14,7 @@
 pub mod aggregate;
 pub mod chain;
 pub mod emit;
+mod failures;
 pub mod join;
 pub mod known_rows;
 pub mod lookup;

@@ -1,6 +1,6 @@
 //! Turns an optimized logical plan into nodes of a graph. Each logical node has an arm; one that can't be run is refused here, with a code.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -275,6 +275,17 @@ impl<'t> Builder<'t> {
         Ok(stream)
     }
 
+    /// `node` and the nodes that it reads, directly or not, as far as `follows` holds for them.
+    pub(super) fn upstream(&self, node: NodeId, follows: impl Fn(&NodeInfo) -> bool) -> HashSet<usize> {
+        let (mut open, mut seen) = (vec![node.0 as usize], HashSet::new());
+        while let Some(at) = open.pop() {
+            if follows(&self.infos[at]) && seen.insert(at) {
+                open.extend(self.graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize));
+            }
+        }
+        seen
+    }
+
     /// Takes back the last node, a source that nobody reads.
     pub(super) fn remove_last_source(&mut self) {
         let removed = self.graph.nodes.pop().map(|node| node.id);
@@ -362,8 +373,9 @@ impl<'t> Builder<'t> {
             }
             let info = NodeInfo::new("Chain").notes(&stream.notes).shown(&stream.shown);
             let schema = chain.output().clone();
-            let factory: OperatorFactory =
-                Arc::new(move |_| Ok(Box::new(ChainOperator::new(chain.clone())) as Box<dyn Operator>));
+            let make =
+                if super::join::halves_updates(self, stream.node) { ChainOperator::behind_join } else { ChainOperator::new };
+            let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(make(chain.clone())) as Box<dyn Operator>));
             let input = Input { from: stream.node, port: stream.port, route: Route::Local };
             stream.node = self.operator("Chain", factory, vec![input], schema.clone(), info.kind(stream.kind));
             stream.port = PORT_MAIN;
@@ -457,7 +469,11 @@ impl<'t> Builder<'t> {
             TimeRole::WindowTime(id) => id.is_processing,
             TimeRole::None | TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) => {
                 let name = &node.time_name;
-                let hint = if matches!(role, TimeRole::None) {
+                let is_joined =
+                    self.upstream(input.node, |_| true).iter().any(|at| matches!(self.infos[*at].kind, "Join" | "CrossJoin"));
+                let hint = if role == TimeRole::None && is_joined {
+                    "no column is event time behind a regular join: use an interval, window, temporal or lookup join".into()
+                } else if role == TimeRole::None {
                     format!("declare WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND in its CREATE TABLE, or use PROCTIME()")
                 } else {
                     "use the inner window's window_time".into()

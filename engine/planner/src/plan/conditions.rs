@@ -33,6 +33,18 @@ pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
                             condition(when, &schema)?;
                         }
                     }
+                    // The standard makes it an aggregate of the outer query.
+                    Expr::AggregateFunction(call)
+                        if call.params.args.iter().any(Expr::contains_outer) && !part.any_column_refs() =>
+                    {
+                        return Err(external(
+                            Diagnostic::new(
+                                Code::UnsupportedJoin,
+                                "an aggregate in a subquery reads only columns of the outer query",
+                            )
+                            .hint("compute it as a column of the outer query first, in FROM"),
+                        ));
+                    }
                     Expr::AggregateFunction(call) => {
                         if let Some(filter) = &call.params.filter {
                             condition(filter, &schema)?;

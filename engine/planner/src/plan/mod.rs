@@ -44,6 +44,7 @@ mod optimizer;
 mod planner_messages;
 mod program;
 mod rank;
+mod scalar_calls;
 mod scaled_column;
 mod session;
 mod session_node;
@@ -62,6 +63,7 @@ mod table_check;
 mod temporal_filter;
 mod time_join;
 mod time_rules;
+mod unnest;
 mod unnest_keys;
 mod upserts;
 mod usage;
@@ -146,6 +148,7 @@ pub struct QueryResult {
     pub upsert_key: Option<Vec<usize>>,
     /// The session's zone, on whose clock instants are shown.
     pub zone: Zone,
+    order: Option<rank::ResultOrder>,
 }
 
 /// A table of a job.

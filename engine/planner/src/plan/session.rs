@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::common::config::ConfigOptions;
@@ -23,6 +23,7 @@ use super::diagnose::external;
 use super::edition::Edition;
 use super::field_access::FieldAccess;
 use super::long_product::LongProduct;
+use super::unnest::UnnestPlanner;
 use super::views::View;
 use super::window_node::WindowTvfPlanner;
 use crate::error::{Code, Diagnostic};
@@ -67,7 +68,9 @@ impl TableSource for Leaf {
 
 /// Names and functions of one job while it is planned.
 pub(super) struct Session {
-    state: SessionState,
+    /// Only its functions and planners are read.
+    state: &'static SessionState,
+    options: Arc<ConfigOptions>,
     relations: HashMap<String, Relation>,
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
@@ -76,27 +79,39 @@ pub(super) struct Session {
     zone: Zone,
 }
 
+/// What is the same for all jobs, and takes longer to build than a small one to plan.
+fn shared_state() -> Result<&'static SessionState> {
+    static STATE: OnceLock<SessionState> = OnceLock::new();
+    if let Some(state) = STATE.get() {
+        return Ok(state);
+    }
+    let mut config = SessionConfig::new();
+    read_as_ours(config.options_mut());
+    let mut state = SessionStateBuilder::new().with_config(config).with_default_features().build();
+    crate::functions::register(&mut state)?;
+    for (function, names) in AggregateFunction::NAMES {
+        if *function != AggregateFunction::Count {
+            state.register_udaf(Arc::new(AggregateUDF::from(PlannedAggregate::new(*function, names))))?;
+        }
+    }
+    for function in super::rank::window_functions() {
+        state.register_udwf(Arc::new(function))?;
+    }
+    Ok(STATE.get_or_init(|| state))
+}
+
 impl Session {
     pub(super) fn new(edition: Edition) -> Result<Self> {
-        let mut config = SessionConfig::new();
-        read_as_ours(config.options_mut());
-        config.options_mut().extensions.insert(edition);
-        let mut state = SessionStateBuilder::new().with_config(config).with_default_features().build();
-        crate::functions::register(&mut state)?;
-        for (function, names) in AggregateFunction::NAMES {
-            if *function != AggregateFunction::Count {
-                state.register_udaf(Arc::new(AggregateUDF::from(PlannedAggregate::new(*function, names))))?;
-            }
-        }
-        for function in super::rank::window_functions() {
-            state.register_udwf(Arc::new(function))?;
-        }
+        let state = shared_state()?;
+        let mut options = state.config_options().as_ref().clone();
+        options.extensions.insert(edition);
         Ok(Self {
             // Ours before all others: the one that plans decides.
             expr_planners: own_planners().into_iter().chain(state.expr_planners().iter().cloned()).collect(),
             state,
+            options: Arc::new(options),
             relations: HashMap::new(),
-            relation_planners: vec![Arc::new(WindowTvfPlanner { zone: Zone::UTC })],
+            relation_planners: vec![Arc::new(WindowTvfPlanner { zone: Zone::UTC }), Arc::new(UnnestPlanner)],
             type_planner: Arc::new(crate::sql::types::TideraceTypes),
             function_names: HashMap::new(),
             zone: Zone::UTC,
@@ -106,7 +121,7 @@ impl Session {
     /// The zone of what is planned from now on.
     pub(super) fn set_zone(&mut self, zone: Zone) {
         self.zone = zone;
-        self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone })];
+        self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner)];
     }
 
     /// `table.local-time-zone`.
@@ -115,7 +130,7 @@ impl Session {
     }
 
     pub(super) fn options(&self) -> &Arc<ConfigOptions> {
-        self.state.config_options()
+        &self.options
     }
 
     pub(super) fn define(&mut self, name: &str, relation: Relation) {
@@ -235,7 +250,7 @@ impl ContextProvider for Session {
     }
 
     fn options(&self) -> &ConfigOptions {
-        self.state.config_options()
+        &self.options
     }
 
     fn udf_names(&self) -> Vec<String> {

@@ -7,15 +7,19 @@ use std::ops::ControlFlow;
 use datafusion::common::TableReference;
 use datafusion::logical_expr::planner::ContextProvider;
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, VisitorMut, WildcardAdditionalOptions,
+    AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, OrderBy, OrderByKind, Query, Select,
+    SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, Value, VisitMut, VisitorMut,
+    WildcardAdditionalOptions,
 };
+use sqlparser::tokenizer::Span;
 
 use super::join::using;
 use super::session::Session;
 use super::wide_select::WIDE;
+use crate::sql::group_window::call;
 use crate::sql::names::matches;
 use crate::sql::unique_names::{numbered, of_expr};
+use crate::sql::unnest::series_as_unnest;
 use crate::sql::walk;
 use crate::sql::window::{WINDOW_COLUMNS, as_window_call};
 
@@ -32,15 +36,23 @@ struct Names<'s> {
     /// What WITH has named so far.
     with: Vec<(String, Columns)>,
     /// The FROM of each SELECT whose expressions are being visited, the innermost last.
-    scopes: Vec<Vec<Relation>>,
+    scopes: Vec<Scope>,
+}
+
+/// What FROM offers.
+#[derive(Default)]
+struct Scope {
+    relations: Vec<Relation>,
+    /// Its columns, if it has USING or NATURAL.
+    joined: Vec<using::Column>,
 }
 
 /// Goes into the subqueries of a clause.
 struct Clause<'n, 's> {
     names: &'n mut Names<'s>,
     depth: usize,
-    /// Whether names get the spelling of their definitions. `plan::names` can't see those of an outer query.
-    respells: bool,
+    /// Whether a name alone is a column of FROM, and none that SELECT gives.
+    reads_from: bool,
 }
 
 impl VisitorMut for Clause<'_, '_> {
@@ -60,15 +72,8 @@ impl VisitorMut for Clause<'_, '_> {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match expr {
-            _ if self.depth > 0 || !self.respells => {}
-            Expr::Identifier(column) => self.names.respell(None, column),
-            Expr::CompoundIdentifier(parts) => {
-                if let [table, column] = parts.as_mut_slice() {
-                    self.names.respell(Some(table), column);
-                }
-            }
-            _ => {}
+        if self.depth == 0 && self.names.scopes.len() > 1 && (self.reads_from || !matches!(expr, Expr::Identifier(_))) {
+            self.names.resolve(expr);
         }
         ControlFlow::Continue(())
     }
@@ -81,28 +86,59 @@ struct Relation {
 }
 
 impl Names<'_> {
-    /// Gives a column the spelling that it has in the innermost scope that may have it.
-    fn respell(&self, table: Option<&mut Ident>, column: &mut Ident) {
-        for scope in self.scopes.iter().rev() {
-            let mut found = Vec::new();
-            for relation in scope {
-                let (name, Some(columns)) = (relation.name.as_deref().unwrap_or_default(), &relation.columns) else { return };
-                if table.as_deref().is_none_or(|table| matches(table, name)) {
-                    found.extend(columns.iter().filter(|own| matches(column, own)).map(|own| (name, own)));
-                }
+    /// Writes a name inside a subquery so that the planner finds it in an outer query, too: in the spelling of its definition, which
+    /// `plan::names` can't see there; a column of USING as its value; and `row.field` as `(row).field`.
+    fn resolve(&self, expr: &mut Expr) {
+        let mut parts = match expr {
+            Expr::Identifier(name) => vec![name.clone()],
+            Expr::CompoundIdentifier(parts) => parts.clone(),
+            // The planner forgets outer queries inside `ARRAY[…]`.
+            Expr::Array(array) if !array.elem.iter().all(|element| matches!(element, Expr::Value(_))) => {
+                *expr = call("make_array", Span::empty(), std::mem::take(&mut array.elem));
+                return;
             }
-            match found[..] {
-                [] => continue,
-                [(name, own)] => {
-                    column.value.clone_from(own);
-                    if let Some(table) = table {
-                        table.value = name.to_owned();
+            _ => return,
+        };
+        // `table.column` in any scope comes before `column.field`.
+        for length in (1..=parts.len().min(2)).rev() {
+            for (level, scope) in self.scopes.iter().rev().enumerate() {
+                if let Some(value) = using::value_of(expr, &scope.joined) {
+                    *expr = value;
+                    return;
+                }
+                let mut found = Vec::new();
+                for relation in &scope.relations {
+                    let (name, Some(columns)) = (relation.name.as_deref().unwrap_or_default(), &relation.columns) else { return };
+                    if length == 1 || matches(&parts[0], name) {
+                        found.extend(
+                            columns.iter().filter(|own| matches(&parts[length - 1], own)).map(|own| [name, own.as_str()]),
+                        );
                     }
                 }
-                _ => {}
+                let spelling = match found[..] {
+                    [] => continue,
+                    [spelling] if level > 0 || length == parts.len() => spelling,
+                    _ => return,
+                };
+                let fields = parts.split_off(length);
+                for (part, spelled) in parts.iter_mut().zip(&spelling[2 - length..]) {
+                    part.value = (*spelled).to_owned();
+                }
+                let column = if length == 1 { Expr::Identifier(parts.remove(0)) } else { Expr::CompoundIdentifier(parts) };
+                *expr = with_fields(column, fields);
+                return;
             }
-            return;
         }
+    }
+
+    fn clause(&mut self, clause: &mut impl VisitMut, reads_from: bool) {
+        let _: ControlFlow<()> = walk::tree_mut(clause, &mut Clause { names: self, depth: 0, reads_from });
+    }
+
+    fn without_from(&mut self, values: &mut impl VisitMut) {
+        self.scopes.push(Scope::default());
+        self.clause(values, true);
+        self.scopes.pop();
     }
 
     fn query(&mut self, query: &mut Query) -> Columns {
@@ -111,15 +147,22 @@ impl Names<'_> {
             let columns = renamed(self.query(&mut cte.query), Some(&cte.alias));
             self.with.push((cte.alias.name.value.clone(), columns));
         }
-        let columns = self.body(&mut query.body);
+        let columns = match query.body.as_mut() {
+            SetExpr::Select(select) => self.select(select, &mut query.order_by),
+            other => self.body(other),
+        };
         self.with.truncate(before);
         columns
     }
 
     fn body(&mut self, body: &mut SetExpr) -> Columns {
         match body {
-            SetExpr::Select(select) => self.select(select),
+            SetExpr::Select(select) => self.select(select, &mut None),
             SetExpr::Query(query) => self.query(query),
+            SetExpr::Values(values) => {
+                self.without_from(values);
+                None
+            }
             SetExpr::SetOperation { left, right, .. } => {
                 let columns = self.body(left);
                 self.body(right);
@@ -129,26 +172,54 @@ impl Names<'_> {
         }
     }
 
-    fn select(&mut self, select: &mut Select) -> Columns {
-        let has_using = using::prepare(select);
-        let mut relations = Vec::new();
-        for from in &mut select.from {
-            relations.push(self.relation(&mut from.relation));
-            for join in &mut from.joins {
-                relations.push(self.relation(&mut join.relation));
+    /// Goes through FROM.
+    fn scope(&mut self, select: &mut Select) -> Scope {
+        let mut scope = Scope::default();
+        for factor in select.from.iter_mut().flat_map(using::relations) {
+            series_as_unnest(factor);
+            let is_lateral = matches!(factor, TableFactor::Derived { lateral: true, .. } | TableFactor::UNNEST { .. });
+            if is_lateral {
+                self.scopes.push(std::mem::take(&mut scope));
+            }
+            let relation = self.relation(factor);
+            if is_lateral {
+                scope = self.scopes.pop().unwrap_or_default();
+            }
+            scope.relations.push(relation);
+        }
+        scope
+    }
+
+    fn select(&mut self, select: &mut Select, order: &mut Option<OrderBy>) -> Columns {
+        let mut has_using = using::prepare(select);
+        let mut scope = self.scope(select);
+        if has_using
+            && let Some(tables) =
+                scope.relations.iter().map(|one| one.name.as_ref().zip(one.columns.as_ref())).collect::<Option<Vec<_>>>()
+            && let Some(done) = using::written_out(select, &tables)
+        {
+            (*select, scope.joined) = done;
+            has_using = false;
+        }
+        self.scopes.push(scope);
+        self.clause(&mut select.selection, true);
+        self.clause(&mut select.projection, true);
+        self.clause(&mut select.having, false);
+        self.clause(order, false);
+        for join in select.from.iter_mut().flat_map(|from| &mut from.joins) {
+            self.clause(&mut join.join_operator, true);
+        }
+        let Scope { relations, joined } = self.scopes.pop().filter(|_| !has_using)?;
+        let items: Vec<Vec<String>> = select.projection.iter().map(|item| names_of(item, &relations)).collect::<Option<_>>()?;
+        if let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = order {
+            for by in order {
+                if let (Some(value), Expr::Identifier(name)) = (using::value_of(&by.expr, &joined), &by.expr)
+                    && !items.iter().flatten().any(|item| matches(name, item))
+                {
+                    by.expr = value;
+                }
             }
         }
-        let respells = !self.scopes.is_empty();
-        self.scopes.push(relations);
-        let _: ControlFlow<()> = walk::tree_mut(&mut select.selection, &mut Clause { names: self, depth: 0, respells });
-        let _: ControlFlow<()> = walk::tree_mut(&mut select.projection, &mut Clause { names: self, depth: 0, respells: false });
-        let _: ControlFlow<()> = walk::tree_mut(&mut select.having, &mut Clause { names: self, depth: 0, respells: false });
-        let relations = self.scopes.pop()?;
-        if has_using {
-            let tables: Option<Vec<_>> = relations.iter().map(|one| one.name.as_ref().zip(one.columns.as_ref())).collect();
-            *select = using::written_out(select, &tables?)?;
-        }
-        let items: Vec<Vec<String>> = select.projection.iter().map(|item| names_of(item, &relations)).collect::<Option<_>>()?;
         let all: HashSet<&String> = items.iter().flatten().collect();
         let count = items.iter().map(Vec::len).sum::<usize>();
         if all.len() == count {
@@ -235,6 +306,10 @@ impl Names<'_> {
                 name: alias.as_ref().map(|alias| alias.name.value.clone()),
                 columns: renamed(self.query(subquery), alias.as_ref()),
             },
+            TableFactor::UNNEST { alias, array_exprs, .. } => {
+                self.without_from(array_exprs);
+                Relation { name: alias.as_ref().map(|alias| alias.name.value.clone()), columns: renamed(None, alias.as_ref()) }
+            }
             _ => Relation { name: None, columns: None },
         }
     }
@@ -243,7 +318,8 @@ impl Names<'_> {
     fn value(&mut self, input: &mut Expr) -> Columns {
         match input {
             Expr::Nested(inner) => self.value(inner),
-            Expr::Subquery(query) => self.query(query),
+            // Without columns it stands for a join (`sql::window::joined_input`).
+            Expr::Subquery(query) => self.query(query).filter(|columns| !columns.is_empty()),
             Expr::Identifier(name) => self.table(&ObjectName::from(vec![name.clone()])),
             _ => None,
         }
@@ -257,6 +333,18 @@ impl Names<'_> {
         }
         let source = self.session.get_table_source(TableReference::bare(name.as_str())).ok()?;
         Some(source.schema().fields().iter().map(|field| field.name().clone()).collect())
+    }
+}
+
+/// `(column).field`.
+fn with_fields(column: Expr, fields: Vec<Ident>) -> Expr {
+    if fields.is_empty() {
+        return column;
+    }
+    let access = |field: Ident| AccessExpr::Dot(Expr::Value(Value::SingleQuotedString(field.value).with_span(field.span)));
+    Expr::CompoundFieldAccess {
+        root: Box::new(Expr::Nested(Box::new(column))),
+        access_chain: fields.into_iter().map(access).collect(),
     }
 }
 

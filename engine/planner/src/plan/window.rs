@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{Schema, SchemaRef};
-use datafusion::common::{DFSchema, DFSchemaRef, DataFusionError};
-use datafusion::logical_expr::{Expr, ExprSchemable};
+use datafusion::common::{DFSchema, DFSchemaRef, DataFusionError, ScalarValue};
+use datafusion::logical_expr::{Expr, ExprSchemable, lit};
 
 use super::build::{Builder, Calls, with_names, with_types};
 use super::compile::{LogicalStep, column_at, compile, references};
@@ -16,7 +16,9 @@ use super::stream::{ChangeKind, PendingWindow, StateBound, Stream, TimeRole, Win
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::operators::chain::ChainOperator;
-use crate::operators::window::{WindowAggregate, WindowAssign, WindowEmission, WindowPlan, WindowSource, WindowTime};
+use crate::operators::window::{
+    WINDOW_TIME_BEFORE_END_US, WindowAggregate, WindowAssign, WindowEmission, WindowPlan, WindowSource, WindowTime,
+};
 use crate::operators::{Operator, PORT_MAIN};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 
@@ -49,21 +51,9 @@ fn bound_of(input: &Stream, expr: &Expr) -> Option<(WindowId, Bound)> {
 /// The window that `keys` group by, if they do.
 pub(super) fn group_window(builder: &Builder<'_>, input: &Stream, keys: &[Expr]) -> Result<Option<GroupWindow>> {
     let found: Vec<Option<(WindowId, Bound)>> = keys.iter().map(|key| bound_of(input, key)).collect();
-    let Some((id, _)) = found.iter().flatten().next().copied() else {
-        if input.window.is_some() {
-            return Err(Diagnostic::new(
-                Code::InvalidWindow,
-                "the query reads a window function but does not group by its window",
-            )
-            .at(builder.statement)
-            .hint("add window_start, window_end to GROUP BY"));
-        }
-        return Ok(None);
-    };
-    if found.iter().flatten().any(|(other, _)| *other != id) {
-        return Err(Diagnostic::new(Code::InvalidWindow, "GROUP BY names bounds of two windows").at(builder.statement));
-    }
-    let bounds: Vec<Option<Bound>> = found.into_iter().map(|f| f.map(|(_, b)| b)).collect();
+    let Some((id, _)) = found.iter().flatten().next().copied() else { return Ok(None) };
+    // Behind a window join, the other side's bounds are keys like any other.
+    let bounds: Vec<Option<Bound>> = found.into_iter().map(|f| f.filter(|(other, _)| *other == id).map(|(_, b)| b)).collect();
     let has = |b| bounds.contains(&Some(b));
     if id.is_cumulative && has(Bound::Start) && !has(Bound::End) && !has(Bound::Time) {
         return Err(Diagnostic::new(Code::InvalidWindow, "several CUMULATE windows have the same start")
@@ -226,22 +216,12 @@ pub(super) fn aggregate(
             )
         }
         None => {
-            let mut start = None;
-            let mut end = None;
-            for (at, role) in input.roles.iter().enumerate() {
-                match role {
-                    TimeRole::WindowStart(id) if *id == window.id => start = Some(at),
-                    TimeRole::WindowEnd(id) if *id == window.id => end = Some(at),
-                    _ => {}
-                }
-            }
-            let (Some(start), Some(end)) = (start, end) else {
-                return Err(Diagnostic::new(Code::InvalidWindow, "the input of GROUP BY has only one bound of its window")
+            let Some(bounds) = attached_bounds(&input, window.id) else {
+                return Err(Diagnostic::new(Code::InvalidWindow, "the input of GROUP BY has only the start of its window")
                     .at(builder.statement)
-                    .hint("select both window_start and window_end in the subquery"));
+                    .hint("windows of days differ in length: group by window_end, too"));
             };
-            exprs.push(column_at(&input.schema, start));
-            exprs.push(column_at(&input.schema, end));
+            exprs.extend(bounds);
             let bounds_at = names.len();
             names.push("__window_start".into());
             names.push("__window_end".into());
@@ -348,6 +328,18 @@ pub(super) fn aggregate(
         stream.unique_keys.push((0..key_count).chain([key_count + 1]).collect());
     }
     stream.project(&order, schema).map_err(|e| builder.refuse(&e))
+}
+
+/// The start and end of each row's window. One that `input` lacks follows from its other bounds.
+fn attached_bounds(input: &Stream, id: WindowId) -> Option<[Expr; 2]> {
+    let column = |role| input.roles.iter().rposition(|own| *own == role).map(|at| column_at(&input.schema, at));
+    let span = |us: i64| Some(lit(ScalarValue::new_interval_mdn(0, 0, us.checked_mul(1000)?)));
+    let start = column(TimeRole::WindowStart(id));
+    let end = column(TimeRole::WindowEnd(id))
+        .or_else(|| Some(column(TimeRole::WindowTime(id))? + span(WINDOW_TIME_BEFORE_END_US)?))
+        .or_else(|| Some(start.clone()? + span(id.length_us?)?))?;
+    // The end alone names a window, and nothing reads a start that the input hasn't.
+    Some([start.or_else(|| Some(end.clone() - span(id.length_us.unwrap_or(1))?))?, end])
 }
 
 /// The keys and arguments that are no plain columns, as the chain computes them.

@@ -183,7 +183,7 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
     };
     let (wanted, exact) = (ident.value.as_str(), ident.quote_style.is_some());
     let matches = |same: &dyn Fn(&str) -> bool| -> Vec<Column> {
-        schema.iter().filter(|(_, f)| same(f.name())).map(Column::from).collect()
+        schema.columns().into_iter().filter(|column| same(&column.name) || same(&column.flat_name())).collect()
     };
     let mut found = matches(&|name| name == wanted);
     if found.is_empty() && !exact {

@@ -1,10 +1,13 @@
-//! `DISTINCT ON (1)` means the first column, as in PostgreSQL. DataFusion would take the constant.
+//! `DISTINCT ON` as PostgreSQL reads it.
 
-use sqlparser::ast::{Distinct, Expr, Select, SelectItem, Value, ValueWithSpan};
+use sqlparser::ast::{
+    Distinct, Expr, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, Select, SelectItem, SetExpr, Value, ValueWithSpan,
+};
 
 use super::span_of;
 use crate::error::{Code, Diagnostic, Result};
 
+/// `DISTINCT ON (1)` means the first column. DataFusion would take the constant.
 pub(super) fn rewrite(select: &mut Select) -> Result<()> {
     let Some(Distinct::On(keys)) = &mut select.distinct else { return Ok(()) };
     for key in keys {
@@ -21,4 +24,23 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
         *key = column.clone();
     }
     Ok(())
+}
+
+/// ORDER BY may have the keys in any order, or only some of them and nothing else. DataFusion wants them all, in the same order.
+pub(super) fn match_order(query: &mut Query) {
+    let (SetExpr::Select(select), Some(OrderBy { kind: OrderByKind::Expressions(order), .. })) =
+        (query.body.as_mut(), &mut query.order_by)
+    else {
+        return;
+    };
+    let Some(Distinct::On(keys)) = &mut select.distinct else { return };
+    for at in 0..keys.len() {
+        let Some(by) = order.get(at) else {
+            order.push(OrderByExpr { expr: keys[at].clone(), options: OrderByOptions::default(), with_fill: None });
+            continue;
+        };
+        if let Some(found) = keys[at..].iter().position(|key| *key == by.expr) {
+            keys.swap(at, at + found);
+        }
+    }
 }

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArgumentList, FunctionArguments, GroupByExpr,
     Ident, ObjectName, ObjectNamePart, OrderByKind, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
-    TableFunctionArgs, Value, VisitorMut,
+    TableFunctionArgs, TableWithJoins, Value, VisitorMut,
 };
 
 use super::tokens::{span_of, span_of_node};
@@ -82,7 +82,7 @@ impl GroupWindow {
 }
 
 /// A call of a function by a plain name.
-pub(super) fn call(name: &str, span: sqlparser::tokenizer::Span, args: Vec<Expr>) -> Expr {
+pub(crate) fn call(name: &str, span: sqlparser::tokenizer::Span, args: Vec<Expr>) -> Expr {
     Expr::Function(Function {
         name: ObjectName::from(vec![Ident { value: name.to_owned(), quote_style: None, span }]),
         uses_odbc_syntax: false,
@@ -313,15 +313,17 @@ impl VisitorMut for Replacer<'_> {
     }
 }
 
-/// Puts the window around the SELECT's only relation.
+/// Puts the window around the SELECT's FROM.
 fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
     let place = span_of(window.ident.span);
-    let [from] = select.from.as_mut_slice() else {
-        return Err(several_relations(window));
-    };
-    if !from.joins.is_empty() {
-        return Err(several_relations(window));
+    let is_join = select.from.len() > 1 || select.from.iter().any(|from| !from.joins.is_empty());
+    if is_join {
+        select.from =
+            vec![TableWithJoins { relation: window::joined_input(std::mem::take(&mut select.from)), joins: Vec::new() }];
     }
+    let [from] = select.from.as_mut_slice() else {
+        return Err(Diagnostic::new(Code::InvalidWindow, format!("GROUP BY {} needs FROM", window.ident.value)).at(place));
+    };
     let span = window.ident.span;
     let nothing = || query::table(ObjectName::from(vec![Ident::new("")]));
     let (data, alias) = match std::mem::replace(&mut from.relation, nothing()) {
@@ -343,6 +345,10 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
     };
     let is_implied = window.args.first().is_some_and(is_interval);
     let (time, lengths) = match window.args.split_first() {
+        // Both sides may have a column of that name.
+        Some((Expr::CompoundIdentifier(parts), lengths)) if is_join => {
+            (vec![window.column(&parts.iter().map(|part| part.value.as_str()).collect::<Vec<_>>().join("."))], lengths)
+        }
         Some((time, lengths)) if !is_implied => (vec![time.clone()], lengths),
         _ => (Vec::new(), window.args.as_slice()),
     };
@@ -385,10 +391,4 @@ fn is_interval(expr: &Expr) -> bool {
         Expr::Nested(inner) => is_interval(inner),
         _ => false,
     }
-}
-
-fn several_relations(window: &GroupWindow) -> Diagnostic {
-    Diagnostic::new(Code::Unsupported, format!("GROUP BY {} needs exactly one relation in FROM", window.ident.value))
-        .at(span_of(window.ident.span))
-        .hint(format!("window the one relation that has the time column: FROM {}(t, ts, …) JOIN …", window.name))
 }

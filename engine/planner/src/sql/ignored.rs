@@ -154,8 +154,14 @@ fn relation(relation: &TableFactor, errors: &mut Vec<Diagnostic>) {
             refuse("JSON_TABLE, OPENJSON and XMLTABLE can't be run yet", "use JSON_VALUE and JSON_QUERY on the column");
         }
         TableFactor::SemanticView { .. } => refuse("SEMANTIC_VIEW can't be run", "read a table or view"),
-        TableFactor::UNNEST { with_offset, with_ordinality, .. } if *with_offset || *with_ordinality => {
-            refuse("UNNEST WITH ORDINALITY and WITH OFFSET can't be run yet", "leave the number of the element out");
+        TableFactor::UNNEST { with_offset: true, .. } => {
+            refuse("UNNEST WITH OFFSET can't be run", "write WITH ORDINALITY, which counts from 1")
+        }
+        TableFactor::UNNEST { with_ordinality: true, array_exprs, .. } if array_exprs.len() > 1 => {
+            refuse(
+                "UNNEST of several lists can't be run WITH ORDINALITY",
+                "unnest one, and take the others' elements as list[number]",
+            );
         }
         TableFactor::Derived { .. }
         | TableFactor::TableFunction { .. }

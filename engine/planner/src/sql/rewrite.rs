@@ -75,8 +75,12 @@ impl VisitorMut for Rewriter<'_> {
         ControlFlow::Continue(())
     }
 
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        super::row_values::rewrite_conditions(select);
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        super::row_in::rewrite(select);
         self.errors.extend(super::named_window::rewrite(select).err());
         self.errors.extend(super::distinct_on::rewrite(select).err());
         ControlFlow::Continue(())
@@ -88,9 +92,8 @@ impl VisitorMut for Rewriter<'_> {
         self.errors.extend(super::state_ttl::rewrite(query).err());
         self.errors.extend(super::named_window::rewrite_order(query).err());
         unique_names::make(query);
-        if let Err(error) = unnest::rewrite(query) {
-            self.errors.push(error);
-        }
+        unnest::rewrite(query);
+        super::distinct_on::match_order(query);
         self.errors.extend(fetch::rewrite(query).err());
         grouping::rewrite(query);
         if let Err(error) = group_window::rewrite(query) {
@@ -101,6 +104,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         ignored::check_expr(expr, self.errors);
+        self.errors.extend(super::row_values::rewrite(expr).err());
         if let Expr::Interval(literal) = expr {
             if let Err(error) = interval::normalize(literal) {
                 self.errors.push(error);

@@ -18,6 +18,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Function(function) => {
             separate(function);
+            order_inside(function);
             if let Some(new) = json(function)? {
                 *expr = new;
                 return Ok(());
@@ -192,6 +193,17 @@ fn separate(function: &mut Function) {
         && list.args.len() == 1
     {
         list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(text(",", TokenSpan::empty()))));
+    }
+}
+
+/// `listagg(x) WITHIN GROUP (ORDER BY y)` is the standard's spelling of `listagg(x ORDER BY y)`.
+fn order_inside(function: &mut Function) {
+    if !function.within_group.is_empty()
+        && ["listagg", "string_agg", "array_agg"].contains(&super::names::last(&function.name).to_ascii_lowercase().as_str())
+        && let FunctionArguments::List(list) = &mut function.args
+        && list.clauses.is_empty()
+    {
+        list.clauses.push(FunctionArgumentClause::OrderBy(std::mem::take(&mut function.within_group)));
     }
 }
 

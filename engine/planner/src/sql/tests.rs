@@ -268,10 +268,6 @@ fn windows_that_do_not_fit_are_refused() {
             "TR-1511: TUMBLE_START has no window of its own in GROUP BY (its arguments must be those of GROUP BY TUMBLE(ts, INTERVAL '10 seconds'))".to_owned()
         )]
     );
-    assert_eq!(
-        told("SELECT count(*) FROM a JOIN b ON a.x = b.x GROUP BY TUMBLE(a.ts, INTERVAL '10' SECOND)")[0].0,
-        Code::Unsupported
-    );
 }
 
 #[test]

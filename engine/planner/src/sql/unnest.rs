@@ -1,38 +1,39 @@
 //! `FROM t CROSS JOIN UNNEST(t.list) AS u (element)`, and the same with a comma: a row for each element beside its row's columns. It becomes
-//! `FROM (SELECT *, UNNEST(t.list) AS element FROM t) AS t`, and `u.element` becomes `element`.
+//! `FROM (SELECT *, UNNEST(t.list) AS element FROM t) AS t`, and `u.element` becomes `element`. Other forms are lateral joins
+//! (`plan::unnest`).
 
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, Join, JoinOperator, ObjectName,
-    Query, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins, VisitorMut,
+    ExceptSelectItem, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, Join,
+    JoinOperator, ObjectName, OrderBy, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias,
+    TableAliasColumnDef, TableFactor, TableFunctionArgs, TableWithJoins, VisitorMut,
 };
 
 use super::query::select_all;
-use super::tokens::span_of;
 use super::walk;
-use crate::error::{Code, Diagnostic, Result};
 
 /// Rewrites each SELECT of `query`, not those of its subqueries.
-pub(super) fn rewrite(query: &mut Query) -> Result<()> {
-    body(&mut query.body)
+pub(super) fn rewrite(query: &mut Query) {
+    let SetExpr::Select(select) = query.body.as_mut() else { return body(&mut query.body) };
+    in_select(select, &mut query.order_by);
 }
 
-fn body(set: &mut SetExpr) -> Result<()> {
+fn body(set: &mut SetExpr) {
     match set {
-        SetExpr::Select(select) => in_select(select),
+        SetExpr::Select(select) => in_select(select, &mut None),
         SetExpr::SetOperation { left, right, .. } => {
-            body(left)?;
-            body(right)
+            body(left);
+            body(right);
         }
-        _ => Ok(()),
+        _ => {}
     }
 }
 
-fn in_select(select: &mut Select) -> Result<()> {
+fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
     // A comma is a CROSS JOIN; only such as have an UNNEST behind one relation concern us.
     let is_unnest = |factor: &TableFactor| matches!(factor, TableFactor::UNNEST { .. });
-    let is_crossed = |join: &Join| matches!(join.join_operator, JoinOperator::CrossJoin(_)) && is_unnest(&join.relation);
+    let is_crossed = |join: &Join| matches!(join.join_operator, JoinOperator::CrossJoin(_)) && element(&join.relation).is_some();
     // Other joins behind those with UNNEST read their result.
     let mut later = Vec::new();
     if let [only] = select.from.as_mut_slice()
@@ -43,27 +44,46 @@ fn in_select(select: &mut Select) -> Result<()> {
     }
     let commas = select.from.get(1..).unwrap_or_default();
     let is_ours = select.from.first().is_some_and(|first| !is_unnest(&first.relation) && first.joins.iter().all(is_crossed))
-        && commas.iter().all(|item| is_unnest(&item.relation) && item.joins.iter().all(is_crossed))
+        && commas.iter().all(|item| element(&item.relation).is_some() && item.joins.iter().all(is_crossed))
         && (!commas.is_empty() || select.from.first().is_some_and(|first| !first.joins.is_empty()));
     if !is_ours {
-        return Ok(());
+        return;
     }
     let mut items = std::mem::take(&mut select.from).into_iter();
-    let Some(first) = items.next() else { return Ok(()) };
+    let Some(first) = items.next() else { return };
     let mut relation = first.relation;
     let crossed = first.joins.into_iter().map(|join| join.relation);
     let more = items.flat_map(|item| std::iter::once(item.relation).chain(item.joins.into_iter().map(|join| join.relation)));
     let mut renamed = Vec::new();
-    for factor in crossed.chain(more) {
-        let element = element(&factor)?;
+    for element in crossed.chain(more).filter_map(|factor| element(&factor)) {
+        in_wildcards(&mut select.projection, name_of(&relation), &element);
         if let Some(table) = element.table {
             renamed.push((table, element.column.clone()));
         }
         relation = beside(relation, element.list, element.column);
     }
     select.from = vec![TableWithJoins { relation, joins: later }];
-    let _: ControlFlow<()> = walk::tree_mut(select, &mut Unqualify { renamed });
-    Ok(())
+    let mut unqualify = Unqualify { renamed };
+    let _: ControlFlow<()> = walk::tree_mut(select, &mut unqualify);
+    let _: ControlFlow<()> = walk::tree_mut(order, &mut unqualify);
+}
+
+/// `u.*` is the element, and `t.*` doesn't have it.
+fn in_wildcards(items: &mut [SelectItem], table: Option<Ident>, element: &Element) {
+    for item in items {
+        let SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), options) = item else { continue };
+        let name = super::names::last(name);
+        let is = |other: &Option<Ident>| other.as_ref().is_some_and(|other| other.value.eq_ignore_ascii_case(&name));
+        let column = element.column.clone();
+        if is(&element.table) {
+            *item = SelectItem::UnnamedExpr(Expr::Identifier(column));
+        } else if is(&table) {
+            match &mut options.opt_except {
+                Some(except) => except.additional_elements.push(column),
+                None => options.opt_except = Some(ExceptSelectItem { first_element: column, additional_elements: Vec::new() }),
+            }
+        }
+    }
 }
 
 /// What an UNNEST in FROM says.
@@ -74,43 +94,35 @@ struct Element {
     table: Option<Ident>,
 }
 
-fn element(factor: &TableFactor) -> Result<Element> {
-    let TableFactor::UNNEST { alias, array_exprs, with_offset, with_ordinality, .. } = factor else {
-        return Err(Diagnostic::new(Code::Internal, "no UNNEST"));
-    };
-    let place = array_exprs.first().and_then(super::tokens::span_of_node);
-    let refuse = |what: &str, hint: &str| Err(Diagnostic::new(Code::Unsupported, what).at(place).hint(hint));
-    if *with_offset || *with_ordinality {
-        return refuse("UNNEST with the elements' numbers (WITH ORDINALITY) can't be run yet", "leave WITH ORDINALITY out");
-    }
-    let [list] = array_exprs.as_slice() else {
-        return refuse("UNNEST of several lists at once can't be run yet", "write one UNNEST for each");
-    };
+/// `None` unless it is an UNNEST that gives one column.
+fn element(factor: &TableFactor) -> Option<Element> {
+    let TableFactor::UNNEST { alias, array_exprs, with_ordinality: false, .. } = factor else { return None };
+    let [list] = array_exprs.as_slice() else { return None };
     let (table, column) = match alias {
         None => (None, Ident::new("unnest")),
         Some(alias) => match alias.columns.as_slice() {
             // PostgreSQL: the one name is the column's, too.
             [] => (Some(alias.name.clone()), alias.name.clone()),
             [column] => (Some(alias.name.clone()), column.name.clone()),
-            [_, second, ..] => {
-                return Err(Diagnostic::new(Code::Unsupported, "UNNEST of a list of ROWs into several columns can't be run yet")
-                    .at(span_of(second.name.span))
-                    .hint("give the row one name, and write name.field"));
-            }
+            _ => return None,
         },
     };
-    Ok(Element { list: list.clone(), column, table })
+    Some(Element { list: list.clone(), column, table })
 }
 
-/// `(SELECT *, UNNEST(list) AS column FROM relation) AS relation`.
-fn beside(relation: TableFactor, list: Expr, column: Ident) -> TableFactor {
-    let name = match &relation {
+fn name_of(relation: &TableFactor) -> Option<Ident> {
+    match relation {
         TableFactor::Table { name, alias: None, .. } => name.0.last().and_then(|part| part.as_ident()).cloned(),
         TableFactor::Table { alias, .. } | TableFactor::Derived { alias, .. } | TableFactor::TableFunction { alias, .. } => {
             alias.as_ref().map(|alias| alias.name.clone())
         }
         _ => None,
-    };
+    }
+}
+
+/// `(SELECT *, UNNEST(list) AS column FROM relation) AS relation`.
+fn beside(relation: TableFactor, list: Expr, column: Ident) -> TableFactor {
+    let name = name_of(&relation);
     let unnest = Expr::Function(Function {
         name: ObjectName::from(vec![Ident::new("unnest")]),
         uses_odbc_syntax: false,
@@ -134,7 +146,7 @@ fn beside(relation: TableFactor, list: Expr, column: Ident) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: inner, alias, sample: None }
 }
 
-/// `u.element` → `element`, `u.*` is left to the planner to refuse.
+/// `u.element` → `element`.
 struct Unqualify {
     renamed: Vec<(Ident, Ident)>,
 }
@@ -155,4 +167,31 @@ impl VisitorMut for Unqualify {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// `generate_series(…)` in FROM is UNNEST of that list.
+pub(crate) fn series_as_unnest(factor: &mut TableFactor) {
+    const NAME: &str = "generate_series";
+    let (TableFactor::Table { name, alias, args: Some(TableFunctionArgs { args, .. }), with_ordinality: false, .. }
+    | TableFactor::Function { name, alias, args, with_ordinality: false, .. }) = factor
+    else {
+        return;
+    };
+    let Some(name) = super::names::last_ident(name).filter(|name| name.value.eq_ignore_ascii_case(NAME)) else { return };
+    let args = args
+        .iter()
+        .map(|arg| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = arg { Some(expr.clone()) } else { None });
+    let Some(args) = args.collect() else { return };
+    let mut alias = alias.take().unwrap_or(TableAlias { explicit: true, name: Ident::new(NAME), columns: Vec::new(), at: None });
+    if alias.columns.is_empty() {
+        alias.columns.push(TableAliasColumnDef::from_name(&alias.name.value));
+    }
+    let array_exprs = vec![super::group_window::call(NAME, name.span, args)];
+    *factor = TableFactor::UNNEST {
+        alias: Some(alias),
+        array_exprs,
+        with_offset: false,
+        with_offset_alias: None,
+        with_ordinality: false,
+    };
 }

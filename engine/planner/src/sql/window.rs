@@ -1,7 +1,8 @@
 //! Window table functions in the FROM clause, in each spelling, as one typed value.
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
+    ObjectNamePart, Query, SetExpr, TableAlias, TableFactor, TableWithJoins,
 };
 
 use super::interval::{self, Interval};
@@ -235,12 +236,38 @@ fn input(expr: &Expr) -> Result<TableFactor> {
     match expr {
         Expr::Identifier(ident) => Ok(query::table(ObjectName::from(vec![ident.clone()]))),
         Expr::CompoundIdentifier(idents) => Ok(query::table(ObjectName::from(idents.clone()))),
-        Expr::Subquery(query) => Ok(TableFactor::Derived { lateral: false, subquery: query.clone(), alias: None, sample: None }),
+        Expr::Subquery(query) => Ok(match as_joined_input(query) {
+            Some(join) => nested(join.clone()),
+            None => TableFactor::Derived { lateral: false, subquery: query.clone(), alias: None, sample: None },
+        }),
         Expr::Nested(inner) => input(inner),
         _ => Err(Diagnostic::new(Code::InvalidWindow, format!("`{expr}` is no table"))
             .at(span_of_node(expr))
             .hint("a window function reads TABLE name, or a query in parentheses")),
     }
+}
+
+/// A join as the input of a window, whose tables keep their names. An argument can only hold it as a query: one that selects nothing.
+pub(super) fn joined_input(from: Vec<TableWithJoins>) -> TableFactor {
+    let joined = from.into_iter().reduce(|mut left, right| {
+        let relation = if right.joins.is_empty() { right.relation } else { nested(right) };
+        left.joins.push(Join { relation, global: false, join_operator: JoinOperator::CrossJoin(JoinConstraint::None) });
+        left
+    });
+    let mut subquery = query::select_all(ObjectName::from(vec![Ident::new("")])).query;
+    if let SetExpr::Select(select) = subquery.body.as_mut() {
+        select.projection.clear();
+        select.from = joined.into_iter().collect();
+    }
+    TableFactor::Derived { lateral: false, subquery, alias: None, sample: None }
+}
+
+fn as_joined_input(query: &Query) -> Option<&TableWithJoins> {
+    query.body.as_select().filter(|select| select.projection.is_empty())?.from.first()
+}
+
+fn nested(join: TableWithJoins) -> TableFactor {
+    TableFactor::NestedJoin { table_with_joins: Box::new(join), alias: None }
 }
 
 /// The time column: `DESCRIPTOR(ts)` or `ts`. `DESCRIPTOR()` leaves it open.

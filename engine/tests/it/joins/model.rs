@@ -74,6 +74,7 @@ const CONDITIONS: &[(&str, fn(&Row, &Row) -> bool)] = &[
     ("(a.v = b.v OR a.v IS NULL AND b.v IS NULL)", |a, b| a[1] == b[1]),
     ("(a.k = b.k OR a.v = b.v)", |a, b| equal(a[0], b[0]) || equal(a[1], b[1])),
     ("a.v < b.w", |a, b| less(a[1], b[2])),
+    ("(a.k, a.w) = (b.k, b.w)", |a, b| equal(a[0], b[0]) && equal(a[2], b[2])),
     ("b.v < 2", |_, b| less(b[1], Some(2))),
     ("b.k = 1", |_, b| b[0] == Some(1)),
 ];
@@ -95,6 +96,23 @@ const SUBQUERIES: &[(&str, fn(&Row, &[Row]) -> Truth)] = &[
     ("EXISTS (SELECT count(*) @ HAVING count(*) < 2)", |_, b| Some(b.len() < 2)),
     ("EXISTS (SELECT b.w @ GROUP BY b.w HAVING count(*) > 1)", |_, b| {
         Some(b.iter().map(|b| b[2]).collect::<BTreeSet<_>>().len() < b.len())
+    }),
+    ("(a.v, a.w) NOT IN (SELECT b.v, b.w @)", |a, b| {
+        not(any(b.iter().map(|b| not(any([1, 2].into_iter().map(|at| compare(a[at], b[at], i64::ne)))))))
+    }),
+    ("a.v < (SELECT b.v @ ORDER BY b.v DESC NULLS LAST LIMIT 1)", |a, b| compare(a[1], max(b), i64::lt)),
+    ("EXISTS (SELECT b.v @ LIMIT 1 OFFSET 1)", |_, b| Some(b.len() > 1)),
+    ("a.v IN (SELECT sum(b.v) OVER () @)", |a, b| any(b.iter().map(|_| compare(a[1], sum(b), i64::eq)))),
+    ("a.v IN (SELECT b.v @ UNION SELECT a.k)", |a, b| {
+        any(b.iter().map(|b| b[1]).chain([a[0]]).map(|v| compare(a[1], v, i64::eq)))
+    }),
+    ("EXISTS (SELECT b.w @ EXCEPT SELECT a.w)", |a, b| Some(b.iter().any(|b| b[2] != a[2]))),
+    // Two levels up.
+    ("EXISTS (SELECT 1 FROM (VALUES (0), (1)) n (w) WHERE n.w <> a.w AND NOT EXISTS (SELECT 1 @ AND b.w = n.w))", |a, b| {
+        Some([Some(0), Some(1)].iter().any(|w| a[2].is_some() && *w != a[2] && b.iter().all(|b| b[2] != *w)))
+    }),
+    ("2 = (SELECT count(*) FROM (VALUES (0), (1)) n (w) FULL JOIN (SELECT b.w @) x ON x.w = n.w)", |_, b| {
+        Some(b.len() + [Some(0), Some(1)].iter().filter(|w| b.iter().all(|b| b[2] != **w)).count() == 2)
     }),
 ];
 
@@ -183,12 +201,16 @@ fn subquery(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
     let test = test.replace('@', &format!("FROM ({}) b WHERE {on}", b.sql));
     let truth = |row: &Row| truth(row, &b.rows.iter().copied().filter(|inner| matches(row, inner)).collect::<Vec<_>>());
     let (from, rows) = (format!("FROM ({}) a", a.sql), a.rows.into_iter());
-    let (sql, rows) = match rng.below(5) {
+    let (sql, rows) = match rng.below(6) {
         0 | 1 => (format!("SELECT * {from} WHERE {test}"), rows.filter(|row| truth(row) == Some(true)).collect()),
         2 => (format!("SELECT * {from} WHERE NOT ({test})"), rows.filter(|row| truth(row) == Some(false)).collect()),
         3 => (
             format!("SELECT * {from} WHERE a.w = 0 OR {test}"),
             rows.filter(|row| row[2] == Some(0) || truth(row) == Some(true)).collect(),
+        ),
+        4 => (
+            format!("SELECT a.k, a.v, o.one AS w {from} LEFT JOIN (VALUES (1)) o (one) ON {test}"),
+            rows.map(|row| [row[0], row[1], (truth(&row) == Some(true)).then_some(1)]).collect(),
         ),
         _ => (
             format!("SELECT k, v, CAST({test} AS BIGINT) AS w {from}"),

@@ -280,6 +280,31 @@ fn nothing_is_divided_by_the_total_of_the_epoch_before() {
 }
 
 #[test]
+fn no_expression_fails_for_half_an_update() {
+    let difference = "CAST(CAST(c.v AS INT) - CAST(d.v AS INT) AS SMALLINT)";
+    for sql in [
+        format!("SELECT {difference} FROM c JOIN d ON c.k = d.k"),
+        format!("SELECT max({difference}) FROM c JOIN d ON c.k = d.k"),
+    ] {
+        let mut job = Steps::new(&sql);
+        assert_eq!(job.insert("c", &["1,1"]).insert("d", &["1,0"]).tick(1), ["+1 1"], "{sql}");
+        job.delete("c", &["1,1"]).insert("c", &["1,70001"]).delete("d", &["1,0"]).insert("d", &["1,70000"]);
+        assert_eq!(job.tick(2), NOTHING, "{sql}");
+        assert!(job.insert("d", &["1,5"]).try_tick(3).is_err(), "{sql}: this pair stays");
+    }
+}
+
+#[test]
+fn failed_pairs_are_held_within_a_limit_and_all_counted() {
+    let mut job = Steps::new("SELECT CAST(left(c.v || d.v, 1) AS INT) FROM c JOIN d ON c.k = d.k");
+    job.accounts.policy = tiderace_engine::operators::RowPolicy::Skip;
+    let long: Vec<String> = (0..20).map(|n| format!("1,{}{n}", "x".repeat(1 << 20))).collect();
+    job.insert("d", &["1,0"]).insert("c", &long);
+    assert!(matches!(job.accounts.rejected[..], [(_, 1..20)]), "{:?}", job.accounts.rejected);
+    assert_eq!((job.tick(1).len(), job.accounts.rejected[0].1), (0, 20));
+}
+
+#[test]
 fn a_pair_whose_condition_fails_goes_to_the_row_policy() {
     let mut job = Steps::new("SELECT a.v, b.v FROM a JOIN b ON a.k = b.k AND CAST(a.v AS INT) / CAST(b.v AS INT) > 1");
     job.accounts.policy = tiderace_engine::operators::RowPolicy::Skip;

@@ -140,6 +140,7 @@ fn others(rng: &mut Rng) -> Queries {
         &[
             "SELECT DISTINCT ON (k, v) k, v, ts FROM t ORDER BY k, v, ts",
             "SELECT DISTINCT ON (k, v) k, v, ts FROM t ORDER BY k, v, ts DESC",
+            "SELECT k, v FROM t ORDER BY v DESC, k OFFSET 50",
             "SELECT count(*) FROM (SELECT * FROM t LIMIT 100 OFFSET 20)",
             "SELECT k, v, rank() OVER (PARTITION BY window_start, k ORDER BY v) AS n FROM $ QUALIFY n <= 2",
             "SELECT k, v, sum(v) OVER (PARTITION BY window_start, k) FROM $",

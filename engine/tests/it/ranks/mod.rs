@@ -4,4 +4,5 @@ mod generated;
 mod in_time;
 mod large;
 mod nexmark;
+mod ordered;
 mod plans;

@@ -284,6 +284,9 @@ impl Operator for EquiJoin {
         if self.stage != Stage::Idle {
             return Ok(if self.advance(cx, out)? == Progress::Waiting { Progress::Waiting } else { Progress::More });
         }
+        if self.probe.failures.settle(cx.rows)? == Progress::More {
+            return Ok(Progress::More);
+        }
         match &mut self.windows {
             Some(windows) => windows.close(&self.plan, &mut self.sides, mark, cx, out),
             None => Ok(Progress::Done),

@@ -18,6 +18,7 @@ use crate::batch::Weights;
 use crate::error::Result;
 use crate::key::Keys;
 use crate::operators::chain::ChainCx;
+use crate::operators::failures::Failures;
 use crate::operators::{OpCx, Output, Progress, SLICE_BYTES, SLICE_ROWS};
 use crate::state::row_table::Key;
 
@@ -55,6 +56,8 @@ pub(super) struct Probe {
     paired: (usize, usize),
     /// Partner and change.
     pairs: Vec<(u32, u32)>,
+    /// Pairs for which the residual condition has failed in this epoch.
+    pub failures: Failures,
 }
 
 impl Probe {
@@ -185,7 +188,15 @@ impl Probe {
         columns.push(Arc::new(UInt32Array::from_iter_values(0..self.pairs.len() as u32)));
         let pairs = batch(&residual.input, columns, Weights::Ones(self.pairs.len()))?;
         let mut kept = 0;
-        for part in residual.filter.apply(pairs, &mut ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows })? {
+        let mut chain_cx = ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows };
+        let parts = residual.filter.apply_or(pairs, &mut chain_cx, &mut |pair, bad, accounts| {
+            let mut values = pair.rows.clone();
+            let number = values.remove_column(residual.columns.len()).as_primitive::<UInt32Type>().value(0);
+            let (partner, change) = self.pairs[number as usize];
+            let weight = product(self.partners[partner as usize].weight, delta.changes[change as usize].effect)?;
+            self.failures.hold(&values, weight, bad, accounts)
+        })?;
+        for part in parts {
             for at in part.rows.column(0).as_primitive::<UInt32Type>().values() {
                 self.pairs[kept] = self.pairs[*at as usize];
                 kept += 1;

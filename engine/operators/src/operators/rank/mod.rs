@@ -4,11 +4,13 @@
 //! rank ≤ n, DISTINCT ON, ORDER BY … LIMIT  ─▶ TopN       the best rows of each partition; changes as they come, or when a window closes
 //! the first n rows that arrive             ─▶ FirstRows  a count for each partition; append-only
 //! ORDER BY event time                      ─▶ TimeSort   holds rows until the watermark has passed; also before FirstRows and OVER
+//! any other ORDER BY, over bounded input   ─▶ FinalSort  holds rows until the input has ended
 //! ```
 //! The other files are parts that these share with [`over`](super::over) and [`session`](super::session).
 
 mod clock;
 pub(super) mod counted;
+mod final_sort;
 mod first_rows;
 pub(super) mod gathered;
 pub(super) mod owed;
@@ -23,6 +25,7 @@ use arrow::compute::take_arrays;
 use arrow::datatypes::SchemaRef;
 
 pub use clock::Clock;
+pub use final_sort::FinalSort;
 pub use first_rows::FirstRows;
 pub use partitions::Partitioning;
 pub use ranking::{RANKS_MAX, RankFunction, Ranks, Ties};

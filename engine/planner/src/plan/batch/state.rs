@@ -65,6 +65,7 @@ pub(in crate::plan) fn logical(
     context: &SessionContext,
     statement: &Statement,
 ) -> Result<LogicalPlan, DataFusionError> {
+    crate::plan::scalar_calls::check(statement, |name| context.udf(name).is_ok())?;
     let statement = PlannerStatement::Statement(Box::new(statement.clone()));
     runtime.block_on(async { context.state().statement_to_plan(statement).await })
 }

@@ -17,10 +17,11 @@ use datafusion::logical_expr::{
 };
 
 use super::condition::equality;
+use super::lateral::is_lateral;
 use crate::error::{Code, Diagnostic};
 use crate::operators::aggregate::AggregateFunction;
 use crate::plan::diagnose::external;
-use crate::plan::rank::window_function;
+use crate::plan::rank::{distinct_on_as_rank, peel, window_function};
 
 /// Gives out names that no other table or column of a query has.
 #[derive(Default)]
@@ -50,7 +51,7 @@ impl Fresh {
     }
 
     /// An aggregation and its columns: the keys, then the calls.
-    fn aggregate(&self, input: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
+    pub(super) fn aggregate(&self, input: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
         let (mut input, mut columns) = (input, Vec::new());
         for key in keys {
             let (extended, column) = self.extend(input, key)?;
@@ -72,7 +73,15 @@ pub(super) struct Flat {
     pub columns: Vec<Expr>,
 }
 
+/// A value of a subquery's rows, an equality, and a value of the outer query.
+type Link = (Expr, Operator, Expr);
+
+fn as_conditions(links: Vec<Link>) -> Vec<Expr> {
+    links.into_iter().map(|(inner, op, outer)| binary_expr(inner, op, outer)).collect()
+}
+
 /// The query that subqueries are joined to.
+#[derive(Clone)]
 pub(super) struct Outer<'f> {
     /// Its rows, with the columns that subqueries have added.
     pub plan: LogicalPlan,
@@ -86,7 +95,7 @@ impl Outer<'_> {
     }
 
     pub(super) fn flatten(&mut self, plan: &LogicalPlan) -> Result<Flat> {
-        if !is_correlated(plan)? && !is_single_row(plan) {
+        if correlation(plan, &self.plan)?.is_empty() && !is_single_row(plan) && !is_lateral(plan) {
             return self.independent(plan);
         }
         match plan {
@@ -107,7 +116,8 @@ impl Outer<'_> {
             }
             LogicalPlan::Aggregate(aggregate) if !matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)]) => {
                 let (input, schema) = (&aggregate.input, aggregate.input.schema());
-                let flat = if is_correlated(input)? { self.flatten(input)? } else { self.independent(input)? };
+                let flat =
+                    if correlation(input, &self.plan)?.is_empty() { self.independent(input)? } else { self.flatten(input)? };
                 self.aggregate(
                     self.bind(&aggregate.group_expr, schema, &flat)?,
                     self.bind(&aggregate.aggr_expr, schema, &flat)?,
@@ -122,23 +132,17 @@ impl Outer<'_> {
                 };
                 let (conditions, columns) =
                     ([left.conditions, right.conditions].concat(), [left.columns, right.columns].concat());
-                let on: Vec<Expr> = inner.on.iter().map(|(a, b)| a.clone().eq(b.clone())).chain(inner.filter.clone()).collect();
+                let on = conditions_of(inner);
                 self.filter(Flat { rows, conditions, columns }, &on, &inner.schema)
             }
+            LogicalPlan::Distinct(Distinct::On(_)) => self.flatten(&distinct_on_as_rank(plan.clone())?),
+            LogicalPlan::Limit(_) if matches!(plan.inputs()[0], LogicalPlan::Distinct(Distinct::On(_))) => {
+                self.flatten(&distinct_on_as_rank(plan.clone())?)
+            }
+            LogicalPlan::Window(window) => self.window(window),
             LogicalPlan::Limit(limit) => self.top_n(limit),
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => self.flatten(&sort.input),
-            other => {
-                let place = match other {
-                    LogicalPlan::Union(_) => "UNION",
-                    LogicalPlan::Unnest(_) => "UNNEST",
-                    LogicalPlan::Join(_) => "an outer join or another subquery",
-                    _ => "a window, a set operation, DISTINCT ON or grouping sets",
-                };
-                Err(unsupported(
-                    &format!("a subquery reads a column of the outer query below {place}"),
-                    "compute that part for all keys, in a view, and join the view",
-                ))
-            }
+            other => self.for_each_value(other),
         }
     }
 
@@ -148,16 +152,13 @@ impl Outer<'_> {
     }
 
     /// Expressions over `schema`, whose columns are those of `flat`, as expressions over its rows and the outer query.
-    fn bind(&self, exprs: &[Expr], schema: &DFSchema, flat: &Flat) -> Result<Vec<Expr>> {
+    pub(super) fn bind(&self, exprs: &[Expr], schema: &DFSchema, flat: &Flat) -> Result<Vec<Expr>> {
         let bind = |part| match part {
             Expr::Column(column) => Ok(Transformed::yes(flat.columns[schema.index_of_column(&column)?].clone())),
             Expr::OuterReferenceColumn(_, column) if self.plan.schema().has_column(&column) => {
                 Ok(Transformed::yes(Expr::Column(column)))
             }
-            Expr::OuterReferenceColumn(_, column) => Err(unsupported(
-                &format!("a subquery reads `{}` of a query that is not the one right around it", column.name),
-                "compare with a column of the query in between, or write a join",
-            )),
+            // A column of a query further out is a constant here, until that query is joined.
             other => Ok(Transformed::no(other)),
         };
         exprs.iter().map(|expr| expr.clone().unalias_nested().data.transform_up(bind).data()).collect()
@@ -173,8 +174,8 @@ impl Outer<'_> {
         Ok(flat)
     }
 
-    /// Conditions as (value of `rows`, equality, value of the outer query), if all are such.
-    fn links(&self, conditions: &[Expr], rows: &LogicalPlan) -> Option<Vec<(Expr, Operator, Expr)>> {
+    /// Conditions as links, if all are such.
+    fn links(&self, conditions: &[Expr], rows: &LogicalPlan) -> Option<Vec<Link>> {
         let links = conditions.iter().map(|condition| {
             let (a, b, is_null_safe) = equality(condition)?;
             let (inner, outer) = [(a, b), (b, a)].into_iter().find(|(a, b)| reads_only(a, rows) && reads_only(b, &self.plan))?;
@@ -183,57 +184,86 @@ impl Outer<'_> {
         links.collect()
     }
 
+    /// The rows of `input`, such that `exprs` can be computed of them alone, and equalities tie them to the outer query.
+    fn linked(&self, input: Flat, exprs: Vec<Expr>) -> Result<(LogicalPlan, Vec<Link>, Vec<Expr>)> {
+        let rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
+        if let Some(links) = self.links(&input.conditions, &rows).filter(|_| exprs.iter().all(|expr| reads_only(expr, &rows))) {
+            return Ok((rows, links, exprs));
+        }
+        let read = exprs.iter().chain(&input.conditions).flat_map(Expr::column_refs);
+        let read: BTreeSet<&Column> = read.filter(|column| !rows.schema().has_column(column)).collect();
+        let outer: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
+        let (values, inner) = match outer.is_empty() {
+            true => (LogicalPlanBuilder::empty(true).build()?, Vec::new()),
+            false => self.fresh.aggregate(self.plan.clone(), outer.clone(), Vec::new())?,
+        };
+        let exprs = replaced(exprs, &outer, &inner)?;
+        let rows = join(values, rows, JoinType::Inner, replaced(input.conditions, &outer, &inner)?)?;
+        Ok((
+            rows,
+            inner.into_iter().zip(outer).map(|(inner, outer)| (inner, Operator::IsNotDistinctFrom, outer)).collect(),
+            exprs,
+        ))
+    }
+
+    /// `OVER` for each outer row has more keys in `PARTITION BY`.
+    fn window(&mut self, window: &Window) -> Result<Flat> {
+        let flat = self.flatten(&window.input)?;
+        let (calls, mut columns) = (self.bind(&window.window_expr, window.input.schema(), &flat)?, flat.columns.clone());
+        let (rows, links, mut calls) = self.linked(flat, calls)?;
+        for call in &mut calls {
+            if let Expr::WindowFunction(call) = call {
+                call.params.partition_by.extend(links.iter().map(|link| link.0.clone()));
+            }
+        }
+        let width = rows.schema().fields().len();
+        let rows = LogicalPlan::Window(Window::try_new(self.fresh.named(calls), Arc::new(rows))?);
+        columns.extend(columns_of(rows.schema()).split_off(width));
+        Ok(Flat { rows: Some(rows), conditions: as_conditions(links), columns })
+    }
+
     /// `ORDER BY … LIMIT` for each outer row is a Top-N for each key.
     fn top_n(&mut self, limit: &Limit) -> Result<Flat> {
-        let refused = || {
-            let what = "a subquery with LIMIT needs ORDER BY, and may compare with the outer query only by equalities";
-            unsupported(what, "use an aggregate such as arg_max, or an ASOF JOIN")
+        let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (limit.get_skip_type()?, limit.get_fetch_type()?) else {
+            return Err(unsupported(
+                "LIMIT and OFFSET of a subquery must be numbers",
+                "compare row_number() with the value instead",
+            ));
         };
-        // A projection drops the columns that only ORDER BY reads.
-        let (sort, columns) = match limit.input.as_ref() {
-            LogicalPlan::Projection(projection) => (projection.input.as_ref(), projection.expr.clone()),
-            other => (other, columns_of(other.schema())),
+        // Projections drop the columns that only ORDER BY reads.
+        let (above, input, sort) = match peel(&limit.input, false) {
+            (above, LogicalPlan::Sort(sort)) => (above, &sort.input, sort.expr.as_slice()),
+            _ => (Vec::new(), &limit.input, [].as_slice()),
         };
-        let (LogicalPlan::Sort(sort), SkipType::Literal(skip), FetchType::Literal(Some(fetch))) =
-            (sort, limit.get_skip_type()?, limit.get_fetch_type()?)
-        else {
-            return Err(refused());
-        };
-        let (flat, schema) = (self.flatten(&sort.input)?, sort.input.schema());
-        let order: Vec<Expr> = sort.expr.iter().map(|by| by.expr.clone()).collect();
-        let (order, columns) = (self.bind(&order, schema, &flat)?, self.bind(&columns, schema, &flat)?);
-        let rows = flat.rows.filter(|rows| order.iter().all(|by| reads_only(by, rows))).ok_or_else(refused)?;
+        let mut flat = self.flatten(input)?;
+        let order = self.bind(&sort.iter().map(|by| by.expr.clone()).collect::<Vec<_>>(), input.schema(), &flat)?;
+        for step in above {
+            if let LogicalPlan::Projection(projection) = step {
+                flat.columns = self.bind(&projection.expr, projection.input.schema(), &flat)?;
+            }
+        }
+        let columns = flat.columns.clone();
+        let (rows, links, order) = self.linked(flat, order)?;
         let mut call = WindowFunction::new(Arc::new(window_function("row_number")), Vec::new());
-        call.params.partition_by =
-            self.links(&flat.conditions, &rows).ok_or_else(refused)?.into_iter().map(|link| link.0).collect();
-        call.params.order_by = sort.expr.iter().zip(order).map(|(by, expr)| by.with_expr(expr)).collect();
+        call.params.partition_by = links.iter().map(|link| link.0.clone()).collect();
+        call.params.order_by = sort.iter().zip(order).map(|(by, expr)| by.with_expr(expr)).collect();
         let name = self.fresh.name();
         let ranked = LogicalPlan::Window(Window::try_new(vec![Expr::from(call).alias(&name)], Arc::new(rows))?);
         let (rank, skip) = (Expr::Column(Column::new_unqualified(name)), skip as i64);
-        let within = rank.clone().lt_eq(lit(skip.saturating_add(fetch as i64)));
+        let within = rank.clone().lt_eq(lit(fetch.map_or(i64::MAX, |fetch| skip.saturating_add(fetch as i64))));
         let within = if skip > 0 { within.and(rank.gt(lit(skip))) } else { within };
-        Ok(Flat { rows: Some(LogicalPlanBuilder::from(ranked).filter(within)?.build()?), conditions: flat.conditions, columns })
+        Ok(Flat {
+            rows: Some(LogicalPlanBuilder::from(ranked).filter(within)?.build()?),
+            conditions: as_conditions(links),
+            columns,
+        })
     }
 
     /// Aggregates the rows that `input` has for each outer row.
-    pub(super) fn aggregate(&mut self, mut keys: Vec<Expr>, mut calls: Vec<Expr>, input: Flat) -> Result<Flat> {
-        let mut rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
-        let links = self.links(&input.conditions, &rows);
-        let links = match links.filter(|_| keys.iter().chain(&calls).all(|expr| reads_only(expr, &rows))) {
-            Some(links) => links,
-            None => {
-                let read = keys.iter().chain(&calls).chain(&input.conditions).flat_map(Expr::column_refs);
-                let read: BTreeSet<&Column> = read.filter(|column| !rows.schema().has_column(column)).collect();
-                let outer: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
-                let (values, inner) = match outer.is_empty() {
-                    true => (LogicalPlanBuilder::empty(true).build()?, Vec::new()),
-                    false => self.fresh.aggregate(self.plan.clone(), outer.clone(), Vec::new())?,
-                };
-                (keys, calls) = (replaced(keys, &outer, &inner)?, replaced(calls, &outer, &inner)?);
-                rows = join(values, rows, JoinType::Inner, replaced(input.conditions, &outer, &inner)?)?;
-                inner.into_iter().zip(outer).map(|(inner, outer)| (inner, Operator::IsNotDistinctFrom, outer)).collect()
-            }
-        };
+    pub(super) fn aggregate(&mut self, keys: Vec<Expr>, calls: Vec<Expr>, input: Flat) -> Result<Flat> {
+        let key_count = keys.len();
+        let (rows, links, mut keys) = self.linked(input, [keys, calls].concat())?;
+        let calls = keys.split_off(key_count);
         let is_grouped = !keys.is_empty();
         let all_keys = links.iter().map(|link| link.0.clone()).chain(keys).collect();
         let (rows, mut linked) = self.fresh.aggregate(rows, all_keys, calls.clone())?;
@@ -262,11 +292,25 @@ fn counts(call: &Expr) -> bool {
     matches!(AggregateFunction::from_name(call.func.name()), Some(AggregateFunction::Count | AggregateFunction::ApproxDistinct))
 }
 
-fn is_correlated(plan: &LogicalPlan) -> Result<bool> {
-    let walked = plan.apply_with_subqueries(|node| {
-        Ok(if node.contains_outer_reference() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+/// The columns of outer queries that `plan` reads.
+pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<BTreeSet<Column>> {
+    let mut columns = BTreeSet::new();
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            expr.apply(|part| {
+                if let Expr::OuterReferenceColumn(_, column) = part {
+                    columns.insert(column.clone());
+                }
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
     })?;
-    Ok(walked == TreeNodeRecursion::Stop)
+    Ok(columns)
+}
+
+/// Those of them that `outer` has.
+pub(super) fn correlation(plan: &LogicalPlan, outer: &LogicalPlan) -> Result<Vec<Column>> {
+    Ok(outer_columns(plan)?.into_iter().filter(|column| outer.schema().has_column(column)).collect())
 }
 
 /// Whether a plan computes with one row: that of an aggregation without keys, or of a SELECT without FROM.
@@ -294,10 +338,15 @@ pub(super) fn replaced(exprs: Vec<Expr>, old: &[Expr], new: &[Expr]) -> Result<V
     exprs.into_iter().map(|expr| expr.transform_up(replace).data()).collect()
 }
 
-fn join(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+pub(super) fn join(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> Result<LogicalPlan> {
     let (left, right, filter) = (Arc::new(left), Arc::new(right), conjunction(conditions));
     Join::try_new(left, right, Vec::new(), filter, kind, JoinConstraint::On, NullEquality::NullEqualsNothing, false)
         .map(LogicalPlan::Join)
+}
+
+/// The keys and the filter of a join.
+pub(super) fn conditions_of(join: &Join) -> Vec<Expr> {
+    join.on.iter().map(|(a, b)| a.clone().eq(b.clone())).chain(join.filter.clone()).collect()
 }
 
 pub(super) fn project(input: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {

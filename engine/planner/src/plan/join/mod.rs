@@ -7,7 +7,9 @@
 pub(super) mod batch;
 mod condition;
 mod decorrelate;
+mod domain;
 mod input;
+mod lateral;
 pub(super) mod rules;
 pub(super) mod set_operation;
 pub(super) mod settings;
@@ -296,6 +298,16 @@ fn check_emission(builder: &Builder<'_>, plan: &JoinPlan, emission: &Emission) -
         return Ok(());
     };
     Err(builder.unsupported(Code::EmitNotPossible, what, hint))
+}
+
+/// Whether `node` may emit a row that pairs values of different moments, and retract it in the same epoch.
+pub(super) fn halves_updates(builder: &Builder<'_>, node: NodeId) -> bool {
+    // These emit the net change of an epoch.
+    let passes = |info: &NodeInfo| info.changes == ChangeKind::Retract && !matches!(info.kind, "GroupAggregate" | "NetChanges");
+    builder
+        .upstream(node, passes)
+        .into_iter()
+        .any(|at| builder.graph.nodes[at].inputs.len() > 1 && builder.infos[at].state.is_some())
 }
 
 fn net_changes(builder: &mut Builder<'_>, joined: &Stream) -> NodeId {

@@ -6,8 +6,8 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Join, JoinConstraint, JoinType,
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
-use super::decorrelate::{Fresh, unsupported};
-use super::{set_operation, single_value, subquery};
+use super::decorrelate::{Fresh, correlation, outer_columns, unsupported};
+use super::{lateral, set_operation, single_value, subquery};
 use crate::functions::DECIMAL_QUOTIENT;
 use crate::plan::compile::literal;
 use crate::plan::session::{Leaf, LeafKind};
@@ -26,7 +26,23 @@ pub(in crate::plan) fn lower(plan: LogicalPlan) -> Result<LogicalPlan> {
         }) => Err(unsupported("a RIGHT or FULL join with USING or NATURAL can't be run here", "write its condition with ON")),
         other => subquery::as_joins(other, &fresh),
     })?;
-    Ok(done.data)
+    if outer_columns(&done.data)?.is_empty() {
+        return Ok(done.data);
+    }
+    // DataFusion doesn't mark a side as lateral if only a subquery or a join inside it reads the other side.
+    let done = done.data.transform_up(|node| match node {
+        LogicalPlan::Join(join) if !correlation(&join.right, &join.left)?.is_empty() => {
+            lateral::as_join(&join, &fresh).map(Transformed::yes)
+        }
+        other => Ok(Transformed::no(other)),
+    })?;
+    match outer_columns(&done.data)?.first() {
+        Some(column) => Err(unsupported(
+            &format!("a subquery reads `{}`, which the outer query doesn't have at that place", column.name),
+            "add the column to the outer query's GROUP BY",
+        )),
+        None => Ok(done.data),
+    }
 }
 
 /// Whether any node has a subquery in an expression.

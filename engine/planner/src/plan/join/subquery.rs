@@ -1,4 +1,4 @@
-//! Subqueries as joins: EXISTS, IN, ANY, ALL, scalar and LATERAL ones.
+//! Subqueries as joins: EXISTS, IN, ANY, ALL and scalar ones.
 //!
 //! DataFusion's rules are not used. They make `IN` false where it is NULL, lose the row that an aggregation has over no input, and don't
 //! notice a second row of a scalar subquery.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::count::count;
-use datafusion::logical_expr::expr::SetQuantifier;
+use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, disjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
@@ -16,7 +16,10 @@ use datafusion::logical_expr::{
     col, lit, when,
 };
 
-use super::decorrelate::{Flat, Fresh, Outer, columns_of, named_as, project, reads_only, replaced, unsupported};
+use super::decorrelate::{
+    self, Flat, Fresh, Outer, columns_of, conditions_of, named_as, outer_columns, project, reads_only, replaced, unsupported,
+};
+use super::lateral::{self, is_lateral};
 use super::rules::any_expression;
 use super::single_value;
 use crate::error::{Code, Diagnostic};
@@ -28,8 +31,22 @@ use crate::plan::session::planned_aggregate;
 
 /// Whether a subquery stands in `expr`.
 pub(super) fn is_in(expr: &Expr) -> bool {
-    let is_one = |e: &Expr| matches!(e, Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_) | Expr::SetComparison(_));
-    expr.exists(|part| Ok(is_one(part))).unwrap_or(false)
+    expr.exists(|part| Ok(subquery_of(part).is_some())).unwrap_or(false)
+}
+
+/// Whether another subquery stands in what IN, ANY or ALL compares.
+fn is_in_operand(expr: &Expr) -> bool {
+    matches!(expr, Expr::InSubquery(InSubquery { expr, .. }) | Expr::SetComparison(SetComparison { expr, .. }) if is_in(expr))
+}
+
+fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
+    match expr {
+        Expr::ScalarSubquery(subquery)
+        | Expr::Exists(Exists { subquery, .. })
+        | Expr::InSubquery(InSubquery { subquery, .. })
+        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(&subquery.subquery),
+        _ => None,
+    }
 }
 
 /// A node with joins in the place of its subqueries, which have none of their own any more.
@@ -39,27 +56,55 @@ pub(super) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<L
             let condition = join.filter.take().unwrap_or(lit(true));
             filter(Outer { plan: as_joins(LogicalPlan::Join(join), fresh)?.data, fresh }, condition)?
         }
-        LogicalPlan::Join(join) if is_lateral(&join.right) && !join.filter.as_ref().is_some_and(is_in) => lateral(&join, fresh)?,
+        LogicalPlan::Join(join) if join.filter.as_ref().is_some_and(is_in) => outer_join(&join, fresh)?,
+        LogicalPlan::Join(join) if is_lateral(&join.right) => lateral::as_join(&join, fresh)?,
         node if !any_expression(&node, is_in) => return Ok(Transformed::no(node)),
         LogicalPlan::Filter(node) => filter(Outer { plan: Arc::unwrap_or_clone(node.input), fresh }, node.predicate)?,
-        node @ (LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_)) => {
-            let mut outer = Outer { plan: node.inputs()[0].clone(), fresh };
-            let names = NamePreserver::new(&node);
-            let node = node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| outer.values(expr)))?.data;
-            node.map_children(|_| Ok(Transformed::yes(outer.plan.clone())))?.data.recompute_schema()?
+        node @ (LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_)) => with_values(node, fresh)?,
+        node @ (LogicalPlan::Sort(_) | LogicalPlan::Window(_)) => {
+            let columns = columns_of(node.schema());
+            project(with_values(with_sorted_columns(node)?, fresh)?, columns)?
         }
         _ => {
-            let what = "a subquery can stand in SELECT, WHERE, GROUP BY, HAVING and the ON of an inner join, not here";
+            let what = "a subquery can't stand in VALUES, LIMIT or the condition of a join by time";
             return Err(unsupported(what, "compute it as a column first, in FROM"));
         }
     };
     Ok(Transformed::yes(plan))
 }
 
+/// ORDER BY stands above SELECT, which has dropped the columns that only its subqueries read.
+fn with_sorted_columns(node: LogicalPlan) -> Result<LogicalPlan> {
+    let read = outer_columns(&node)?;
+    let LogicalPlan::Sort(mut sort) = node else { return Ok(node) };
+    if let LogicalPlan::Projection(select) = sort.input.as_ref() {
+        let dropped =
+            read.into_iter().filter(|column| !select.schema.has_column(column) && select.input.schema().has_column(column));
+        let exprs = select.expr.iter().cloned().chain(dropped.map(Expr::Column)).collect();
+        sort.input = Arc::new(project(select.input.as_ref().clone(), exprs)?);
+    }
+    Ok(LogicalPlan::Sort(sort))
+}
+
+/// A node of one input, to which the values of its subqueries are joined.
+fn with_values(node: LogicalPlan, fresh: &Fresh) -> Result<LogicalPlan> {
+    let mut outer = Outer { plan: node.inputs()[0].clone(), fresh };
+    let names = NamePreserver::new(&node);
+    let node = node.map_expressions(|expr| keep_names(&names, expr, &mut |expr| outer.values(expr)))?.data;
+    node.map_children(|_| Ok(Transformed::yes(outer.plan.clone())))?.data.recompute_schema()
+}
+
 fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
     let columns = columns_of(outer.plan.schema());
-    let (later, first): (Vec<Expr>, Vec<Expr>) =
-        split_conjunction_owned(condition).into_iter().partition(|part| is_in(part) || part.contains_outer());
+    // Conditions on an outer query stay on top, from where they become keys. But if a subquery reads that query, too, its join is computed
+    // for each outer value, and they keep those rows few.
+    let reads_further_out = condition.exists(|part| {
+        let read = subquery_of(part).map(outer_columns).transpose()?;
+        Ok(read.iter().flatten().any(|column| !outer.plan.schema().has_column(column)))
+    })?;
+    let (later, first): (Vec<Expr>, Vec<Expr>) = split_conjunction_owned(condition)
+        .into_iter()
+        .partition(|part| is_in(part) || (part.contains_outer() && !reads_further_out));
     outer.plan = filtered(outer.plan, first)?;
     let mut rest = Vec::new();
     for part in later {
@@ -79,41 +124,51 @@ fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
     project(filtered(outer.plan, rest)?, columns)
 }
 
-fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+pub(super) fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
     match conjunction(conditions) {
         Some(condition) => Filter::try_new(condition, Arc::new(plan)).map(LogicalPlan::Filter),
         None => Ok(plan),
     }
 }
 
-fn is_lateral(side: &LogicalPlan) -> bool {
-    match side {
-        LogicalPlan::SubqueryAlias(alias) => is_lateral(&alias.input),
-        other => matches!(other, LogicalPlan::Subquery(_)),
-    }
-}
-
-fn lateral(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
-    let mut outer = Outer { plan: join.left.as_ref().clone(), fresh };
-    let Flat { rows, mut conditions, mut columns } = outer.flatten(&join.right)?;
-    let on = join.on.iter().map(|(a, b)| a.clone().eq(b.clone())).chain(join.filter.clone()).collect();
-    conditions.extend(replaced(on, &columns_of(join.right.schema()), &columns)?);
-    let mut is_there = None;
-    match (join.join_type, rows) {
-        (JoinType::Inner, Some(rows)) => outer.join(rows, JoinType::Inner, conditions)?,
-        (JoinType::Inner, None) => outer.plan = filtered(outer.plan, conditions)?,
-        (JoinType::Left, Some(rows)) => {
-            let (rows, marker) = fresh.extend(rows, lit(true))?;
-            outer.join(rows, JoinType::Left, conditions)?;
-            is_there = Some(marker);
+/// An outer join with subqueries in its condition. Each is computed for the rows of the side that it reads.
+fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
+    let mut sides = [&join.left, &join.right].map(|side| Outer { plan: side.as_ref().clone(), fresh });
+    let condition = conjunction(conditions_of(join)).unwrap_or(lit(true));
+    let computed = condition.clone().transform_up(|part| {
+        let Some(subquery) = subquery_of(&part) else { return Ok(Transformed::no(part)) };
+        let mut read = outer_columns(subquery)?;
+        read.extend(part.column_refs().into_iter().cloned());
+        match sides.each_ref().map(|side| read.iter().any(|column| side.plan.schema().has_column(column))) {
+            [_, false] if !is_in_operand(&part) => sides[0].values(part),
+            [false, true] if !is_in_operand(&part) && !is_lateral(&join.right) => sides[1].values(part),
+            _ => Ok(Transformed::no(part)),
         }
-        (JoinType::Left, None) => is_there = conjunction(conditions),
-        _ => return Err(unsupported("LATERAL goes with an inner or a LEFT join only", "write LEFT JOIN LATERAL (…) ON true")),
+    })?;
+    if !is_in(&computed.data) {
+        let [left, right] = sides.map(|side| side.plan);
+        let joined = decorrelate::join(left, right, join.join_type, vec![computed.data])?;
+        return project(as_joins(joined, fresh)?.data, columns_of(&join.schema));
     }
-    if let Some(is_there) = is_there {
-        columns = columns.into_iter().map(|column| when(is_there.clone(), column).end()).collect::<Result<_>>()?;
-    }
-    named_as(outer.plan, [columns_of(join.left.schema()), columns].concat(), join.schema.columns())
+    // One reads both sides: the other side's matches are a lateral subquery of the side whose rows all come out.
+    let (kept, other) = match join.join_type {
+        JoinType::Left => (&join.left, &join.right),
+        JoinType::Right => (&join.right, &join.left),
+        _ => {
+            let what = "a subquery in ON may read both sides of an inner, LEFT or RIGHT join only";
+            return Err(unsupported(what, "write a LEFT JOIN, and add the other side's unmatched rows with UNION ALL"));
+        }
+    };
+    let condition = condition.transform_up(|part| {
+        Ok(match part.try_as_col().and_then(|column| Some((column.clone(), kept.schema().maybe_index_of_column(column)?))) {
+            Some((column, at)) => Transformed::yes(Expr::OuterReferenceColumn(kept.schema().field(at).clone(), column)),
+            None => Transformed::no(part),
+        })
+    })?;
+    let matches = filter(Outer { plan: other.as_ref().clone(), fresh }, condition.data)?;
+    let mut outer = Outer { plan: kept.as_ref().clone(), fresh };
+    let columns = outer.lateral(&matches, JoinType::Left, Vec::new())?;
+    named_as(outer.plan, replaced(columns_of(&join.schema), &columns_of(other.schema()), &columns)?, join.schema.columns())
 }
 
 /// EXISTS, IN, ANY or ALL: true if `found` has a row, else NULL if `unknown` has one, else false.
@@ -191,7 +246,7 @@ impl Outer<'_> {
     }
 
     /// Whether a subquery has a row; never NULL.
-    fn has_rows(&mut self, flat: Flat) -> Result<Expr> {
+    pub(super) fn has_rows(&mut self, flat: Flat) -> Result<Expr> {
         let Some(rows) = flat.rows else { return Ok(conjunction(flat.conditions).map_or(lit(true), Expr::is_true)) };
         // The mark is named after the table of the right side's columns, so there must be one of each.
         let (rows, _) = self.fresh.extend(rows, lit(true))?;

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Query, Select, SelectItem, TableAlias, TableFactor,
-    VisitorMut, WildcardAdditionalOptions,
+    TableWithJoins, VisitorMut, WildcardAdditionalOptions,
 };
 
 use crate::sql::names;
@@ -14,7 +14,7 @@ use crate::sql::walk;
 
 /// A column of FROM.
 #[derive(Clone)]
-struct Column {
+pub(in crate::plan) struct Column {
     name: String,
     value: Expr,
     is_common: bool,
@@ -33,17 +33,10 @@ fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool
 
 /// Whether a join of `select` has common columns. If so, its subqueries without a name get one.
 pub(in crate::plan) fn prepare(select: &mut Select) -> bool {
-    let mut joins = select.from.iter_mut().flat_map(|from| &mut from.joins);
-    if !joins
-        .any(|join| matches!(constraint(&mut join.join_operator), Some((JoinConstraint::Using(_) | JoinConstraint::Natural, _))))
-    {
+    if !select.from.iter_mut().any(has_common_columns) {
         return false;
     }
-    let relations = select
-        .from
-        .iter_mut()
-        .flat_map(|from| std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation)));
-    for (at, relation) in relations.enumerate() {
+    for (at, relation) in select.from.iter_mut().flat_map(relations).enumerate() {
         if let TableFactor::Derived { alias: alias @ None, .. } = relation {
             *alias = Some(TableAlias { explicit: true, name: quoted(&format!("__from{at}")), columns: Vec::new(), at: None });
         }
@@ -51,9 +44,28 @@ pub(in crate::plan) fn prepare(select: &mut Select) -> bool {
     true
 }
 
-/// `select` without USING and NATURAL. `tables`: name and columns of each relation of its FROM. `None` leaves it to the planner, which says
-/// what is wrong with it.
-pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)]) -> Option<Select> {
+fn has_common_columns(from: &mut TableWithJoins) -> bool {
+    nested(&mut from.relation).is_some_and(has_common_columns)
+        || from.joins.iter_mut().any(|join| {
+            matches!(constraint(&mut join.join_operator), Some((JoinConstraint::Using(_) | JoinConstraint::Natural, _)))
+                || nested(&mut join.relation).is_some_and(has_common_columns)
+        })
+}
+
+/// A join in parentheses.
+fn nested(relation: &mut TableFactor) -> Option<&mut TableWithJoins> {
+    if let TableFactor::NestedJoin { table_with_joins, alias: None } = relation { Some(table_with_joins) } else { None }
+}
+
+/// The relations of an item of FROM, also those in parentheses.
+pub(in crate::plan) fn relations(from: &mut TableWithJoins) -> Vec<&mut TableFactor> {
+    let all = std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation));
+    all.flat_map(|one| if nested(one).is_some() { nested(one).map(relations).unwrap_or_default() } else { vec![one] }).collect()
+}
+
+/// `select` without USING and NATURAL, and the columns of its FROM.
+/// `tables`: name and columns of each relation of its FROM. `None` leaves it to the planner, which says what is wrong with it.
+pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)]) -> Option<(Select, Vec<Column>)> {
     let mut select = select.clone();
     let mut tables = tables.iter().map(|(table, columns)| {
         let value = |name: &str| Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]);
@@ -61,12 +73,7 @@ pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<Str
     });
     let (mut from, mut all) = (std::mem::take(&mut select.from), Vec::new());
     for item in &mut from {
-        let mut left = tables.next()?;
-        for join in &mut item.joins {
-            let (on, outer) = constraint(&mut join.join_operator)?;
-            left = joined(left, tables.next()?, on, outer)?;
-        }
-        all.extend(left);
+        all.extend(columns_of(item, &mut tables)?);
     }
     let item = |column: &Column| SelectItem::ExprWithAlias { expr: column.value.clone(), alias: quoted(&column.name) };
     for old in std::mem::take(&mut select.projection) {
@@ -78,7 +85,25 @@ pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<Str
         }
     }
     let _: ControlFlow<()> = walk::tree_mut(&mut select, &mut Resolve { columns: &all, depth: 0 });
-    Some(Select { from, ..select })
+    Some((Select { from, ..select }, all))
+}
+
+fn columns_of(from: &mut TableWithJoins, tables: &mut dyn Iterator<Item = Vec<Column>>) -> Option<Vec<Column>> {
+    let mut side = |relation: &mut TableFactor| match nested(relation) {
+        Some(inner) => columns_of(inner, tables),
+        None => tables.next(),
+    };
+    let mut left = side(&mut from.relation)?;
+    for join in &mut from.joins {
+        let (on, outer) = constraint(&mut join.join_operator)?;
+        left = joined(left, side(&mut join.relation)?, on, outer)?;
+    }
+    Some(left)
+}
+
+/// The value of the common column that `expr` names.
+pub(in crate::plan) fn value_of(expr: &Expr, columns: &[Column]) -> Option<Expr> {
+    common(expr, columns).map(|column| column.value.clone())
 }
 
 fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint, outer: [bool; 2]) -> Option<Vec<Column>> {

@@ -5,6 +5,7 @@ mod distinct_on;
 mod functions;
 mod limit_reached;
 mod over;
+mod sort;
 mod top_n;
 
 use std::collections::HashMap;
@@ -19,7 +20,8 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr};
 pub(super) use self::distinct_on::distinct_on_as_rank;
 pub(super) use self::functions::{window_function, window_functions};
 pub(super) use self::over::over;
-pub(super) use self::top_n::{Planned, bounded, limit, sort, versions};
+pub(super) use self::sort::{ResultOrder, sort, view_rows};
+pub(super) use self::top_n::{Planned, bounded, limit, versions};
 use super::build::Builder;
 use super::compile::{column_at, literal};
 use super::emission::{Emission, EmissionMode};

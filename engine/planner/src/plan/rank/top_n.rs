@@ -1,8 +1,8 @@
-//! Top-N, deduplication, `LIMIT` and `ORDER BY`.
+//! Top-N, deduplication and `LIMIT`.
 
 use std::collections::HashMap;
 
-use datafusion::logical_expr::{FetchType, Limit, LogicalPlan, SkipType, Sort, Window, lit};
+use datafusion::logical_expr::{FetchType, Limit, LogicalPlan, SkipType, Window, lit};
 
 use super::bound::BoundedRank;
 use super::{Partitioned, input, narrowed, peel, replay};
@@ -83,9 +83,14 @@ pub(in crate::plan) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission:
         _ => (Vec::new(), &limit.input, [].as_slice()),
     };
     let (stream, _) = input(builder, below, emission)?;
-    let rows = Partitioned::new(builder, stream, &[], order, &[])?;
+    let mut rows = Partitioned::new(builder, stream, &[], order, &[])?;
+    if ranks.to > RANKS_MAX && !rows.is_by_arrival() && rows.is_bounded(builder) {
+        rows.sort_in_the_end(builder)?;
+    }
     if ranks.to > RANKS_MAX && !rows.is_by_arrival() {
-        let what = format!("over sorted or changing rows, LIMIT must be given and be at most {RANKS_MAX} with its OFFSET");
+        let what = format!(
+            "over sorted or changing rows that never end, LIMIT must be given and be at most {RANKS_MAX} with its OFFSET"
+        );
         return Err(builder.unsupported(
             Code::UnsupportedOrder,
             &what,
@@ -95,21 +100,6 @@ pub(in crate::plan) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission:
     let stream = top_n(builder, rows, ranks, emission)?;
     let stream = narrowed(builder, stream, Vec::new(), below.schema())?;
     replay(builder, stream, &above)
-}
-
-/// `ORDER BY` without `LIMIT`.
-pub(in crate::plan) fn sort(builder: &mut Builder<'_>, sort: &Sort, emission: &Emission) -> Result<Stream> {
-    let (stream, wants_late) = input(builder, &sort.input, emission)?;
-    let mut rows = Partitioned { wants_late, ..Partitioned::new(builder, stream, &[], &sort.expr, &[])? };
-    let Some(clock) = rows.time_order() else {
-        return Err(builder.unsupported(
-            Code::UnsupportedOrder,
-            "without LIMIT, a stream can only be sorted by ascending event time, and only if its rows never change",
-            "add LIMIT, or begin ORDER BY with the column of WATERMARK FOR or with window_end",
-        ));
-    };
-    rows.sort_by_time(builder, clock)?;
-    narrowed(builder, rows.stream, Vec::new(), sort.input.schema())
 }
 
 /// Chooses the operator.

@@ -19,6 +19,7 @@ use crate::plan::build::Builder;
 use crate::plan::emission::Emission;
 use crate::plan::explain::NodeInfo;
 use crate::plan::program::Program;
+use crate::plan::rank::{self, ResultOrder};
 use crate::plan::settings::OnError;
 use crate::plan::sink::{self, Target};
 use crate::plan::stream::{ChangeKind, StateBound};
@@ -34,7 +35,10 @@ impl Planner<'_> {
     ) -> Result<()> {
         let emission = Emission::from_clause(&output.emit)?;
         builder.late_outputs.clear();
-        let stream = builder.build(&output.plan, &emission)?;
+        let stream = match output.destination {
+            Destination::Shared { is_materialized: true, .. } => rank::view_rows(builder, &output.plan, &emission)?,
+            _ => builder.build(&output.plan, &emission)?,
+        };
         let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
         let needs_window = matches!(emission.mode, crate::plan::emission::EmissionMode::OnWindowClose)
             || emission.lateness_us > 0
@@ -42,7 +46,7 @@ impl Planner<'_> {
         if needs_window
             && builder.infos[stream.node.0 as usize].kind != "WindowJoin"
             && !reaches_window(&output.plan)
-            && !crate::plan::rank::heeds(builder, &output.plan, &stream, &emission)
+            && !rank::heeds(builder, &output.plan, &stream, &emission)
         {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
@@ -75,8 +79,9 @@ impl Planner<'_> {
                     (program.result(&format!("result{}", done.queries), &schema), "memory")
                 } else if self.options.collect_results {
                     let memory = MemoryOutput::default();
+                    let order = ResultOrder::of(&output.plan, stream.kind);
                     let (schema, output, zone) = (schema.clone(), memory.clone(), output.zone);
-                    done.results.push(QueryResult { schema, output, upsert_key: None, zone });
+                    done.results.push(QueryResult { schema, output, upsert_key: None, zone, order });
                     (memory.sink(), "result")
                 } else {
                     (print_sink(&schema, output.span)?, "print")

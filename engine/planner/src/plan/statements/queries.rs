@@ -2,6 +2,7 @@
 
 use datafusion::common::DataFusionError;
 use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::planner::ContextProvider;
 use datafusion::sql::planner::SqlToRel;
 use sqlparser::ast::Query;
 
@@ -70,6 +71,8 @@ impl Planner<'_> {
 
     /// A query as a plan, as written and analyzed.
     pub(super) fn plan_query(&self, query: &Query, span: Span) -> Result<PlannedQuery> {
+        crate::plan::scalar_calls::check(query, |name| self.session.get_function_meta(name).is_some())
+            .map_err(|e| diagnose(&e, span))?;
         let mut ast = query.clone();
         name_fields(&mut ast);
         star_names::make(&mut ast, &self.session);
