@@ -225,9 +225,19 @@ pub fn net_rows(batches: impl Iterator<Item = (RecordBatch, Option<Vec<i64>>)>) 
         let options = FormatOptions::default().with_null("NULL");
         let formats: Vec<ArrayFormatter<'_>> = columns.iter().map(|c| ArrayFormatter::try_new(c, &options).unwrap()).collect();
         for row in 0..batch.num_rows() {
-            let text: Vec<String> =
-                formats.iter().zip(&columns).map(|(f, c)| number(&f.value(row).to_string(), c.data_type())).collect();
-            let count = net.entry(text.join("|")).or_insert(0);
+            let mut text = String::new();
+            for (at, format) in formats.iter().enumerate() {
+                if at > 0 {
+                    text.push('|');
+                }
+                let start = text.len();
+                format.value(row).write(&mut text).unwrap();
+                if let Some(number) = rounded(&text[start..], columns[at].data_type()) {
+                    text.truncate(start);
+                    text.push_str(&number);
+                }
+            }
+            let count = net.entry(text).or_insert(0);
             *count += weights.as_ref().map_or(1, |w| w[row]);
         }
     }
@@ -247,15 +257,11 @@ fn canonical(column: &ArrayRef) -> ArrayRef {
 }
 
 /// Numbers with a fraction are compared to 9 digits: an average is a DECIMAL with us and a DOUBLE in the oracle.
-fn number(text: &str, kind: &DataType) -> String {
-    if matches!(kind, DataType::Float64 | DataType::Float32 | DataType::Decimal128(..))
-        && text != "NULL"
-        && let Ok(value) = text.parse::<f64>()
-    {
-        let rounded = format!("{value:.8e}");
-        return rounded.parse::<f64>().map_or(rounded.clone(), |v| format!("{v}"));
+fn rounded(text: &str, kind: &DataType) -> Option<String> {
+    if !matches!(kind, DataType::Float64 | DataType::Float32 | DataType::Decimal128(..)) {
+        return None;
     }
-    text.to_owned()
+    Some(format!("{:.8e}", text.parse::<f64>().ok()?).parse::<f64>().ok()?.to_string())
 }
 
 /// The CREATE TABLE of a table without rows under a name of its own, and what keeps that name.

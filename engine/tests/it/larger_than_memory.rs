@@ -45,8 +45,8 @@ pub fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u
     let tables = [table];
     let expected = batch_rows(&tables, batch.unwrap_or(sql)).unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let input = || vec![cut(&tables[0], &mut Rng::new(seed))];
-    let (rows, report) = run_with(&tables, input(), sql, seed, options(cores, Some(directory.path()))).unwrap();
+    let input = vec![cut(&tables[0], &mut Rng::new(seed))];
+    let (rows, report) = run_with(&tables, input, sql, seed, options(cores, Some(directory.path()))).unwrap();
     assert_eq!(rows.len(), expected.len(), "{sql}");
     let wrong: Vec<_> = expected.iter().filter(|(row, n)| rows.get(*row) != Some(n)).take(5).collect();
     assert!(wrong.is_empty(), "{sql}: expected, and not there: {wrong:?}");
@@ -54,8 +54,12 @@ pub fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u
     assert!(written > 50 && read > 0, "{sql}: {written} pages were written, {read} read");
     let left: Vec<_> = std::fs::read_dir(directory.path()).unwrap().collect();
     assert!(left.is_empty(), "{sql}: {left:?} is left");
-    // Without the directory the same job has no place for its state.
-    let error = run_with(&tables, input(), sql, seed, options(cores, None)).unwrap_err();
+}
+
+#[test]
+fn without_a_directory_such_state_has_no_place() {
+    let (tables, sql) = ([table(60_000, 0, 3)], "SELECT s, count(*), sum(v), max(k), min(d), avg(v) FROM t GROUP BY s");
+    let error = run_with(&tables, vec![cut(&tables[0], &mut Rng::new(13))], sql, 13, options(1, None)).unwrap_err();
     assert!(error.contains("TR-2009") && error.contains("--state-dir"), "{sql}: {error}");
 }
 

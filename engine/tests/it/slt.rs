@@ -92,13 +92,20 @@ fn parse(path: &Path) -> File {
 
 /// The final rows by DataFusion as a batch.
 pub fn batch_rows(tables: &[Table], sql: &str) -> Result<BTreeMap<String, i64>, String> {
+    thread_local! {
+        /// Built once for all queries of a test.
+        static CONTEXT: SessionContext = {
+            let mut config = datafusion::prelude::SessionConfig::new().with_target_partitions(1);
+            config.options_mut().sql_parser.parse_float_as_decimal = true;
+            config.options_mut().sql_parser.map_string_types_to_utf8view = true;
+            SessionContext::new_with_config(config)
+        };
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
-        let mut config = datafusion::prelude::SessionConfig::new().with_target_partitions(1);
-        config.options_mut().sql_parser.parse_float_as_decimal = true;
-        config.options_mut().sql_parser.map_string_types_to_utf8view = true;
-        let context = SessionContext::new_with_config(config);
+        let context = CONTEXT.with(SessionContext::clone);
         for table in tables {
+            context.deregister_table(table.name.as_str()).unwrap();
             context.register_batch(&table.name, table.rows.clone()).unwrap();
         }
         let frame = context.sql(sql).await.map_err(|e| format!("the batch query fails: {e}"))?;

@@ -24,9 +24,9 @@ fn inputs(mut tables: Vec<Table>, sql: &str, rng: &mut Rng) -> (Vec<Table>, Vec<
 #[test]
 fn queries_end_with_the_rows_of_the_model() {
     let mut failures = Vec::new();
-    for seed in seeds(700) {
+    for seed in seeds(1500) {
         let (rng, tables) = (&mut Rng::new(seed * 7919), tables(seed, 18));
-        let query = query(rng, &tables, [1, 1, 2, 1, 2, 1, 3][seed as usize % 7]);
+        let query = query(rng, &tables, [1, 1, 2, 1, 1, 1, 1, 2, 1, 1, 1, 1, 3][seed as usize % 13]);
         let (tables, inputs) = inputs(tables, &query.sql, rng);
         let options = JobOptions { cores: 1 + rng.below(3) as usize, poll_rows: 4 << rng.below(4), ..JobOptions::default() };
         let got = run_with(&tables, inputs, &query.sql, seed, options).map(|(rows, _)| rows);
