@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::array::{Array, ArrayData, AsArray, RecordBatch};
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 
@@ -136,13 +136,31 @@ impl DeltaBatch {
     pub const BYTES_MIN: usize = 1024;
 }
 
-/// Bytes of the buffers that `rows` uses. A buffer shared by several slices counts in each slice by its part.
+/// Bytes of the buffers that `rows` uses. A buffer shared by several slices counts in each slice by its part. Long texts are estimated.
 #[must_use]
 pub fn rows_bytes(rows: &RecordBatch) -> usize {
-    rows.columns()
-        .iter()
-        .map(|column| column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size()))
-        .sum()
+    let of = |data: ArrayData| {
+        data.get_slice_memory_size().map_or_else(|_| data.get_array_memory_size(), |own| own + viewed_bytes(&data))
+    };
+    rows.columns().iter().map(|column| of(column.to_data())).sum()
+}
+
+/// The bytes that views point to, which Arrow leaves out of a slice's size. From a sample, as each edge asks of each batch.
+fn viewed_bytes(data: &ArrayData) -> usize {
+    const SAMPLE: usize = 32;
+    const INLINE_BYTES: usize = 12;
+    let (DataType::Utf8View | DataType::BinaryView, [_, buffers @ ..]) = (data.data_type(), data.buffers()) else {
+        return data.child_data().iter().map(viewed_bytes).sum();
+    };
+    if buffers.is_empty() {
+        return 0;
+    }
+    let step = (data.len() / SAMPLE) | 1;
+    let lengths = data.buffer::<u128>(0)[..data.len()].iter().step_by(step).map(|view| *view as u32 as usize);
+    let sampled = lengths.len().max(1);
+    let bytes = lengths.filter(|length| *length > INLINE_BYTES).sum::<usize>() * data.len() / sampled;
+    // Many views may point to one text.
+    bytes.min(buffers.iter().map(|buffer| buffer.len()).sum())
 }
 
 /// Approximate memory of `count` values of a column from `start` on, without a copy or an allocation. Elements of lists and texts count for
