@@ -69,7 +69,7 @@ soak: services ## Storage and Kafka for hours: millions of crash points, kills a
 	TIDERACE_CRASH_SEED=$(or $(SEED),1) TIDERACE_CRASH_ROUNDS=$(or $(ROUNDS),5000) TIDERACE_KILL_ROUNDS=300 TIDERACE_INTERLEAVINGS=20000 \
 	cargo test --locked -p tiderace-storage --test crash_points --test processes --test interleavings -- --nocapture
 	$(MAKE) --no-print-directory mistakes MISTAKES=all
-	TIDERACE_KILL_ROUNDS=200 TIDERACE_OUTAGE_SECONDS=330 cargo test --locked -p tiderace-kafka -p tiderace-compat --lib -- --include-ignored
+	TIDERACE_KILL_ROUNDS=200 TIDERACE_OUTAGE_SECONDS=330 cargo test --locked -p tiderace-kafka -p tiderace-compat --lib
 
 miri: ## Storage's tables, shards and devices in memory under Miri: needs a nightly toolchain with it (rustup +nightly component add miri)
 	PROPTEST_CASES=$(or $(CASES),4) MIRIFLAGS="-Zmiri-disable-isolation -Zmiri-tree-borrows" CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/miri \

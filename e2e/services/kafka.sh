@@ -14,6 +14,8 @@
 #   TIDERACE_KAFKA_SASL_PORT  SASL_PLAINTEXT listener with PLAIN, SCRAM-SHA-256/512 and unsigned OAUTHBEARER (29093)
 #   TIDERACE_KAFKA_CTRL_PORT  controller listener (29094)
 #   TIDERACE_KAFKA_SSL_PORT   SSL listener (29095); needs a client certificate
+#   TIDERACE_KAFKA_JOIN       the TIDERACE_E2E_HOME of a running broker: this one becomes node 2 of
+#                             its cluster, without a controller of its own
 #   TIDERACE_KAFKA_HEAP       heap (512m)
 #   TIDERACE_KAFKA_JAVA_OPTS  further options for its JVM (-XX:TieredStopAtLevel=1, which starts
 #                             faster; set it to nothing for a benchmark)
@@ -118,6 +120,15 @@ num.io.threads=4
 EOF
 }
 
+_join() {
+  local first=$TIDERACE_KAFKA_JOIN/kafka
+  sed -i -e 's/^process.roles=.*/process.roles=broker/; s/^node.id=.*/node.id=2/; /^listeners=/s/,CONTROLLER:.*//' \
+    -e "s/^controller.quorum.voters=.*/$(grep ^controller.quorum.voters= "$first/server.properties")/" "$STATE/server.properties"
+  mkdir -p "$STATE/data"
+  [ -e "$STATE/data/meta.properties" ] ||
+    sed 's/^node.id=.*/node.id=2/; /^directory.id=/d' "$first/data/meta.properties" >"$STATE/data/meta.properties"
+}
+
 # A certificate authority, and a server's and a client's certificate, good for 30 days.
 _tls() {
   local d=$STATE/tls who san
@@ -141,6 +152,7 @@ do_start() {
   need_free "$PORT" "$SASL_PORT" "$CTRL_PORT" "$SSL_PORT"
   _tls
   _config >"$STATE/server.properties"
+  [ -z "${TIDERACE_KAFKA_JOIN:-}" ] || _join
   if [ ! -e "$STATE/data/meta.properties" ]; then
     rm -rf "$STATE/data"
     local id; id=$(openssl rand -hex 11)

@@ -105,6 +105,10 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn time_digits(&self) -> Option<u8> {
         None
     }
+    /// What EXPLAIN says of it beside its connector.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Whether its readers report positions, from which another process can go on.
     fn is_resumable(&self) -> bool {
         false
@@ -264,6 +268,14 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     }
     /// Whether it can take such changes (`Append` must always be true).
     fn accepts(&self, mode: ChangelogMode) -> bool;
+    /// What EXPLAIN says of it beside its connector.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Whether its writers may [leave rows out](SinkWriter::take_rejected). Only on [`Ring::Io`].
+    fn rejects_rows(&self) -> bool {
+        false
+    }
     /// Where its writers run.
     fn ring(&self) -> Ring;
     /// A run of the job begins: called once and first. Nobody can stop the job before writers are opened, so waits until then need a limit.
@@ -314,6 +326,10 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
 pub trait SinkWriter: Send {
     /// Writes changes of `epoch`.
     fn write(&mut self, epoch: Epoch, changes: &Changes) -> Result<()>;
+    /// The rows that the last [`Self::write`] has left out because the target wouldn't take them; `on_error` applies to them.
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        Vec::new()
+    }
     /// The watermark at the end of the running epoch; called before that epoch's `end_epoch`. Only matters to sinks that wait for event
     /// time (to complete a partition).
     fn watermark(&mut self, _watermark: Watermark) -> Result<()> {

@@ -24,6 +24,8 @@ pub struct JobRun {
     pub cores: usize,
     /// Its memory budget over all cores.
     pub memory_bytes: usize,
+    /// What one source or sink may hold of records on their way, over all cores.
+    pub buffer_bytes: usize,
     /// `None`: it keeps none.
     pub checkpoints: Option<RunCheckpoints>,
     flags: Option<Arc<dyn RunFlags>>,
@@ -33,7 +35,14 @@ impl JobRun {
     /// A run without checkpoints.
     #[must_use]
     pub fn new(name: &str, cores: usize, memory_bytes: usize, flags: Arc<dyn RunFlags>) -> Self {
-        Self { name: name.to_owned(), cores, memory_bytes, checkpoints: None, flags: Some(flags) }
+        Self { name: name.to_owned(), cores, memory_bytes, buffer_bytes: 0, checkpoints: None, flags: Some(flags) }.shared_by(1)
+    }
+
+    /// The same with so many sources and sinks that buffer records. Together they get a third of what state gets, which in a pod is half of
+    /// what state leaves.
+    #[must_use]
+    pub fn shared_by(self, tables: usize) -> Self {
+        Self { buffer_bytes: self.memory_bytes / 3 / tables.max(1), ..self }
     }
 
     /// The same with checkpoints.

@@ -27,6 +27,9 @@ pub const RETRY: Duration = Duration::from_millis(200);
 /// How long a client gets to commit its last offsets and close; after that it is left to its thread.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(3);
 
+/// What librdkafka keeps of a record beside its bytes.
+pub const RECORD_OVERHEAD_BYTES: usize = 512;
+
 /// Hears what a client says beside its answers.
 pub struct Context {
     login: Arc<Login>,
@@ -159,6 +162,15 @@ impl Drop for Closed {
 impl Client {
     pub fn new(login: &Arc<Login>, mut config: ClientConfig, group: &str) -> Result<Arc<Self>> {
         config.set("group.id", group).set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
+        Self::start(login, &config)
+    }
+
+    /// One that can only ask.
+    pub fn without_group(login: &Arc<Login>) -> Result<Arc<Self>> {
+        Self::start(login, &login.consumer(&[]))
+    }
+
+    fn start(login: &Arc<Login>, config: &ClientConfig) -> Result<Arc<Self>> {
         let consumer: Arc<BaseConsumer<Context>> =
             Arc::new(config.create_with_context(Context::new(login)).map_err(not_created)?);
         let (has_stray, (closing, closed)) = (Arc::new(AtomicBool::new(false)), channel());

@@ -1,6 +1,7 @@
-//! What the rdkafka crate doesn't wrap: a queue for several partitions, records in batches, topic ids.
+//! What the rdkafka crate doesn't wrap: a queue for several partitions, records in batches, topics' ids and settings, the partitioner.
 #![allow(unsafe_code, reason = "calls of librdkafka")]
 
+use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_void};
 use std::ptr;
 use std::sync::Arc;
@@ -231,4 +232,43 @@ unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKaf
         }
         Ok(topics)
     }
+}
+
+/// A topic's settings; none if the broker doesn't tell them.
+pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> KafkaResult<HashMap<String, String>> {
+    let (topic, answers, mut message) = (CString::new(topic)?, Queue::new(client), [0; 128]);
+    // SAFETY: the request copies resource and options. All that is read belongs to the event, and is copied before that is destroyed.
+    unsafe {
+        let mut resource = c::rd_kafka_ConfigResource_new(c::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC, topic.as_ptr());
+        if resource.is_null() {
+            return Err(KafkaError::MetadataFetch(RDKafkaErrorCode::InvalidTopic));
+        }
+        let options = c::rd_kafka_AdminOptions_new(client.native(), c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS);
+        c::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), message.as_mut_ptr(), message.len());
+        c::rd_kafka_DescribeConfigs(client.native(), &mut resource, 1, options, answers.queue);
+        c::rd_kafka_AdminOptions_destroy(options);
+        c::rd_kafka_ConfigResource_destroy(resource);
+        let (event, mut settings, mut count) = (c::rd_kafka_queue_poll(answers.queue, millis(2 * timeout)), HashMap::new(), 0);
+        if event.is_null() {
+            return Ok(settings);
+        }
+        if RDKafkaErrorCode::from(c::rd_kafka_event_error(event)) == RDKafkaErrorCode::NoError {
+            let all = c::rd_kafka_DescribeConfigs_result_resources(c::rd_kafka_event_DescribeConfigs_result(event), &mut count);
+            let entries = if count > 0 { c::rd_kafka_ConfigResource_configs(*all, &mut count) } else { ptr::null_mut() };
+            for entry in (0..count).map(|at| *entries.add(at)) {
+                let [name, value] = [c::rd_kafka_ConfigEntry_name(entry), c::rd_kafka_ConfigEntry_value(entry)]
+                    .map(|text| (!text.is_null()).then(|| CStr::from_ptr(text).to_string_lossy().into_owned()));
+                settings.extend(name.zip(value));
+            }
+        }
+        c::rd_kafka_event_destroy(event);
+        Ok(settings)
+    }
+}
+
+/// Where Java's client puts a key.
+pub fn partition_of_key(key: &[u8], partitions: i32) -> i32 {
+    let (none, partitions) = (ptr::null_mut(), partitions.max(1));
+    // SAFETY: this partitioner reads nothing but the key.
+    unsafe { c::rd_kafka_msg_partitioner_murmur2(ptr::null(), key.as_ptr().cast(), key.len(), partitions, none, none) }
 }

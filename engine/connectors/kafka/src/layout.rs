@@ -7,11 +7,12 @@ use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use crate::connect::{Options, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::RecordFormat;
+use crate::number;
 use crate::options::{FIELDS_INCLUDE, Kind};
 
 /// The key or the value.
 pub struct Part {
-    pub format: &'static RecordFormat,
+    pub format: RecordFormat,
     /// What the format's options begin with.
     pub options_prefix: &'static str,
     /// As the table declares them, in the order of the record.
@@ -40,6 +41,13 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// For EXPLAIN.
+    pub fn notes(&self) -> Vec<String> {
+        let is_bare = self.key.iter().chain([&self.value]).any(|part| part.format.spec.name == "avro");
+        let note = "bare Avro: records name no schema, so it can't evolve; 'avro-confluent' can";
+        Vec::from_iter(is_bare.then(|| note.to_owned()))
+    }
+
     pub fn read(table: &TableSpec<'_>, kind: Kind) -> Result<Self> {
         let options = table.options;
         let is_metadata = |field: &FieldRef| table.metadata.iter().any(|(at, _)| table.schema.field(*at).name() == field.name());
@@ -58,7 +66,7 @@ impl Layout {
             return Err(options.invalid("format", "is the same as 'value.format': give one of them"));
         }
         let options_prefix = if has_short_name { "" } else { "value." };
-        let format = format(options, options_prefix, kind == Kind::Upsert)?;
+        let format = number::for_columns(format(options, options_prefix, kind == Kind::Upsert)?, &columns);
         Ok(Self { key, value: Part { format, options_prefix, columns, names_prefix: String::new() } })
     }
 }
@@ -86,7 +94,12 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
         }
         columns.push(column.clone());
     }
-    Ok(Some(Part { format: format(options, "key.", true)?, options_prefix: "key.", columns, names_prefix }))
+    Ok(Some(Part {
+        format: number::for_columns(format(options, "key.", true)?, &columns),
+        options_prefix: "key.",
+        columns,
+        names_prefix,
+    }))
 }
 
 fn format(options: &Options, prefix: &str, needs_rows: bool) -> Result<&'static RecordFormat> {

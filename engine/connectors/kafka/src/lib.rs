@@ -12,6 +12,7 @@ mod ffi;
 mod frame;
 mod layout;
 mod login;
+mod number;
 mod options;
 mod sink;
 mod source;

@@ -10,6 +10,7 @@ pub const END_MODES: &[&str] = &["unbounded", "latest-offset", "group-offsets", 
 pub const GUARANTEES: &[&str] = &["at-least-once", "exactly-once", "none"];
 pub const ON_DATA_LOSS: &[&str] = &["fail", "continue"];
 pub const ON_UNKNOWN_COMMIT: &[&str] = &["fail", "send-again", "was-sent"];
+pub const ON_TOO_LARGE: &[&str] = &["reject", "skip"];
 pub const FIELDS_INCLUDE: &[&str] = &["ALL", "EXCEPT_KEY"];
 
 /// A job goes on from its checkpoint when these change.
@@ -18,6 +19,7 @@ pub const OF_RUNNING: &[&str] = &[
     "scan.on-data-loss",
     "scan.topic-partition-discovery.interval",
     "sink.on-unknown-commit",
+    "sink.on-too-large",
     "sink.buffer-flush.*",
 ];
 pub const OF_RESULTS: &[&str] = &["properties.isolation.level"];
@@ -47,6 +49,7 @@ macro_rules! with_common {
             option("scan.on-data-loss", Choice(ON_DATA_LOSS), Some("fail"), "What a source does when unread records are gone. `continue` counts them and reads what there is."),
             option("sink.delivery-guarantee", Choice(GUARANTEES), Some("at-least-once"), "`exactly-once` sends each checkpoint's rows in a transaction, and needs checkpoints. `none` is at least once, too."),
             option("sink.transactional-id-prefix", Text, Some("tiderace"), "How the transactional id and the group of an exactly-once sink begin."),
+            option("sink.on-too-large", Choice(ON_TOO_LARGE), Some("reject"), "What becomes of a record that is too large: `reject` goes by `on_error`; `skip` counts and drops it. Unlike `on_error` it may change while the job keeps its state."),
             option("sink.on-unknown-commit", Choice(ON_UNKNOWN_COMMIT), Some("fail"), "What holds when the broker has forgotten whether the last checkpoint's rows were sent (TR-3204)."),
         ]
     };

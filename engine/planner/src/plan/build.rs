@@ -582,7 +582,7 @@ impl<'t> Builder<'t> {
 
     /// The table whose `on_error` applies to a node that reads these inputs: a table's own policy applies to its rows until they are
     /// combined with those of another table.
-    fn judging_table(&self, inputs: &[Input]) -> Option<String> {
+    pub(super) fn judging_table(&self, inputs: &[Input]) -> Option<String> {
         let table_of = |input: &Input| {
             let spec = &self.graph.nodes[input.from.0 as usize];
             let has_own = |name: &String| self.tables.planned.get(name).is_some_and(|table| table.on_error.is_some());

@@ -148,6 +148,13 @@ pub const SETTINGS: &[OptionSpec] = &[
         doc: "The zone on whose clock a TIMESTAMP_LTZ is read and written: by HOUR, EXTRACT, DATE_FORMAT, FLOOR … TO, casts, windows over it. A name as 'Europe/Berlin', or a difference as '+02:00'.",
     },
     OptionSpec {
+        key: "table.exec.source.cdc-events-duplicate",
+        kind: OptionType::Bool,
+        default: Some("false"),
+        required: false,
+        doc: "Whether topics in a format of changes may repeat them, as Debezium does after a crash. The job then keeps the last row of each PRIMARY KEY.",
+    },
+    OptionSpec {
         key: "table.exec.source.idle-timeout",
         kind: OptionType::Duration,
         default: Some("0"),
@@ -194,6 +201,8 @@ pub struct Settings {
     pub projects_sources: bool,
     /// `state.require_bound`.
     pub require_bound: bool,
+    /// `table.exec.source.cdc-events-duplicate`.
+    pub changes_repeat: bool,
     /// `table.exec.source.idle-timeout`, µs.
     pub idle_timeout_us: Option<i64>,
     /// `time.max_future`, µs.
@@ -233,6 +242,7 @@ impl Default for Settings {
             explain_duration: Duration::from_secs(10),
             projects_sources: true,
             require_bound: false,
+            changes_repeat: false,
             idle_timeout_us: None,
             max_future_us: None,
             lengths: LengthPolicy::Error,
@@ -370,6 +380,9 @@ impl Settings {
                     "two" => AggregatePhases::Two,
                     _ => return Err(wrong("auto, one or two")),
                 }
+            }
+            "table.exec.source.cdc-events-duplicate" => {
+                self.changes_repeat = value.to_ascii_lowercase().parse().map_err(|_| wrong("true or false"))?;
             }
             "table.exec.source.idle-timeout" => {
                 // As in Flink, a bare number is milliseconds.

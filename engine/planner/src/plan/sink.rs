@@ -1,6 +1,6 @@
 //! Turns a statement's query into a sink node: the EMIT clause, the sink's columns and kinds of change, late and rejected rows.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -13,6 +13,7 @@ use super::diagnose::diagnose;
 use super::emission::{Emission, EmissionMode};
 use super::explain::NodeInfo;
 use super::program::Program;
+use super::settings::OnError;
 use super::source::{PlannedTable, connector_of, in_table};
 use super::stream::{ChangeKind, StateBound, Stream, TimeRole};
 use crate::catalog::ColumnSource;
@@ -276,7 +277,7 @@ pub(super) fn write(
     let schema: SchemaRef = target.schema.clone();
     let stays = mode == ChangelogMode::Append || key.is_empty() || super::rank::is_partitioned_by(builder, &placed, &key);
     let route = if stays { Route::Local } else { Route::Hash(key.clone()) };
-    let info = NodeInfo::new("Sink")
+    let mut info = NodeInfo::new("Sink")
         .kind(placed.kind)
         .keys(key.iter().map(|c| schema.field(*c).name().clone()).collect())
         .detail(format!("connector {}", target.connector))
@@ -294,6 +295,7 @@ pub(super) fn write(
             (EmissionMode::Every(us), _) => format!("EMIT EVERY {}", crate::sql::interval::literal(0, 0, us)),
             (mode, _) => mode.sql().to_owned(),
         });
+    info.details.extend(target.sink.notes());
     let edge = Input { from: placed.node, port: placed.port, route };
     let role = Role::Sink(SinkSpec { sink: target.sink.clone(), mode, key });
     let base = placed.base.as_arrow().clone();
@@ -371,6 +373,32 @@ pub(super) fn late(builder: &mut Builder<'_>, from: NodeId, late_schema: &Schema
     let mut stream = Stream::behind(from, base, roles, ChangeKind::Append, true);
     stream.port = PORT_LATE;
     side(builder, stream, target, span, "LATE DATA TO")
+}
+
+/// Gives each sink that may reject rows its policy: its table's, else that of the table that its rows come from, else the job's. The answer
+/// is those with dead letters, by where these go.
+pub(super) fn judge(
+    builder: &mut Builder<'_>,
+    targets: &HashMap<String, Target>,
+    of_job: &OnError,
+) -> BTreeMap<String, Vec<NodeId>> {
+    let mut by_table: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+    for at in 0..builder.graph.nodes.len() {
+        let node = &builder.graph.nodes[at];
+        let Role::Sink(SinkSpec { sink, .. }) = &node.role else { continue };
+        if !sink.rejects_rows() {
+            continue;
+        }
+        let written = targets.values().find(|target| Arc::ptr_eq(&target.sink, sink)).map(|target| target.name.clone());
+        let mut tables = written.into_iter().chain(builder.judging_table(&node.inputs));
+        let on_error =
+            tables.find_map(|name| builder.tables.planned.get(&name)?.on_error.clone()).unwrap_or_else(|| of_job.clone());
+        builder.graph.nodes[at].policy = on_error.policy();
+        if let OnError::DeadLetter(table) = on_error {
+            by_table.entry(table).or_default().push(NodeId(at as u32));
+        }
+    }
+    by_table
 }
 
 /// Rejected rows of nodes under `dead_letter` go to a sink.

@@ -52,6 +52,8 @@ pub(super) struct PlannedTable {
     pub on_error: Option<OnError>,
     /// `scan.watermark.*`; of a table without a watermark nothing is read.
     pub alignment: Alignment,
+    /// `table.exec.source.cdc-events-duplicate`.
+    pub changes_repeat: bool,
 }
 
 /// What `scan.watermark.*` says.
@@ -179,7 +181,7 @@ impl PlannedTable {
             Some(_) => Alignment::read(&def.options).map_err(|e| in_table(e, &def.name, span))?,
             None => Alignment::default(),
         };
-        Ok(Self { def, schema, computed, watermark, on_error, alignment })
+        Ok(Self { def, schema, computed, watermark, on_error, alignment, changes_repeat: false })
     }
 }
 
@@ -290,7 +292,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
         .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
     let span = planned.def.span;
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
-    let upsert_key = super::upserts::key_of(&planned.def)?;
+    let upsert_key = super::upserts::key_of_planned(planned)?;
     upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
     // The columns that come out of the source node: those read, and the time column.
     let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
@@ -477,6 +479,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
             }
         }
     }
+    info.details.extend(source.notes());
     if let Some(on_error) = &planned.on_error {
         info = info.detail(format!("on_error {on_error}"));
     }

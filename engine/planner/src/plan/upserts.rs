@@ -6,6 +6,7 @@ use arrow::datatypes::SchemaRef;
 
 use super::build::Builder;
 use super::explain::NodeInfo;
+use super::source::PlannedTable;
 use super::stream::{ChangeKind, StateBound, Stream};
 use crate::catalog::TableDef;
 use crate::error::{Code, Diagnostic, Result};
@@ -23,6 +24,25 @@ pub(super) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
         return Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span).hint("add PRIMARY KEY (…) NOT ENFORCED"));
     }
     Ok(Some(&def.primary_key))
+}
+
+/// The same, also of a table whose changes may come twice: read as upserts, a repeated change does no harm.
+pub(super) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
+    let (def, all) = (&table.def, table.def.options.connectors());
+    let has_changes = |name: &str| all.format(name).is_some_and(|format| !format.spec.is_append_only);
+    if !table.changes_repeat
+        || !def.options.iter().any(|(key, name)| matches!(key, "format" | "value.format") && has_changes(&name))
+    {
+        return key_of(def);
+    }
+    let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(|one| one.takes_records());
+    let lacks = match (is_topic, def.primary_key.is_empty()) {
+        (true, false) => return Ok(Some(&def.primary_key)),
+        (true, true) => "a PRIMARY KEY",
+        (false, _) => "a topic, which keeps the changes of a key in order",
+    };
+    let message = format!("table `{}`: 'table.exec.source.cdc-events-duplicate' needs {lacks}", def.name);
+    Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span))
 }
 
 /// The changes that the upserts of `source` mean. `key`: its columns that are the primary key.

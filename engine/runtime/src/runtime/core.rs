@@ -470,7 +470,7 @@ impl Core {
             match stage {
                 Stage::Operator(operator) => return operator.on_part(held.port, &mut held.rest, cx, out),
                 Stage::Union => out.emit(PORT_MAIN, held.rest.take()),
-                Stage::Sink(sink) => sink.on_delta(cx.epoch, held.rest.take(), &cx.rows.node)?,
+                Stage::Sink(sink) => sink.on_delta(cx.epoch, held.rest.take(), cx.rows)?,
                 Stage::Source(_) => {}
             }
             Ok(Progress::Done)

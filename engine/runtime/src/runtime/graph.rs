@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 pub use tiderace_base::route::Route;
 
-use crate::connect::{ChangelogMode, SinkRef, SourceRef};
+use crate::connect::{ChangelogMode, Ring, SinkRef, SourceRef};
 use crate::error::Result;
 use crate::ids::{CoreId, NodeId};
 use crate::operators::chain::FusedChain;
@@ -41,6 +41,18 @@ impl Graph {
             }
         }
         sinks
+    }
+
+    /// How many sources and sinks have threads of their own.
+    pub(super) fn io_tables(&self) -> usize {
+        let of_sinks = self.sinks().into_iter().map(|(_, sink)| sink.ring());
+        self.sources().map(|(_, source)| source.ring()).chain(of_sinks).filter(|ring| matches!(ring, Ring::Io)).count()
+    }
+
+    /// Whether the nodes from `first` on are those for the dead letters of sinks, which are planned last.
+    pub(super) fn is_behind_sinks(&self, first: usize) -> bool {
+        let input = self.nodes.get(first).and_then(|node| node.inputs.first());
+        input.is_some_and(|input| matches!(self.nodes[input.from.0 as usize].role, Role::Sink(_)))
     }
 
     /// Whether nobody uses the output any more ([`crate::connect::Sink::is_abandoned`]), so that the job can stop. A node whose rows can be

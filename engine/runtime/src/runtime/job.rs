@@ -85,7 +85,8 @@ impl Job {
 
     fn spawn(&self, options: JobOptions, wakes: Arc<[Wake]>, profile: Option<Arc<Profile>>) -> Result<Vec<JoinHandle<()>>> {
         check(&options)?;
-        let run = JobRun::new(&options.name, options.cores, options.memory_bytes, self.control.clone());
+        let run = JobRun::new(&options.name, options.cores, options.memory_bytes, self.control.clone())
+            .shared_by(self.graph.io_tables());
         let checkpoints = self.open_checkpoints(&options, &run)?;
         let reopens = options.checkpoints.as_ref().is_some_and(|of| of.reopens_finished);
         if !reopens && checkpoints.as_ref().is_some_and(|(coordinator, _)| coordinator.has_finished()) {

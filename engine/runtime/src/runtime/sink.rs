@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use arrow::array::UInt32Array;
@@ -16,10 +17,11 @@ use super::graph::{NodeSpec, SinkSpec};
 use super::netting::Netting;
 use super::wake::Wake;
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
-use crate::connect::{ChangelogMode, Changes, CoreInit, Ring, SinkWriter};
+use crate::connect::{ChangelogMode, Changes, CoreInit, Rejected, Ring, SinkWriter};
+use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
-use crate::operators::{EpochMark, Progress, RowAccounts, Watermark};
+use crate::operators::{EpochMark, Progress, RowAccounts, RowPolicy, Watermark};
 
 /// Most commands that wait for a writer's thread.
 const COMMANDS_MAX: usize = 64;
@@ -49,6 +51,8 @@ pub struct SinkStage {
     share: Option<SinkShare>,
     /// Its rows become visible with checkpoints, not when the writer ends.
     is_committed: bool,
+    /// Its writer may reject rows, and the job goes on.
+    is_lenient: bool,
     written_rows: u64,
     written_bytes: u64,
 }
@@ -73,7 +77,8 @@ impl SinkStage {
             Ring::Io => Writer::Io(IoWriter::spawn(node, writer, init, control, share.clone())?),
         };
         let is_committed = share.as_ref().is_some_and(SinkShare::is_committed);
-        Ok(Self { mode: spec.mode, netting, writer, share, is_committed, written_rows: 0, written_bytes: 0 })
+        let is_lenient = spec.sink.rejects_rows() && node.policy != RowPolicy::Fail;
+        Ok(Self { mode: spec.mode, netting, writer, share, is_committed, is_lenient, written_rows: 0, written_bytes: 0 })
     }
 
     /// Whether the writer has room.
@@ -93,7 +98,9 @@ impl SinkStage {
     }
 
     /// Rows of `epoch`.
-    pub fn on_delta(&mut self, epoch: Epoch, batch: DeltaBatch, name: &str) -> Result<()> {
+    pub fn on_delta(&mut self, epoch: Epoch, batch: DeltaBatch, accounts: &mut RowAccounts) -> Result<()> {
+        self.account(accounts)?;
+        let name = &accounts.node;
         if let Some(netting) = &mut self.netting {
             return netting.add(batch);
         }
@@ -117,6 +124,7 @@ impl SinkStage {
 
     /// The epoch of `mark` ends; `More` when the writer has no room or has had its slice.
     pub fn on_mark(&mut self, mark: &EpochMark, rows: &mut RowAccounts) -> Result<Progress> {
+        let is_accounted = self.account(rows)?;
         if let Some(netting) = &mut self.netting
             && let Some(changes) = netting.drain(rows)?
         {
@@ -132,6 +140,11 @@ impl SinkStage {
                 }
             }
             Writer::Io(io) => {
+                // Dead letters belong to the epoch of their rows, or a checkpoint would lose them.
+                io.awaits_writes = !is_accounted;
+                if io.awaits_writes {
+                    return Ok(Progress::More);
+                }
                 io.push(Command::EndEpoch(mark.epoch, mark.watermark));
                 // With checkpoints the last one ends it.
                 if mark.last && self.share.is_none() {
@@ -140,6 +153,13 @@ impl SinkStage {
             }
         }
         Ok(Progress::Done)
+    }
+
+    /// Accounts for the rows that the writer has rejected; whether no more can come of what it was given.
+    fn account(&self, rows: &mut RowAccounts) -> Result<bool> {
+        let (Writer::Io(io), true) = (&self.writer, self.is_lenient) else { return Ok(true) };
+        let is_all = io.has_written();
+        io.rejected.try_iter().try_for_each(|bad| rows.reject(bad)).map(|()| is_all)
     }
 
     /// Everything up to here belongs to checkpoint `version`. `last`: neither checkpoints nor rows follow.
@@ -202,6 +222,7 @@ impl SinkStage {
 struct IoShared {
     wake: Wake,
     queued_bytes: AtomicUsize,
+    queued_writes: AtomicUsize,
     closed: AtomicBool,
 }
 
@@ -212,6 +233,10 @@ struct IoWriter {
     overflow: VecDeque<Command>,
     shared: Arc<IoShared>,
     was_full: bool,
+    /// Emptied before each write, so it has at most the rows of a full ring.
+    rejected: Receiver<Rejected>,
+    /// It has no room until all rows are written.
+    awaits_writes: bool,
 }
 
 impl IoWriter {
@@ -225,6 +250,7 @@ impl IoWriter {
         let (ring, mut commands) = RingBuffer::new(COMMANDS_MAX);
         let shared = Arc::new(IoShared::default());
         let (io, core) = (shared.clone(), init.core);
+        let ((rejects, rejected), policy) = (channel(), node.policy);
         control.clone().spawn_io(IoThread { node: node.name.clone(), kind: "sink", core }, move |control| {
             io.wake.attach();
             loop {
@@ -232,6 +258,14 @@ impl IoWriter {
                     Some(Command::Write(epoch, changes, bytes)) => {
                         writer.write(epoch, &changes)?;
                         drop(changes);
+                        for bad in writer.take_rejected() {
+                            if policy == RowPolicy::Fail {
+                                return Err(ended_by(&bad));
+                            }
+                            // Fails only when the core is gone, and no checkpoint follows.
+                            drop(rejects.send(bad));
+                        }
+                        io.queued_writes.fetch_sub(1, Ordering::Release);
                         io.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                     }
                     Some(Command::EndEpoch(epoch, watermark)) => {
@@ -255,11 +289,17 @@ impl IoWriter {
                 control.wake_core(core);
             }
         })?;
-        Ok(Self { ring, overflow: VecDeque::new(), shared, was_full: false })
+        Ok(Self { ring, overflow: VecDeque::new(), shared, was_full: false, rejected, awaits_writes: false })
+    }
+
+    fn has_written(&self) -> bool {
+        self.shared.queued_writes.load(Ordering::Acquire) == 0
     }
 
     fn room(&self) -> bool {
-        self.shared.queued_bytes.load(Ordering::Relaxed) < QUEUED_BYTES_MAX && self.ring.slots() > self.overflow.len()
+        self.shared.queued_bytes.load(Ordering::Relaxed) < QUEUED_BYTES_MAX
+            && self.ring.slots() > self.overflow.len()
+            && (!self.awaits_writes || self.has_written())
     }
 
     fn has_room(&mut self) -> bool {
@@ -270,6 +310,7 @@ impl IoWriter {
 
     fn push(&mut self, command: Command) {
         if let Command::Write(_, _, bytes) = &command {
+            self.shared.queued_writes.fetch_add(1, Ordering::Relaxed);
             self.shared.queued_bytes.fetch_add(*bytes, Ordering::Relaxed);
         }
         self.overflow.push_back(command);

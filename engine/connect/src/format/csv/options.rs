@@ -91,7 +91,7 @@ pub const OPTIONS: &[OptionSpec] = &[
 impl CsvOptions {
     /// Reads the options of `csv`.
     pub fn read(options: &Options) -> Result<Self> {
-        if options.text("csv.ignore-parse-errors").is_some() {
+        if options.text("csv.ignore-parse-errors").is_some_and(|value| !value.eq_ignore_ascii_case("false")) {
             return Err(options
                 .invalid("csv.ignore-parse-errors", "is not used here, since it loses records without a count")
                 .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));

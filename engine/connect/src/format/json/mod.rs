@@ -68,7 +68,7 @@ impl JsonOptions {
     /// Reads the options with the given prefix: `json`, `debezium-json` or `changelog-json`.
     pub fn read(options: &Options, prefix: &str) -> Result<Self> {
         let key = |name: &str| format!("{prefix}.{name}");
-        if options.text(&key("ignore-parse-errors")).is_some() {
+        if options.text(&key("ignore-parse-errors")).is_some_and(|value| !value.eq_ignore_ascii_case("false")) {
             return Err(options
                 .invalid(&key("ignore-parse-errors"), "is not used here, since it loses records without a count")
                 .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));

@@ -141,6 +141,10 @@ impl Login {
         self.producers.get(name)?.parse().ok()
     }
 
+    pub fn compresses(&self) -> bool {
+        self.producers.get("compression.type").is_some_and(|codec| !codec.eq_ignore_ascii_case("none"))
+    }
+
     fn config(&self, defaults: &[(&str, &str)], own: &Settings) -> ClientConfig {
         // Some clouds drop a connection after four silent minutes.
         let common = [

@@ -3,8 +3,14 @@
 //! There is one way back from every failure, in this process or the next: a new producer, whose `init_transactions` ends what its
 //! predecessor left open; then the marker is read. The broker gives the same error to a producer that was fenced and to one whose transaction
 //! timed out, so it is the marker's owner that tells whether another process has taken over.
+//!
+//! A broker may end a transaction on only some of its partitions (KAFKA-20734). On the others the records stay open and share the fate of the
+//! producer's next transaction there. So no transaction begins before the last is seen to have ended everywhere. What stays open is aborted,
+//! and its [`Intent`] tells which records to send again.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::channel;
@@ -17,19 +23,25 @@ use rdkafka::{Offset, TopicPartitionList};
 use twox_hash::XxHash3_64;
 
 use super::Session;
-use super::sender::{Receipts, Sender, TOLD_AFTER};
-use crate::client::{Client, Context, REQUEST, RETRY, START_PATIENCE, at_start, list};
+use super::intent::{Intent, Spans};
+use super::letter::Letter;
+use super::limits::Limits;
+use super::marker::Marker;
+use super::sender::{Purpose, Receipts, Sender, TOLD_AFTER, TOO_LARGE_HINT, transaction_timeout};
+use super::witness::{Ends, Fate, Isolation, Witness};
+use crate::client::{Context, REQUEST, RETRY, START_PATIENCE, at_start};
 use crate::connect::outbox::Outbox;
 use crate::error::{Code, Diagnostic, Result};
 use crate::internal;
 
 /// How often the marker is written without output, as offsets expire.
 const RENEWAL: Duration = Duration::from_secs(3600);
-/// librdkafka's default of `transaction.timeout.ms`.
-const TRANSACTION_TIMEOUT_MS: u64 = 60_000;
+/// How long an attempt waits for other producers' transactions: the brokers' default of `transaction.max.timeout.ms`.
+const OTHERS_PATIENCE: Duration = Duration::from_secs(900);
 /// After so many bytes a transaction waits for the broker and looks at the clock.
 const LOOK_BYTES: usize = 8 << 20;
-const MARKER_LAYOUT: &str = "tiderace-1";
+/// So many records without a key go to one partition in a row, to fill batches.
+const STICKY_RECORDS: u64 = 512;
 
 /// `sink.on-unknown-commit`
 #[derive(Clone, Copy)]
@@ -58,37 +70,33 @@ impl Address {
     }
 }
 
-/// The version is the offset, the rest its metadata.
-#[derive(Clone, Copy)]
-struct Marker {
-    /// The last checkpoint of which rows were sent.
-    version: u64,
-    /// The process that wrote it.
-    owner: u64,
-    /// The hash of that checkpoint's pieces: a copy of the directory makes others under the same version.
-    pieces: u64,
-    /// How many of their records were sent.
-    records: u64,
+/// What is to be sent.
+struct Load<'a> {
+    /// The outbox knows that the broker has everything up to this checkpoint.
+    sent: u64,
+    files: &'a [String],
+    /// The marker before their first record.
+    fresh: Marker,
 }
 
-impl Marker {
-    fn metadata(&self) -> String {
-        format!("{MARKER_LAYOUT} {} {} {}", self.owner, self.pieces, self.records)
-    }
-
-    fn parse(offset: Offset, metadata: &str) -> Option<Self> {
-        let Offset::Offset(version) = offset else { return None };
-        let mut numbers = metadata.strip_prefix(MARKER_LAYOUT)?.strip_prefix(' ')?.split(' ').map(|number| number.parse().ok());
-        Some(Self { version: version as u64, owner: numbers.next()??, pieces: numbers.next()??, records: numbers.next()?? })
-    }
+/// A transaction that has begun.
+struct Transaction {
+    intent: Intent,
+    receipts: Arc<Receipts>,
+    begun: Instant,
+    /// It sends again what some partitions lack of an earlier one.
+    is_repair: bool,
+    too_large: u64,
 }
 
 pub struct Committer {
     session: Arc<Session>,
     address: Address,
     outbox: Outbox,
+    folder: PathBuf,
+    limits: Limits,
     on_unknown: OnUnknown,
-    group: Arc<Client>,
+    witness: Witness,
     owner: u64,
     /// A producer without an open transaction, and the marker that it wrote.
     connected: Option<(Sender, Marker)>,
@@ -99,18 +107,16 @@ pub struct Committer {
 }
 
 impl Committer {
-    pub fn new(session: &Arc<Session>, address: Address, outbox: Outbox, on_unknown: OnUnknown) -> Result<Self> {
-        let mut config = session.login.consumer(&[]);
-        // So the broker doesn't answer while a transaction with the marker is being completed.
-        config.set("isolation.level", "read_committed");
-        let (group, owner) = (Client::new(&session.login, config, &address.id)?, RandomState::new().hash_one(0));
+    pub fn new(session: &Arc<Session>, address: Address, folder: &Path, limits: Limits, on_unknown: OnUnknown) -> Result<Self> {
         Ok(Self {
             session: session.clone(),
+            witness: Witness::new(session, &address),
             address,
-            outbox,
+            outbox: Outbox::open(folder)?,
+            folder: folder.to_owned(),
+            limits,
             on_unknown,
-            group,
-            owner,
+            owner: RandomState::new().hash_one(0),
             connected: None,
             marked: None,
             is_open: false,
@@ -131,8 +137,13 @@ impl Committer {
         if files.is_empty() && self.marked.is_some_and(|marked| marked.elapsed() < RENEWAL) {
             return Ok(());
         }
+        let fresh = match files[..] {
+            [] => Marker { version: sent, owner: self.owner, pieces: 0, records: 0 },
+            _ => Marker { version, owner: self.owner, pieces: XxHash3_64::oneshot(files.join(" ").as_bytes()), records: 0 },
+        };
+        let load = Load { sent, files: &files, fresh };
         if self.is_open {
-            while let Err(error) = self.attempt(sent, version, &files) {
+            while let Err(error) = self.attempt(&load) {
                 if !matches!(error.code, Code::SinkUnavailable | Code::BrokerRefuses | Code::UnknownTopic) {
                     return Err(error);
                 }
@@ -142,7 +153,7 @@ impl Committer {
             }
             self.session.unsent.fetch_sub(Outbox::records(&files), Relaxed);
         } else {
-            at_start(|| self.attempt(sent, version, &files))?;
+            at_start(|| self.attempt(&load))?;
         }
         self.session.note_wait(None);
         if !files.is_empty() {
@@ -153,50 +164,47 @@ impl Committer {
         Ok(())
     }
 
-    /// Sends what the broker lacks of `files`, which are of checkpoint `version`. The outbox knows that it has everything up to `sent`.
-    fn attempt(&mut self, sent: u64, version: u64, files: &[String]) -> Result<()> {
+    /// Sends what the broker lacks.
+    fn attempt(&mut self, load: &Load<'_>) -> Result<()> {
         let (sender, found) = match self.connected.take() {
-            Some((sender, marker)) => (sender, Some(marker)),
-            None => self.connect()?,
+            Some((mut sender, marker)) => {
+                sender.count_partitions()?;
+                (sender, Some(marker))
+            }
+            None => {
+                let (sender, found) = self.recover(load)?;
+                let found = self.repair(&sender, load, found)?;
+                (sender, found)
+            }
         };
-        let mut marker = self.start(found, sent, version, files)?;
-        let half = Duration::from_millis(
-            self.session.login.of_producers("transaction.timeout.ms").unwrap_or(TRANSACTION_TIMEOUT_MS) / 2,
-        );
-        let (receipts, mut skipped, mut bytes) = (Arc::new(Receipts::default()), 0..marker.records, 0);
-        let mut begun = self.begin(&sender)?;
-        self.outbox.read(files, &mut |letter| {
+        let (start, half) = (self.start(found, load)?, transaction_timeout(&self.session.login) / 2);
+        let (mut open, mut skipped, mut bytes) = (self.begin(&sender, found, start)?, 0..start.records, 0);
+        self.outbox.read(load.files, &mut |letter| {
             if skipped.next().is_some() {
                 return Ok(());
             }
             step("manifest");
-            sender.send(letter, &receipts)?;
-            marker.records += 1;
+            self.send(&sender, &mut open, letter, |_| true)?;
             bytes += letter.len();
             if bytes >= LOOK_BYTES || is_step("part") {
                 bytes = 0;
-                sender.flush(&receipts)?;
-                if begun.elapsed() >= half || is_step("part") {
-                    self.end(&sender, marker)?;
+                sender.flush(&open.receipts)?;
+                if open.begun.elapsed() >= half || is_step("part") {
+                    let marker = self.end(&sender, &mut open)?;
                     step("part");
-                    begun = self.begin(&sender)?;
+                    open = self.begin(&sender, Some(marker), marker)?;
                 }
             }
             Ok(())
         })?;
-        sender.flush(&receipts)?;
-        self.end(&sender, marker)?;
+        let marker = self.end(&sender, &mut open)?;
         (self.connected, self.marked) = (Some((sender, marker)), Some(Instant::now()));
         Ok(())
     }
 
     /// The marker before the first record that is to be sent, given the broker's.
-    fn start(&self, found: Option<Marker>, sent: u64, version: u64, files: &[String]) -> Result<Marker> {
-        let (owner, Address { topic, id }) = (self.owner, &self.address);
-        let fresh = match files {
-            [] => Marker { version: sent, owner, pieces: 0, records: 0 },
-            _ => Marker { version, owner, pieces: XxHash3_64::oneshot(files.join(" ").as_bytes()), records: 0 },
-        };
+    fn start(&self, found: Option<Marker>, load: &Load<'_>) -> Result<Marker> {
+        let (owner, Address { topic, id }, &Load { sent, files, fresh }) = (self.owner, &self.address, load);
         let fenced = |what: String| {
             Err(Diagnostic::new(Code::SinkFenced, what).hint("run the job once, from the directory with its newest checkpoint"))
         };
@@ -204,7 +212,7 @@ impl Committer {
             (Some(found), _) if self.marked.is_some() && found.owner != owner => {
                 fenced(format!("another process has taken over '{id}' and writes to topic '{topic}'"))
             }
-            (Some(found), _) if (found.version, found.pieces) == (fresh.version, fresh.pieces) => Ok(Marker { owner, ..found }),
+            (Some(found), _) if found.is_of_same_pieces(&fresh) => Ok(Marker { owner, ..found }),
             (Some(found), _) if found.version > sent => fenced(format!(
                 "topic '{topic}' has rows of checkpoint {} that this directory doesn't know of: it is an old copy",
                 found.version
@@ -213,46 +221,210 @@ impl Committer {
             _ if files.is_empty() => Ok(fresh),
             (_, OnUnknown::SendAgain) => Ok(fresh),
             (_, OnUnknown::WasSent) => Ok(Marker { records: Outbox::records(files), ..fresh }),
-            (_, OnUnknown::Fail) => {
-                let message = format!(
-                    "{} rows of checkpoint {version} may or may not be in topic '{topic}': the broker has lost the offset of group '{id}'",
-                    Outbox::records(files)
-                );
-                Err(Diagnostic::new(Code::UnknownCommit, message).hint("'sink.on-unknown-commit' = 'send-again' loses nothing, and may repeat them; look at the end of the topic first"))
+            (_, OnUnknown::Fail) => Err(self.unknown(load, &format!("the broker has lost the offset of group '{id}'"))),
+        }
+    }
+
+    fn unknown(&self, load: &Load<'_>, because: &str) -> Diagnostic {
+        let (rows, version, topic) = (Outbox::records(load.files), load.fresh.version, &self.address.topic);
+        let message = format!("{rows} rows of checkpoint {version} may or may not be in topic '{topic}': {because}");
+        Diagnostic::new(Code::UnknownCommit, message).hint(
+            "'sink.on-unknown-commit' = 'send-again' loses nothing, and may repeat them; look at the end of the topic first",
+        )
+    }
+
+    /// A new producer. The coordinator has then ended the transactions of all earlier ones.
+    fn connect(&self, purpose: Purpose<'_>) -> Result<Sender> {
+        let sender = Sender::connect(&self.session, &self.address.topic, self.limits, purpose)?;
+        self.call(&sender, |producer| producer.init_transactions(REQUEST))?;
+        Ok(sender)
+    }
+
+    /// A new producer and the marker, when nothing of earlier producers is open.
+    fn recover(&self, load: &Load<'_>) -> Result<(Sender, Option<Marker>)> {
+        let connect = || self.connect(Purpose::Transactions(&self.address.id));
+        let sender = connect()?;
+        let (found, is_marker_open) = match self.witness.marker(Isolation::Committed) {
+            Ok(found) => (found, false),
+            Err(_) => (self.witness.marker(Isolation::Uncommitted)?, true),
+        };
+        // A process that has no say must abort nothing.
+        self.start(found, load)?;
+        // Pieces leave the outbox only when their transactions have ended.
+        let ends = match load.files {
+            [] => Ends::new(),
+            _ => self.witness.ends(Isolation::Uncommitted, 0..sender.partitions)?,
+        };
+        let mut open = self.witness.open_below(&ends)?;
+        if open.is_empty() && !is_marker_open {
+            return Ok((sender, found));
+        }
+        if let Some(mut intent) = self.intent(load, found)? {
+            let is_doubted = |at: &i32, last: &i64| is_marker_open || open.get(at).is_some_and(|from| from <= last);
+            intent.doubted.extend(intent.spans.iter().filter(|(at, (_, last))| is_doubted(at, last)).map(|(at, _)| *at));
+            intent.write(&self.folder)?;
+        }
+        tracing::warn!(topic = self.address.topic, "transactions are open: the sink aborts its own, and waits for others");
+        drop(sender);
+        let since = Instant::now();
+        loop {
+            self.sweep(&open)?;
+            let (swept, pause) = (Instant::now(), since.elapsed());
+            while !open.is_empty() && swept.elapsed() < pause {
+                self.wait_for(&open, since)?;
+                open = self.witness.open_below(&ends)?;
+            }
+            if open.is_empty() {
+                step("swept");
+                return Ok((connect()?, self.witness.marker(Isolation::Committed)?));
             }
         }
     }
 
-    fn connect(&self) -> Result<(Sender, Option<Marker>)> {
-        let Address { topic, id } = &self.address;
-        let sender = Sender::connect(&self.session, topic, Some(id))?;
-        self.call(&sender, |producer| producer.init_transactions(REQUEST))?;
-        let failed = |error| self.group.context().explain(&error, &format!("group '{id}'"), Code::SinkUnavailable);
-        let found = list([(topic.as_str(), 0, Offset::Invalid)])
-            .and_then(|asked| self.group.consumer.committed_offsets(asked, REQUEST))
-            .map_err(failed)?;
-        let found = found
-            .find_partition(topic, 0)
-            .ok_or_else(|| internal("the broker's answer lacks the partition that was asked for"))?;
-        found.error().map_err(failed)?;
-        Ok((sender, Marker::parse(found.offset(), found.metadata())))
+    /// Aborts a transaction without records on these partitions and the marker's, and with it whatever earlier producers have open there.
+    fn sweep(&self, partitions: &Ends) -> Result<()> {
+        let (sender, receipts) = (self.connect(Purpose::Sweep(&self.address.id))?, Arc::default());
+        self.call(&sender, Producer::begin_transaction)?;
+        // The client adds a partition to the transaction when it gets a record for it; the abort drops the record unsent.
+        for at in partitions.keys() {
+            sender.send(Letter { slot: Some(*at), time_ms: None, key: Some(&[]), value: None, headers: &[] }, &receipts)?;
+        }
+        self.mark(&sender, Marker::default())?;
+        std::thread::sleep(RETRY);
+        self.call(&sender, |producer| producer.abort_transaction(REQUEST))
     }
 
-    fn begin(&self, sender: &Sender) -> Result<Instant> {
-        self.call(sender, Producer::begin_transaction).map(|()| Instant::now())
+    /// Pauses before the next look at partitions with open transactions.
+    fn wait_for(&self, open: &Ends, since: Instant) -> Result<()> {
+        if let Some((at, offset)) = open.first_key_value().filter(|_| since.elapsed() >= TOLD_AFTER) {
+            let what = format!("a transaction that is open on partition {}/{at} from offset {offset}", self.address.topic);
+            if since.elapsed() >= OTHERS_PATIENCE {
+                return Err(Diagnostic::new(Code::SinkUnavailable, format!("{what} doesn't end"))
+                    .hint("`kafka-transactions.sh describe-producers` names its producer"));
+            }
+            self.session.note_wait(Some(what));
+        }
+        std::thread::sleep((since.elapsed() / 2).clamp(Duration::from_millis(2), RETRY));
+        self.session.check_abort()
     }
 
-    fn end(&self, sender: &Sender, marker: Marker) -> Result<()> {
+    /// The intent of the last transaction, if it was for these pieces and nobody has committed another since.
+    fn intent(&self, load: &Load<'_>, found: Option<Marker>) -> Result<Option<Intent>> {
+        let is_last = |intent: &Intent| found == intent.before || found == Some(intent.after);
+        Ok(Intent::read(&self.folder)?.filter(|intent| intent.after.is_of_same_pieces(&load.fresh) && is_last(intent)))
+    }
+
+    /// Completes a transaction that may have ended differently on different partitions. The answer is the broker's marker.
+    fn repair(&self, sender: &Sender, load: &Load<'_>, found: Option<Marker>) -> Result<Option<Marker>> {
+        let Some(torn) = self.intent(load, found)?.filter(|intent| !intent.doubted.is_empty()) else { return Ok(found) };
+        let doubted = torn.spans.iter().filter(|(at, _)| torn.doubted.contains(at));
+        let fates = self.witness.fates(&doubted.map(|(at, (_, last))| (*at, *last)).collect())?;
+        let by_marker = if found == Some(torn.after) { Fate::Committed } else { Fate::Aborted };
+        let mut lacking = BTreeSet::new();
+        for at in torn.spans.keys() {
+            match (*fates.get(at).unwrap_or(&by_marker), self.on_unknown) {
+                (Fate::Committed, _) | (Fate::Gone, OnUnknown::WasSent) => {}
+                (Fate::Aborted, _) | (Fate::Gone, OnUnknown::SendAgain) => lacking.extend([*at]),
+                (Fate::Gone, OnUnknown::Fail) => {
+                    let because = format!("their transaction was left open, and partition {at} no longer has its last record");
+                    return Err(self.unknown(load, &because));
+                }
+            }
+        }
+        let mut open = self.begin(sender, found, Marker { records: torn.first, ..load.fresh })?;
+        (open.is_repair, open.intent.partitions) = (true, torn.partitions);
+        let mut skipped = 0..torn.first;
+        self.outbox.read(load.files, &mut |letter| {
+            if skipped.next().is_some() || open.intent.after.records == torn.after.records {
+                return Ok(());
+            }
+            self.send(sender, &mut open, letter, |at| lacking.contains(&at))
+        })?;
+        self.end(sender, &mut open).map(Some)
+    }
+
+    fn begin(&self, sender: &Sender, before: Option<Marker>, start: Marker) -> Result<Transaction> {
+        self.call(sender, Producer::begin_transaction)?;
+        let (spans, doubted) = Default::default();
+        let intent = Intent { before, after: start, first: start.records, partitions: sender.partitions, spans, doubted };
+        let receipts = Arc::new(Receipts::with_spans(sender.partitions));
+        Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0 })
+    }
+
+    /// Sends the next record of the outbox, if its partition is wanted. It gets the same partition each time.
+    fn send(&self, sender: &Sender, open: &mut Transaction, bytes: &[u8], is_wanted: impl Fn(i32) -> bool) -> Result<()> {
+        let (letter, Intent { after, partitions, .. }) = (Letter::read(bytes)?, &mut open.intent);
+        let at = match (letter.slot, letter.key) {
+            (Some(slot), _) => slot % *partitions,
+            (None, Some(key)) => crate::ffi::partition_of_key(key, *partitions),
+            (None, None) => (after.pieces.wrapping_add(after.records / STICKY_RECORDS) % *partitions as u64) as i32,
+        };
+        after.records += 1;
+        // The limits may have been others when it was written.
+        match self.limits.excess(bytes) {
+            Some(_) if self.session.skips_too_large => open.too_large += 1,
+            Some(excess) => return Err(Diagnostic::new(Code::RecordTooLong, excess).hint(TOO_LARGE_HINT)),
+            None if is_wanted(at) => sender.send(Letter { slot: Some(at), ..letter }, &open.receipts)?,
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn mark(&self, sender: &Sender, marker: Marker) -> Result<()> {
         let mut offsets = TopicPartitionList::new();
         let mut one = offsets.add_partition(&self.address.topic, 0);
         one.set_offset(Offset::Offset(marker.version as i64)).map_err(internal)?;
         one.set_metadata(marker.metadata());
-        let group = self.group.consumer.group_metadata().ok_or_else(|| internal("a consumer has no group"))?;
-        self.call(sender, move |producer| producer.send_offsets_to_transaction(&offsets, &group, REQUEST))?;
-        if self.is_open {
+        let group = self.witness.client(Isolation::Committed)?.consumer.group_metadata();
+        let group = group.ok_or_else(|| internal("a consumer has no group"))?;
+        self.call(sender, move |producer| producer.send_offsets_to_transaction(&offsets, &group, REQUEST))
+    }
+
+    /// Commits, and sees the transaction end everywhere. The answer is its marker.
+    fn end(&self, sender: &Sender, open: &mut Transaction) -> Result<Marker> {
+        let intent = &mut open.intent;
+        sender.flush(&open.receipts)?;
+        // A broker may acknowledge a repeated batch without its offset. The next attempt aborts this one.
+        let untold = || Diagnostic::new(Code::SinkUnavailable, "the broker has not told the offset of a record");
+        intent.spans = open.receipts.spans().ok_or_else(untold)?;
+        if open.is_repair {
+            // Its marker may be there already, and so says nothing.
+            intent.doubted.extend(intent.spans.keys());
+        }
+        self.mark(sender, intent.after)?;
+        if !intent.spans.is_empty() {
+            intent.write(&self.folder)?;
             step("sent");
         }
-        self.call(sender, |producer| producer.commit_transaction(REQUEST))
+        self.call(sender, |producer| producer.commit_transaction(REQUEST))?;
+        self.session.count_too_large(&self.address.topic, open.too_large);
+        if !intent.spans.is_empty() {
+            step("asked");
+        }
+        self.confirm(&intent.spans)?;
+        self.witness.marker(Isolation::Committed)?;
+        Intent::remove(&self.folder)?;
+        Ok(intent.after)
+    }
+
+    /// Waits until readers can pass these records. Only another producer's older transaction is a reason to wait long.
+    fn confirm(&self, spans: &Spans) -> Result<()> {
+        let (since, mut ends) = (Instant::now(), Ends::from_iter(spans.iter().map(|(at, (_, last))| (*at, last + 1))));
+        loop {
+            let open = self.witness.open_below(&ends)?;
+            ends.retain(|at, _| open.contains_key(at));
+            if open.is_empty() {
+                return Ok(());
+            }
+            if since.elapsed() >= REQUEST {
+                let highs = self.witness.ends(Isolation::Uncommitted, open.keys().copied())?;
+                if let Some((at, _)) = open.iter().find(|(at, from)| **from >= spans[*at].0 || highs.get(*at) < ends.get(*at)) {
+                    let message = format!("the broker has not ended a transaction on partition {}/{at}", self.address.topic);
+                    return Err(Diagnostic::new(Code::SinkUnavailable, message));
+                }
+            }
+            self.wait_for(&open, since)?;
+        }
     }
 
     /// Makes a call of the transactional API, again while it says that it may be. On a thread of its own, as `send_offsets_to_transaction`

@@ -1,5 +1,6 @@
 //! A record on its way to the broker, and its bytes in the outbox: layout, slot, time, key, value, headers.
 
+use crate::error::{Code, Diagnostic, Result};
 use crate::frame;
 
 const LAYOUT: u8 = 1;
@@ -26,7 +27,12 @@ impl<'a> Letter<'a> {
         out.extend_from_slice(self.headers);
     }
 
-    pub fn read(bytes: &'a [u8]) -> Option<Self> {
+    pub fn read(bytes: &'a [u8]) -> Result<Self> {
+        Self::parse(bytes)
+            .ok_or_else(|| Diagnostic::new(Code::CheckpointMismatch, "the outbox has a layout that this version can't read"))
+    }
+
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut rest = bytes.strip_prefix(&[LAYOUT])?;
         Some(Self {
             slot: Some(i32::from_le_bytes(frame::take_array(&mut rest)?)).filter(|slot| *slot >= 0),

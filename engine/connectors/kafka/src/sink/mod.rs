@@ -1,8 +1,12 @@
 //! The sink: a [`Writer`] a core, and one [`Sender`] or one [`Committer`] a table.
 
 mod committer;
+mod intent;
 mod letter;
+mod limits;
+mod marker;
 mod sender;
+mod witness;
 mod writer;
 
 use std::fmt;
@@ -19,10 +23,11 @@ use crate::connect::{
 use crate::error::{Code, Diagnostic, Result};
 use crate::layout::Layout;
 use crate::login::{Login, Properties};
-use crate::options::{self, GUARANTEES, Kind, ON_UNKNOWN_COMMIT};
+use crate::options::{self, GUARANTEES, Kind, ON_TOO_LARGE, ON_UNKNOWN_COMMIT};
 use crate::{internal, lock};
 use committer::{Address, Committer, OnUnknown};
-use sender::{Receipts, Sender};
+use limits::Limits;
+use sender::{Purpose, Receipts, Sender};
 use writer::{Target, WritePlan, Writer};
 
 pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
@@ -38,7 +43,14 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     let has_old_name = kind == Kind::Plain && options.text("sink.delivery-guarantee").is_none();
     let guarantee = options.choice(if has_old_name { "sink.semantic" } else { "sink.delivery-guarantee" }, GUARANTEES)?;
     let prefix = (guarantee == Some("exactly-once")).then(|| options.text("sink.transactional-id-prefix").unwrap_or("tiderace"));
+    let delivery = match guarantee {
+        Some("exactly-once") => "exactly once, after each checkpoint",
+        Some("none") => "at least once, which 'none' gives, too",
+        _ => "at least once",
+    };
     Ok(Arc::new(KafkaSink {
+        notes: [vec![delivery.to_owned()], layout.notes()].concat(),
+        skips_too_large: options.choice("sink.on-too-large", ON_TOO_LARGE)? == Some("skip"),
         table: table.name.to_owned(),
         plan: Arc::new(WritePlan::new(table, &layout, kind, &topic)?),
         takes: match kind {
@@ -63,6 +75,9 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
 pub struct Session {
     run: JobRun,
     login: Arc<Login>,
+    limits: Limits,
+    skips_too_large: bool,
+    too_large: AtomicU64,
     /// Records that writers have taken and the broker has not.
     unsent: AtomicU64,
     waits_for: Mutex<Option<String>>,
@@ -74,6 +89,12 @@ impl Session {
             Err(Diagnostic::new(Code::SinkUnavailable, "the job was aborted while the sink waited"))
         } else {
             Ok(())
+        }
+    }
+
+    fn count_too_large(&self, topic: &str, records: u64) {
+        if records > 0 && self.too_large.fetch_add(records, Relaxed) == 0 {
+            tracing::warn!(topic, code = %Code::RecordTooLong, "records that are too large are dropped and counted");
         }
     }
 
@@ -97,6 +118,8 @@ struct KafkaSink {
     /// Of the transactional id; `None`: at least once.
     prefix: Option<String>,
     on_unknown: OnUnknown,
+    skips_too_large: bool,
+    notes: Vec<String>,
     /// Of the last run.
     session: Mutex<Option<Arc<Session>>>,
     /// While a job runs.
@@ -128,29 +151,44 @@ impl Sink for KafkaSink {
         mode == ChangelogMode::Append || mode == self.takes
     }
 
+    fn rejects_rows(&self) -> bool {
+        true
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.notes.clone()
+    }
+
     fn ring(&self) -> Ring {
         Ring::Io
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
+        if self.prefix.is_some() && run.checkpoints.is_none() {
+            let error = Diagnostic::new(Code::InvalidOption, "'exactly-once' needs checkpoints, and the job keeps none");
+            return Err(error.hint("name a directory for them: SET 'checkpoint.directory' = '…'"));
+        }
+        let login = self.properties.login()?;
+        let limits = at_start(|| Limits::ask(&login, &self.topic))?;
         let session = Arc::new(Session {
             run: run.clone(),
-            login: self.properties.login()?,
+            login,
+            limits,
+            skips_too_large: self.skips_too_large,
+            too_large: 0.into(),
             unsent: 0.into(),
             waits_for: Mutex::default(),
         });
         let delivery = match (&self.prefix, &run.checkpoints) {
-            (None, _) => Delivery::AtLeastOnce(Arc::new(at_start(|| Sender::connect(&session, &self.topic, None))?)),
             (Some(prefix), Some(checkpoints)) => {
                 let address = Address { topic: self.topic.clone(), id: format!("{prefix}-{}-{}", checkpoints.job, self.table) };
                 let outbox = Outbox::open(&checkpoints.folder)?;
-                let committer = Committer::new(&session, address.clone(), outbox.clone(), self.on_unknown)?;
+                let committer = Committer::new(&session, address.clone(), &checkpoints.folder, limits, self.on_unknown)?;
                 Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
             }
-            (Some(_), None) => {
-                let error = Diagnostic::new(Code::InvalidOption, "'exactly-once' needs checkpoints, and the job keeps none");
-                return Err(error.hint("name a directory for them: SET 'checkpoint.directory' = '…'"));
-            }
+            _ => Delivery::AtLeastOnce(Arc::new(at_start(|| {
+                Sender::connect(&session, &self.topic, limits, Purpose::AtLeastOnce)
+            })?)),
         };
         *lock(&self.session) = Some(session);
         *lock(&self.delivery) = Some(delivery);
@@ -164,7 +202,11 @@ impl Sink for KafkaSink {
     fn status(&self) -> ConnectorStatus {
         let Some(session) = lock(&self.session).clone() else { return ConnectorStatus::default() };
         let waits_for = lock(&session.waits_for).clone();
-        ConnectorStatus { behind: Some(session.unsent.load(Relaxed)), waits_for, counts: Vec::new() }
+        ConnectorStatus {
+            behind: Some(session.unsent.load(Relaxed)),
+            waits_for,
+            counts: Vec::from_iter(self.skips_too_large.then(|| ("too_large", session.too_large.load(Relaxed)))),
+        }
     }
 
     fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
@@ -178,8 +220,9 @@ impl Sink for KafkaSink {
     fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
         let address = pieces.iter().find_map(|piece| Address::of_piece(piece));
         let Some(address) = address.filter(|_| Outbox::records_in(&earlier.folder, pieces) > 0) else { return Ok(()) };
-        Committer::new(&self.running()?.0, address, Outbox::open(&earlier.folder)?, self.on_unknown)?
-            .commit(earlier.version, pieces)
+        let session = self.running()?.0;
+        let limits = at_start(|| Limits::ask(&session.login, &address.topic))?;
+        Committer::new(&session, address, &earlier.folder, limits, self.on_unknown)?.commit(earlier.version, pieces)
     }
 
     fn remove_uncommitted(&self) -> Result<()> {

@@ -1,29 +1,41 @@
 //! A producer for one topic. It waits while the broker is away.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::message::{Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 
 use super::Session;
+use super::intent::Spans;
 use super::letter::Letter;
-use crate::client::{Context, REQUEST, not_created, unknown_topic};
+use super::limits::Limits;
+use crate::client::{Context, RECORD_OVERHEAD_BYTES, REQUEST, not_created, unknown_topic};
 use crate::error::{Code, Diagnostic, Result};
 use crate::frame;
 use crate::login::Login;
 
-/// What may wait in the producer.
-const QUEUE_BYTES: usize = 32 << 20;
-const QUEUE_RECORDS: usize = 100_000;
+/// What may wait in the producer is the table's share of memory, between these bounds: half for bytes, half for the records' overhead.
+const QUEUE_BYTES: (usize, usize) = (4 << 20, 64 << 20);
+/// librdkafka's default of `transaction.timeout.ms`.
+const TRANSACTION_TIMEOUT_MS: u64 = 60_000;
+pub const TOO_LARGE_HINT: &str = "raise the topic's max.message.bytes and 'properties.max.request.size', and start the job again; `tiderace error TR-3102` has other ways";
 /// A wait that lasts longer is told in the status.
 pub const TOLD_AFTER: Duration = Duration::from_secs(2);
 
-/// The longest request, and with it record: `max.request.size`.
-pub fn request_bytes_max(login: &Login) -> usize {
-    login.of_producers("message.max.bytes").unwrap_or(1 << 20) as usize
+pub fn transaction_timeout(login: &Login) -> Duration {
+    Duration::from_millis(login.of_producers("transaction.timeout.ms").unwrap_or(TRANSACTION_TIMEOUT_MS))
+}
+
+/// What a producer is for, with its transactional id.
+#[derive(Clone, Copy)]
+pub enum Purpose<'a> {
+    AtLeastOnce,
+    Transactions(&'a str),
+    /// It holds its records back for as long as it may.
+    Sweep(&'a str),
 }
 
 /// What became of the records of one writer, or of one transaction.
@@ -32,16 +44,37 @@ pub struct Receipts {
     sent: AtomicU64,
     pub delivered: AtomicU64,
     failure: OnceLock<KafkaError>,
+    /// The least and the greatest offset, by partition.
+    spans: Vec<(AtomicI64, AtomicI64)>,
+}
+
+impl Receipts {
+    pub fn with_spans(partitions: i32) -> Self {
+        Self { spans: (0..partitions).map(|_| (i64::MAX.into(), i64::MIN.into())).collect(), ..Self::default() }
+    }
+
+    /// Where the records are, after a flush; `None` if the broker hasn't told it of all.
+    pub fn spans(&self) -> Option<Spans> {
+        let all = self.spans.iter().map(|(first, last)| (first.load(Ordering::Relaxed), last.load(Ordering::Relaxed)));
+        (0..).zip(all).filter(|(_, (first, last))| first <= last).map(|(at, span)| (span.0 >= 0).then_some((at, span))).collect()
+    }
 }
 
 impl ProducerContext for Context {
     type DeliveryOpaque = Arc<Receipts>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, receipts: Arc<Receipts>) {
-        if let Err((error, _)) = result {
-            receipts.failure.get_or_init(|| error.clone());
-        } else {
-            receipts.delivered.fetch_add(1, Ordering::Release);
+        match result {
+            Ok(record) => {
+                if let Some((first, last)) = receipts.spans.get(record.partition() as usize) {
+                    first.fetch_min(record.offset(), Ordering::Relaxed);
+                    last.fetch_max(record.offset(), Ordering::Relaxed);
+                }
+                receipts.delivered.fetch_add(1, Ordering::Release);
+            }
+            Err((error, _)) => {
+                receipts.failure.get_or_init(|| error.clone());
+            }
         }
     }
 }
@@ -50,34 +83,44 @@ pub struct Sender {
     pub producer: ThreadedProducer<Context>,
     session: Arc<Session>,
     topic: String,
-    /// As of the connection; only for records with a slot.
-    partitions: i32,
+    /// As of the last count; only for records with a slot.
+    pub partitions: i32,
 }
 
 impl Sender {
-    pub fn connect(session: &Arc<Session>, topic: &str, transactional_id: Option<&str>) -> Result<Self> {
-        let request_bytes = request_bytes_max(&session.login);
+    pub fn connect(session: &Arc<Session>, topic: &str, limits: Limits, purpose: Purpose<'_>) -> Result<Self> {
+        let (request_bytes, half) = (limits.request_bytes, session.run.buffer_bytes.clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2);
         let mut config = session.login.producer(&[
             ("enable.idempotence", "true"),
             ("partitioner", "murmur2_random"),
             ("message.max.bytes", &request_bytes.to_string()),
-            ("queue.buffering.max.kbytes", &(QUEUE_BYTES.max(2 * request_bytes) >> 10).to_string()),
-            ("queue.buffering.max.messages", &QUEUE_RECORDS.to_string()),
+            ("queue.buffering.max.kbytes", &(half.max(2 * request_bytes) >> 10).to_string()),
+            ("queue.buffering.max.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),
         ]);
-        match transactional_id {
+        config.set("batch.size", limits.batch_bytes.to_string());
+        match purpose {
             // The client wants requests to time out before transactions do.
-            Some(id) => config.set("transactional.id", id).remove("socket.timeout.ms"),
-            None => config.set("message.timeout.ms", "0"),
+            Purpose::Transactions(id) | Purpose::Sweep(id) => config.set("transactional.id", id).remove("socket.timeout.ms"),
+            Purpose::AtLeastOnce => config.set("message.timeout.ms", "0"),
         };
+        if let Purpose::Sweep(_) = purpose {
+            let linger_ms = (transaction_timeout(&session.login).as_millis() - 1).min(TRANSACTION_TIMEOUT_MS.into());
+            config.set("linger.ms", linger_ms.to_string()).set("queue.buffering.max.messages", "0").remove("batch.size");
+        }
         let producer = config.create_with_context(Context::new(&session.login)).map_err(not_created)?;
         let mut sender = Self { producer, session: session.clone(), topic: topic.to_owned(), partitions: 0 };
-        let metadata = sender.producer.client().fetch_metadata(Some(topic), REQUEST).map_err(|error| sender.failed(&error))?;
-        let found = metadata.topics().first().ok_or_else(|| unknown_topic(topic, &session.login))?;
-        if let Some(error) = found.error() {
-            return Err(sender.failed(&KafkaError::MetadataFetch(error.into())));
-        }
-        sender.partitions = found.partitions().len().max(1) as i32;
+        sender.count_partitions()?;
         Ok(sender)
+    }
+
+    pub fn count_partitions(&mut self) -> Result<()> {
+        let metadata = self.producer.client().fetch_metadata(Some(&self.topic), REQUEST).map_err(|error| self.failed(&error))?;
+        let found = metadata.topics().first().ok_or_else(|| unknown_topic(&self.topic, &self.session.login))?;
+        if let Some(error) = found.error() {
+            return Err(self.failed(&KafkaError::MetadataFetch(error.into())));
+        }
+        self.partitions = found.partitions().len().max(1) as i32;
+        Ok(())
     }
 
     pub fn context(&self) -> &Context {
@@ -90,10 +133,7 @@ impl Sender {
             |code, hint| Diagnostic::new(code, format!("topic '{}' doesn't take a record: {error}", self.topic)).hint(hint);
         match error.rdkafka_error_code() {
             Some(E::UnknownTopic | E::UnknownTopicOrPartition) => unknown_topic(&self.topic, &self.session.login),
-            Some(E::MessageSizeTooLarge | E::MessageBatchTooLarge) => refused(
-                Code::RecordTooLong,
-                "raise the topic's max.message.bytes, or set 'properties.batch.size' below it; then start the job again",
-            ),
+            Some(E::MessageSizeTooLarge | E::MessageBatchTooLarge) => refused(Code::RecordTooLong, TOO_LARGE_HINT),
             Some(E::InvalidRecord | E::InvalidTimestamp) => {
                 refused(Code::InvalidOption, "a compacted topic needs a key in each record, and a topic may limit timestamps")
             }
@@ -101,10 +141,8 @@ impl Sender {
         }
     }
 
-    /// Queues a record, as [`Letter::write`] made it; waits for room.
-    pub fn send(&self, letter: &[u8], receipts: &Arc<Receipts>) -> Result<()> {
-        let letter = Letter::read(letter)
-            .ok_or_else(|| Diagnostic::new(Code::CheckpointMismatch, "the outbox has a layout that this version can't read"))?;
+    /// Queues a record; waits for room.
+    pub fn send(&self, letter: Letter<'_>, receipts: &Arc<Receipts>) -> Result<()> {
         let headers = || {
             frame::headers(letter.headers)
                 .fold(OwnedHeaders::new(), |all, (name, value)| all.insert(Header { key: &name, value }))

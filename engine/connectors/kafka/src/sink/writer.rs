@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType};
+use arrow::util::display::array_value_to_string;
 use tiderace_base::ids::Epoch;
 
 use super::Session;
 use super::committer::{Address, step};
 use super::letter::Letter;
-use super::sender::{Receipts, Sender, request_bytes_max};
+use super::limits::Limits;
+use super::sender::{Receipts, Sender};
 use crate::client::RETRY;
 use crate::connect::outbox::OutboxWriter;
-use crate::connect::{Changes, Options, RowKind, SinkWriter, TableSpec};
+use crate::connect::{Changes, Options, Rejected, RowKind, SinkWriter, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::{Encoders, RecordEncoder, RecordTable, Records};
 use crate::layout::{Layout, Part, header_entry, wrong_metadata};
 use crate::options::{self, Kind};
 use crate::{frame, internal};
 
-/// What a batch of one record needs beside the record.
-const BATCH_OVERHEAD_BYTES: usize = 128;
 /// `sink.buffer-flush.*` holds back no more than this a core.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
 
@@ -44,6 +44,7 @@ struct PartPlan {
 }
 
 pub struct WritePlan {
+    topic: String,
     kind: Kind,
     key: Option<PartPlan>,
     value: PartPlan,
@@ -91,7 +92,7 @@ impl WritePlan {
             Kind::Plain => (partitioner(table.options, key.is_some())?, None),
             Kind::Upsert => (Partitioner::ByKey, buffer(table.options)?),
         };
-        Ok(Self { kind, key, value: part(&layout.value, false)?, time, headers, partitioner, buffer })
+        Ok(Self { topic: topic.to_owned(), kind, key, value: part(&layout.value, false)?, time, headers, partitioner, buffer })
     }
 }
 
@@ -183,7 +184,7 @@ pub enum Target {
 impl Target {
     fn put(&mut self, letter: &[u8]) -> Result<()> {
         match self {
-            Self::Broker { sender, receipts, .. } => sender.send(letter, receipts),
+            Self::Broker { sender, receipts, .. } => sender.send(Letter::read(letter)?, receipts),
             Self::Outbox(outbox, _) => outbox.append(&[letter]),
         }
     }
@@ -229,24 +230,40 @@ pub struct Writer {
     buffer: Buffer,
     slot: i32,
     letter: Vec<u8>,
+    rejected: Vec<Rejected>,
 }
 
 impl Writer {
     pub fn new(plan: &Arc<WritePlan>, session: Arc<Session>, target: Target, core: u16) -> Result<Self> {
         let (keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
-        let (headers, buffer, letter) = Default::default();
-        Ok(Self { plan: plan.clone(), session, target, keys, values, headers, buffer, slot: core.into(), letter })
+        let (headers, buffer, letter, rejected) = Default::default();
+        Ok(Self { plan: plan.clone(), session, target, keys, values, headers, buffer, slot: core.into(), letter, rejected })
     }
-}
 
-impl SinkWriter for Writer {
-    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
-        let (rows, kinds, is_upsert) = (&changes.rows, changes.kinds.as_deref(), self.plan.kind == Kind::Upsert);
-        self.keys.iter_mut().try_for_each(|keys| keys.encode(rows, None, &self.session))?;
-        self.values.encode(rows, kinds.filter(|_| !is_upsert), &self.session)?;
+    fn write_rows(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
+        let of_values = kinds.filter(|_| self.plan.kind != Kind::Upsert);
+        let keys = self.keys.iter_mut().try_for_each(|keys| keys.encode(rows, None, &self.session));
+        let error = match keys.and_then(|()| self.values.encode(rows, of_values, &self.session)) {
+            Ok(()) => return self.write_records(rows, kinds),
+            Err(error) if error.code == Code::NotOfSchema && rows.num_rows() > 0 => error,
+            Err(error) => return Err(error),
+        };
+        // Formats don't say which row it is, so the rows are halved. The two rows of an update stay together.
+        let (count, half) = (rows.num_rows(), rows.num_rows().div_ceil(2));
+        let may_cut = |at: &usize| (1..count).contains(at) && kinds.is_none_or(|kinds| kinds[at - 1] != RowKind::UpdateBefore);
+        let Some(cut) = [half, half - 1].into_iter().find(may_cut) else {
+            self.rejected.extend((0..count).map(|row| rejected(&self.plan, rows, row, error.code, error.message.clone())));
+            return Ok(());
+        };
+        self.write_rows(&rows.slice(0, cut), kinds.map(|kinds| &kinds[..cut]))?;
+        self.write_rows(&rows.slice(cut, count - cut), kinds.map(|kinds| &kinds[cut..]))
+    }
+
+    /// Writes what the formats have made of these rows.
+    fn write_records(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
         self.plan.headers.map_or(Ok(()), |at| encode_headers(rows.column(at), &mut self.headers))?;
         let times = self.plan.time.map(|at| rows.column(at).as_primitive::<TimestampMicrosecondType>());
-        let (bytes_max, mut replaced) = (request_bytes_max(&self.session.login), 0);
+        let (is_upsert, mut left_out) = (self.plan.kind == Kind::Upsert, 0);
         self.session.unsent.fetch_add(self.values.records.iter().count() as u64, Relaxed);
         for (row, value) in self.values.records.iter() {
             let deletes = is_upsert && kinds.is_some_and(|kinds| kinds[row] == RowKind::Delete);
@@ -266,28 +283,58 @@ impl SinkWriter for Writer {
             };
             letter.write(&mut self.letter);
             // Refused here, where no checkpoint counts on the record yet.
-            if self.letter.len() + BATCH_OVERHEAD_BYTES > bytes_max {
-                let message = format!(
-                    "a record needs {} bytes, and a request may have {bytes_max}",
-                    self.letter.len() + BATCH_OVERHEAD_BYTES
-                );
-                return Err(Diagnostic::new(Code::RecordTooLong, message)
-                    .hint("raise 'properties.max.request.size' and the topic's max.message.bytes"));
-            }
-            if letter.time_ms.is_some_and(|time| time < 0) {
-                return Err(Diagnostic::new(Code::FieldRange, "a record's timestamp is before 1970, which Kafka can't store"));
+            if let Some((code, message)) = flaw(&letter, &self.letter, &self.session.limits) {
+                if code == Code::RecordTooLong && self.session.skips_too_large {
+                    self.session.count_too_large(&self.plan.topic, 1);
+                } else {
+                    self.rejected.push(rejected(&self.plan, rows, row, code, message));
+                }
+                left_out += 1;
+                continue;
             }
             let Some((keys_max, _)) = self.plan.buffer else {
                 self.target.put(&self.letter)?;
                 continue;
             };
-            replaced += u64::from(self.buffer.put(letter.key.unwrap_or_default(), &self.letter));
+            left_out += u64::from(self.buffer.put(letter.key.unwrap_or_default(), &self.letter));
             if self.buffer.letters.len() >= keys_max || self.buffer.bytes >= BUFFER_BYTES_MAX {
                 self.buffer.flush(&mut self.target)?;
             }
         }
-        self.session.unsent.fetch_sub(replaced, Relaxed);
+        self.session.unsent.fetch_sub(left_out, Relaxed);
         Ok(())
+    }
+}
+
+/// Why the topic wouldn't take a record.
+fn flaw(letter: &Letter<'_>, bytes: &[u8], limits: &Limits) -> Option<(Code, String)> {
+    if letter.time_ms.is_some_and(|time| time < 0) {
+        Some((Code::FieldRange, "a record's timestamp is before 1970, which Kafka can't store".to_owned()))
+    } else if limits.needs_key && letter.key.is_none() {
+        Some((Code::MissingField, "a record has no key, which a compacted topic needs".to_owned()))
+    } else {
+        limits.excess(bytes).map(|excess| (Code::RecordTooLong, excess))
+    }
+}
+
+/// Each column gets a share of the excerpt, so that a large one doesn't hide those that identify the row.
+fn rejected(plan: &WritePlan, rows: &RecordBatch, row: usize, code: Code, message: String) -> Rejected {
+    let share = (Rejected::RAW_BYTES_MAX / rows.num_columns().max(1)).saturating_sub(2);
+    let shown = |column: &ArrayRef| {
+        let text = if column.is_null(row) { "NULL".to_owned() } else { array_value_to_string(column, row).unwrap_or_default() };
+        text[..text.floor_char_boundary(share)].to_owned()
+    };
+    let raw = rows.columns().iter().map(shown).collect::<Vec<_>>().join(", ");
+    Rejected { code, message, origin: format!("topic {}", plan.topic), position: None, raw }
+}
+
+impl SinkWriter for Writer {
+    fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
+        self.write_rows(&changes.rows, changes.kinds.as_deref())
+    }
+
+    fn take_rejected(&mut self) -> Vec<Rejected> {
+        std::mem::take(&mut self.rejected)
     }
 
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {

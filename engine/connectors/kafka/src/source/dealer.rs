@@ -12,7 +12,7 @@ use rdkafka::error::KafkaError;
 
 use super::place::{self, DELETED, LAYOUT, Place};
 use super::scan::{Bound, Scan, Topics};
-use crate::client::{Client, Offsets, REQUEST, TOPIC_PATIENCE, at_start, list, unknown_topic};
+use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_PATIENCE, at_start, list, unknown_topic};
 use crate::connect::{ConnectorStatus, JobRun};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{self, Topic};
@@ -24,11 +24,9 @@ use crate::{internal, lock};
 const LOOK: Duration = Duration::from_secs(2);
 /// The most partitions of one source.
 const PARTITIONS_MAX: usize = 100_000;
-/// A core's queue takes this share of the core's memory, between these bounds.
-const QUEUE_SHARE: usize = 8;
+/// A core's queue takes half of the core's share of the table's memory, and its parked records a quarter, between these bounds.
 const QUEUE_BYTES: (usize, usize) = (2 << 20, 32 << 20);
-/// What librdkafka keeps of a record beside its bytes.
-const RECORD_OVERHEAD_BYTES: usize = 512;
+const PARKED_BYTES: (usize, usize) = (1 << 20, 8 << 20);
 
 /// A partition as it was dealt out. After a loss another one takes its place.
 pub struct Split {
@@ -74,6 +72,8 @@ pub struct Deal {
 #[derive(Default)]
 pub struct Board {
     pub cores: usize,
+    /// Records of held and waiting partitions that a core keeps; beyond that these are paused.
+    pub parked_bytes_max: usize,
     pub deal: Mutex<Deal>,
     /// Grows when `deal` has changed.
     pub deals: AtomicU64,
@@ -159,7 +159,7 @@ fn group(scan: &Scan, run: &JobRun) -> String {
 
 fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
     // The limits count for each core's queue, however many partitions lead into it: half for bytes, half for the records' overhead.
-    let half = (run.memory_bytes / run.cores.max(1) / QUEUE_SHARE).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
+    let half = (run.buffer_bytes / run.cores.max(1) / 2).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
     let config = login.consumer(&[
         ("queued.max.messages.kbytes", &(half >> 10).to_string()),
         ("queued.min.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),
@@ -179,7 +179,8 @@ impl Dealer {
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
         let places = restored.map_or(Ok(Vec::new()), |checkpoints| place::all(&checkpoints.positions))?;
         let cores = run.cores.max(1);
-        let board = Arc::new(Board { cores, waits: Mutex::new(vec![None; cores]), ..Board::default() });
+        let parked_bytes_max = (run.buffer_bytes / cores / 4).clamp(PARKED_BYTES.0, PARKED_BYTES.1);
+        let board = Arc::new(Board { cores, parked_bytes_max, waits: Mutex::new(vec![None; cores]), ..Board::default() });
         let mut dealer = Self {
             client: connect(scan, &login, run)?,
             scan: scan.clone(),

@@ -32,6 +32,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
         is_append_only: kind == Kind::Plain && layout.value.format.spec.is_append_only,
         scan: Arc::new(scan),
         properties,
+        notes: layout.notes(),
         board: Mutex::default(),
     }))
 }
@@ -41,6 +42,7 @@ struct KafkaSource {
     properties: Properties,
     rows: Arc<RowPlan>,
     is_append_only: bool,
+    notes: Vec<String>,
     /// Of the last run.
     board: Mutex<Option<Arc<Board>>>,
 }
@@ -68,6 +70,10 @@ impl Source for KafkaSource {
 
     fn is_append_only(&self) -> bool {
         self.is_append_only
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.notes.clone()
     }
 
     fn ring(&self) -> Ring {

@@ -25,8 +25,6 @@ use crate::{internal, lock};
 const POLL_BYTES: usize = 1 << 20;
 /// How long a poll waits for a record.
 const WAIT: Duration = Duration::from_millis(20);
-/// Records of held and waiting partitions that a core keeps; beyond that these are paused.
-const PARKED_BYTES_MAX: usize = 8 << 20;
 /// A partition that is not at its end and hasn't been heard for so long is behind, which must not be taken for silence.
 const BEHIND_AFTER: Duration = Duration::from_millis(250);
 /// An idle split of a core without any other, as a source without splits would hold the watermark.
@@ -195,7 +193,9 @@ impl Reader {
             let messages = if std::mem::take(&mut may_wait) {
                 queue.take(1, WAIT)
             } else {
-                queue.take(BATCH.min(rows_max - rows), Duration::ZERO)
+                // Large records come in smaller batches, judged by those before.
+                let fitting = ((POLL_BYTES - bytes) * rows / bytes.max(1)).max(1);
+                queue.take(BATCH.min(rows_max - rows).min(fitting), Duration::ZERO)
             };
             if messages.is_empty() {
                 return Ok(true);
@@ -258,7 +258,8 @@ impl Reader {
 
     /// Notes how far partitions have come, ends them, and pauses those that nobody takes records from.
     fn settle(&mut self, out: &mut Vec<SourceEvent>) -> Result<()> {
-        let is_full = self.touched.iter().map(|number| self.partitions[number].records.bytes()).sum::<usize>() > PARKED_BYTES_MAX;
+        let is_full = self.touched.iter().map(|number| self.partitions[number].records.bytes()).sum::<usize>()
+            > self.board.parked_bytes_max;
         for number in std::mem::take(&mut self.touched) {
             let (Some(partition), Some(queue)) = (self.partitions.get_mut(&number), &self.queue) else { continue };
             if partition.split.offset.swap(partition.offset(), Relaxed) != partition.offset() {

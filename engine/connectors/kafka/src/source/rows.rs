@@ -14,12 +14,18 @@ use super::fetched::{Fetched, Record, Wanted};
 use super::metadata::Metadata;
 use super::place::Place;
 use crate::connect::{Rejected, SourceBatch, SourceEvent, TableSpec};
+use crate::error::record::{value, with_values};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::Decoded;
 use crate::format::records::{Decoders, RecordDecoder, RecordTable};
 use crate::internal;
 use crate::layout::{Layout, Part};
 use crate::options::Kind;
+
+/// How the formats' advice begins that is of no use for a topic.
+const ADVICE_ON_FILES: [&str; 2] = [": if it is a title", ": if the whole file is so"];
+/// How much of a bad record's key its message has.
+const TOLD_KEY_BYTES_MAX: usize = 256;
 
 /// Where a column comes from.
 enum Column {
@@ -155,6 +161,7 @@ impl RowMaker {
             let placed = |bad: Rejected| Rejected {
                 origin: format!("{}{}", Rejected::PARTITION, run.place.name()),
                 position: bad.position.map(|record| records[record as usize].1.head.offset as u64),
+                message: told(&bad, bad.position.map(|record| &records[record as usize].1)),
                 ..bad
             };
             let rejected: Vec<_> =
@@ -240,6 +247,22 @@ fn join(records: &[(&Place, Record<'_>)], keys: &Decoded, values: &mut Decoded, 
     }
     values.rejected.extend(rejected.into_values());
     joined
+}
+
+/// The message about a bad record, with its key, and without the advice that formats give about files.
+fn told(bad: &Rejected, record: Option<&Record<'_>>) -> String {
+    let end =
+        ADVICE_ON_FILES.iter().find_map(|advice| bad.message.rfind(advice)).filter(|_| with_values(&bad.message) == bad.message);
+    let mut message = bad.message[..end.unwrap_or(bad.message.len())].to_owned();
+    if bad.raw.starts_with("\0\0") {
+        message.push_str(
+            "; it begins like a record of a schema registry, which 'avro-confluent', 'json-schema' and 'protobuf' read",
+        );
+    }
+    if let Some(key) = record.and_then(|record| record.key) {
+        message.push_str(&format!("; key {}", value(String::from_utf8_lossy(&key[..key.len().min(TOLD_KEY_BYTES_MAX)]))));
+    }
+    message
 }
 
 /// Key and value with a tab between them.

@@ -26,6 +26,8 @@ pub static SHARED: LazyLock<Broker> = LazyLock::new(Broker::start);
 
 pub struct Broker {
     pub home: PathBuf,
+    /// The home of node 1; empty if this is it.
+    cluster: PathBuf,
     /// Plain; SASL, TLS and the controller have the next three.
     pub port: u16,
     pub admin: AdminClient<DefaultClientContext>,
@@ -39,12 +41,13 @@ fn config(port: u16) -> ClientConfig {
     config
 }
 
-fn shell(home: &Path, port: u16, script: &str) -> Command {
+fn shell(home: &Path, cluster: &Path, port: u16, script: &str) -> Command {
     let mut command = Command::new("bash");
     let shared_downloads = "export TIDERACE_E2E_DIST=${TIDERACE_E2E_DIST:-${XDG_CACHE_HOME:-$HOME/.cache}/tiderace-e2e/dist}";
     command
         .args(["-c", &format!("{shared_downloads}; {script}"), SCRIPT])
         .env("TIDERACE_E2E_HOME", home)
+        .env("TIDERACE_KAFKA_JOIN", cluster)
         .env("TIDERACE_E2E_WAIT", "240");
     command.envs(
         ["", "SASL_", "SSL_", "CTRL_"]
@@ -65,26 +68,39 @@ pub fn text(bytes: Option<&[u8]>) -> String {
 
 impl Broker {
     pub fn start() -> Self {
+        Self::start_in(PathBuf::new())
+    }
+
+    /// Node 2 of this one's cluster.
+    pub fn second(&self) -> Self {
+        Self::start_in(self.home.clone())
+    }
+
+    fn start_in(cluster: PathBuf) -> Self {
         // Below the ports that the system gives to connections.
         let are_free = |first: &u16| (*first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
         let port = std::iter::repeat_with(|| 11_000 + 4 * random(2000) as u16).find(are_free).unwrap();
         let home = tempfile::tempdir().unwrap().keep();
         let script = r#"trap '' INT PIPE; "$0" start 2>&1 >/dev/null </dev/null && echo ready && cat; "$0" kill; rm -rf "$TIDERACE_E2E_HOME""#;
-        let mut guard =
-            shell(&home, port, script).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut guard = shell(&home, &cluster, port, script)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
         let mut lines = BufReader::new(guard.stdout.take().unwrap()).lines().map(Result::unwrap);
         let is_ready = lines.any(|line| {
             println!("{line}");
             line == "ready"
         });
-        let broker = Self { home, port, admin: config(port).create().unwrap(), guard };
+        let broker = Self { home, cluster, port, admin: config(port).create().unwrap(), guard };
         assert!(is_ready, "the broker doesn't start; `make services` installs what it needs");
         broker
     }
 
     /// The output of `kafka.sh` with these arguments.
     pub fn script(&self, arguments: &str) -> String {
-        let output = shell(&self.home, self.port, &format!("\"$0\" {arguments}")).output().unwrap();
+        let output = shell(&self.home, &self.cluster, self.port, &format!("\"$0\" {arguments}")).output().unwrap();
         assert!(output.status.success(), "{}", text(Some(&output.stderr)));
         text(Some(&output.stdout))
     }
@@ -119,6 +135,13 @@ impl Broker {
         self.await_empty(name, 0..partitions);
     }
 
+    /// A topic whose partitions have their replicas on these nodes, the leader first.
+    pub fn topic_on(&self, name: &str, nodes: &[&[i32]]) {
+        let topic = NewTopic::new(name, nodes.len() as i32, TopicReplication::Variable(nodes));
+        done(self.admin.create_topics([&topic], &AdminOptions::new())).unwrap().remove(0).unwrap();
+        self.await_empty(name, 0..nodes.len() as i32);
+    }
+
     pub fn await_empty(&self, topic: &str, partitions: std::ops::Range<i32>) {
         until(|| {
             let client: BaseProducer = self.config().create().unwrap();
@@ -147,12 +170,16 @@ impl Broker {
 
     /// All committed records, once no transaction is open.
     pub fn read(&self, topic: &str, partitions: i32) -> Vec<OwnedMessage> {
+        self.read_as("read_committed", topic, partitions)
+    }
+
+    pub fn read_as(&self, isolation: &str, topic: &str, partitions: i32) -> Vec<OwnedMessage> {
         let consumer = |level| -> BaseConsumer {
             let mut config = self.config();
             config.set("group.id", "reader").set("enable.auto.commit", "false").set("enable.partition.eof", "true");
             config.set("fetch.wait.max.ms", "10").set("isolation.level", level).create().unwrap()
         };
-        let (all, committed) = (consumer("read_uncommitted"), consumer("read_committed"));
+        let (all, committed) = (consumer("read_uncommitted"), consumer(isolation));
         until(|| {
             (0..partitions).all(|at| {
                 all.fetch_watermarks(topic, at, ASK).is_ok_and(|ends| committed.fetch_watermarks(topic, at, ASK) == Ok(ends))

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use rdkafka::admin::AdminOptions;
-use rdkafka::producer::{BaseRecord, Producer};
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::broker::{ASK, Broker, SHARED, done};
 use super::process::{Process, revision};
@@ -12,8 +13,8 @@ use super::*;
 use crate::connect::outbox::Outbox;
 use crate::error::Code;
 
-const ONCE: &str = "'sink.delivery-guarantee' = 'exactly-once'";
-const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
+pub const ONCE: &str = "'sink.delivery-guarantee' = 'exactly-once'";
+pub const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
 
 /// Makes the topics NAME and NAME-out, and a job that copies by two statements.
 fn copying(broker: &Broker, name: &str, sink: &[&str]) -> String {
@@ -25,7 +26,7 @@ fn copying(broker: &Broker, name: &str, sink: &[&str]) -> String {
 }
 
 /// Runs a job until it has read what there is.
-fn catch_up(sql: &str, directory: &Path, cores: usize) {
+pub fn catch_up(sql: &str, directory: &Path, cores: usize) {
     let pipeline = revision(sql, directory, cores);
     until(|| status(&pipeline, "t").behind == Some(0));
     pipeline.job().stop();
@@ -73,7 +74,7 @@ fn every_row_is_there_once_after_kills_at_1_2_and_7_cores() {
 fn a_crash_at_each_step_of_a_commit_repeats_and_loses_nothing() {
     let (broker, directory, mut count) = (&*SHARED, tempfile::tempdir().unwrap(), 0);
     let sql = copying(broker, "steps", &[ONCE]);
-    for step in ["prepared", "manifest", "part", "sent", "committed", "noted", "shown"] {
+    for step in ["prepared", "manifest", "part", "sent", "asked", "committed", "noted", "shown"] {
         broker.send_numbers("steps", 5, count..count + 50);
         count += 50;
         drop(Process::at(step, &sql, directory.path(), 2));
@@ -139,7 +140,6 @@ fn a_commit_that_the_broker_has_forgotten_is_left_to_the_user() {
 }
 
 #[test]
-#[ignore = "a lone broker that comes back sometimes skips the markers of a transaction, see docs/design/kafka.md; make soak runs it"]
 fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row() {
     let (broker, folder) = (Broker::start(), tempfile::tempdir().unwrap());
     let short = "'properties.transaction.timeout.ms' = '4000', 'properties.request.timeout.ms' = '3000'";
@@ -180,6 +180,51 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
     let mut at_least_once = broker.values("plain", 1);
     at_least_once.dedup();
     assert_eq!(at_least_once, numbers(0..of_plain as i64));
+}
+
+#[test]
+fn another_producers_transaction_is_waited_for_and_left_alone() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let sql = copying(broker, "shared", &[ONCE, "'sink.partitioner' = 'fixed'"]);
+    let other: BaseProducer =
+        broker.config().set("transactional.id", "other").set("transaction.timeout.ms", "600000").create().unwrap();
+    other.init_transactions(PATIENCE).unwrap();
+    other.begin_transaction().unwrap();
+    other.send(BaseRecord::<(), _>::to("shared-out").partition(0).payload(r#"{"n":0}"#)).unwrap();
+    other.flush(PATIENCE).unwrap();
+    broker.send_numbers("shared", 1, 1..2);
+    let pipeline = revision(&sql, directory.path(), 1);
+    until(|| status(&pipeline, "o").waits_for.is_some_and(|what| what.contains("shared-out/0 from offset 0")));
+    pipeline.abort();
+    ended(&pipeline).unwrap();
+    drop(pipeline);
+    // The next start can't tell that transaction from one of its own: it writes an abort behind two records and a commit.
+    let reader: BaseConsumer = broker.config().set("isolation.level", "read_uncommitted").create().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| catch_up(&sql, directory.path(), 1));
+        until(|| reader.fetch_watermarks("shared-out", 0, ASK).is_ok_and(|(_, end)| end > 3));
+        other.commit_transaction(PATIENCE).unwrap();
+    });
+    assert_eq!(broker.values("shared-out", 2), numbers(0..2));
+}
+
+#[test]
+fn a_record_in_the_outbox_that_has_become_too_large_waits_for_the_user() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    ["large", "large-out"].iter().for_each(|topic| broker.topic(topic, 1));
+    broker.send("large", ["x".repeat(5000), "small".to_owned()].map(|value| (0, "NULL", value)));
+    let sql = |more: &[&str]| {
+        broker.table("t (s STRING)", "large", &[EARLIEST, "'format' = 'raw'"])
+            + &broker.table("o (s STRING)", "large-out", &[&[ONCE, "'format' = 'raw'"], more].concat())
+            + "INSERT INTO o SELECT s FROM t;"
+    };
+    drop(Process::at("manifest", &sql(&[]), directory.path(), 1));
+    let lower = "'properties.max.request.size' = '2000'";
+    assert_eq!(ended(&revision(&sql(&[lower]), directory.path(), 1)).unwrap_err().code, Code::RecordTooLong);
+    let pipeline = revision(&sql(&[lower, "'sink.on-too-large' = 'skip'"]), directory.path(), 1);
+    broker.send("large", ["y".repeat(5000), "tiny".to_owned()].map(|value| (0, "NULL", value)));
+    until(|| broker.values("large-out", 1) == ["small", "tiny"]);
+    assert_eq!(status(&pipeline, "o").counts, [("too_large", 2)]);
 }
 
 #[test]

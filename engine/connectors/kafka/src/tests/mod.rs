@@ -7,6 +7,7 @@ mod login;
 pub mod process;
 mod reading;
 mod statements;
+mod two_brokers;
 mod writing;
 
 use std::hash::{BuildHasher, RandomState};
@@ -22,8 +23,12 @@ use crate::error::Diagnostic;
 const PATIENCE: Duration = Duration::from_secs(120);
 const BOUNDED: &str = "'scan.bounded.mode' = 'latest-offset'";
 
+fn connectors() -> Connectors {
+    tiderace_schemas::register(crate::register(Connectors::default()))
+}
+
 fn job(sql: &str) -> PipelineBuilder {
-    Pipeline::builder(sql).connectors(crate::register(Connectors::default())).setting("engine.tick", "25 ms").patience(PATIENCE)
+    Pipeline::builder(sql).connectors(connectors()).setting("engine.tick", "25 ms").patience(PATIENCE)
 }
 
 /// A job with checkpoints.

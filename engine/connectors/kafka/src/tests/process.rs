@@ -1,11 +1,14 @@
 //! A job in a process of its own, to be killed: the test program runs itself.
 
+use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tiderace_engine::Pipeline;
 use tiderace_engine::plan::{Edition, PlanOptions, definition_with, plan_with};
+use tiderace_engine::runtime::graph::NodeSpec;
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions};
 
 use super::until;
@@ -17,8 +20,13 @@ fn given(name: &str) -> Option<String> {
 
 /// Starts a job as a worker in a cluster does, with a folder for each revision.
 pub fn revision(sql: &str, directory: &Path, cores: usize) -> Pipeline {
+    revision_with(sql, directory, cores, |_| {})
+}
+
+pub fn revision_with(sql: &str, directory: &Path, cores: usize, change: fn(&mut Vec<NodeSpec>)) -> Pipeline {
     let (connectors, options) = (crate::register(Connectors::default()), PlanOptions { cores, ..PlanOptions::default() });
-    let plan = plan_with(&connectors, Edition::default(), sql, &options).unwrap();
+    let mut plan = plan_with(&connectors, Edition::default(), sql, &options).unwrap();
+    change(&mut plan.graph.nodes);
     let definition = definition_with(&connectors, Edition::default(), sql, &options.variables, &options.config);
     let checkpoints = CheckpointOptions { directory: directory.to_owned(), interval_ms: 50, definition, reopens_finished: false };
     let options = JobOptions { cores, pin: false, interval_ms: 25, spin_us: 0, ..JobOptions::default() };
@@ -35,12 +43,18 @@ pub fn is_step(name: &str) -> bool {
 
 /// The thread stands still at the step that the parent has named.
 pub fn step(name: &str) {
-    if is_step(name) {
+    static GOES_ON: AtomicBool = AtomicBool::new(false);
+    if is_step(name) && !GOES_ON.load(Relaxed) {
         // The folder is gone if another thread was first.
         drop(std::fs::write(given("SIGNAL").unwrap(), name));
-        // Until the parent is gone.
-        drop(std::io::stdin().read_line(&mut String::new()));
-        std::process::exit(1);
+        let await_parent = || {
+            if !std::io::stdin().read_line(&mut String::new()).is_ok_and(|bytes| bytes > 0) {
+                std::process::exit(1);
+            }
+        };
+        await_parent();
+        GOES_ON.store(true, Relaxed);
+        std::thread::spawn(await_parent);
     }
 }
 
@@ -81,6 +95,10 @@ impl Process {
             signal.exists()
         });
         process
+    }
+
+    pub fn go_on(&mut self) {
+        writeln!(self.0.stdin.as_mut().unwrap()).unwrap();
     }
 
     pub fn is_alive(&mut self) -> bool {

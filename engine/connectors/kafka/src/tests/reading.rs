@@ -139,6 +139,7 @@ fn a_bad_record_costs_only_itself_and_is_named() {
     let table = broker.table("t (k INT, n BIGINT, o BIGINT METADATA FROM 'offset')", "poison", &[BOUNDED, formats]);
     let error = run(job(&format!("{table} {TOTALS}"))).unwrap_err();
     assert!(error.code == Code::BadRecord && error.message.contains("partition poison/0, offset 1"), "{error}");
+    assert!(error.message.contains("; key …"), "{error}");
     let dead = broker.table("d (`position` BIGINT, code STRING)", "poison-dead", &["'format' = 'csv'"]);
     assert_eq!(
         select(&format!("SET 'on_error' = 'dead_letter(d)'; {table} {dead}"), "SELECT * FROM t", 1),
@@ -229,4 +230,36 @@ fn a_partition_that_is_paused_for_being_ahead_loses_nothing() {
     assert!(status(&pipeline, "t").behind > Some(500));
     broker.send_numbers("ahead", 1, 5000..5001);
     until(|| view(&pipeline) == [format!("3002 {}", (1000..4000).sum::<i64>() + 5000)]);
+}
+
+#[test]
+fn advice_on_a_bad_record_is_about_topics() {
+    let broker = &*SHARED;
+    broker.topic("framed", 1);
+    broker.send("framed", [(0, "NULL", "\0\0\0\0\x01{}")]);
+    let error = run(job(&(broker.table("t (n BIGINT)", "framed", &[BOUNDED]) + TOTALS))).unwrap_err();
+    assert!(error.message.contains("schema registry") && !error.message.contains("file"), "{error}");
+}
+
+#[test]
+fn changes_that_come_twice_count_once_if_the_job_expects_them() {
+    let broker = &*SHARED;
+    broker.topic("twice", 1);
+    let changes = [
+        r#"{"op":"c","after":{"id":1,"n":1}}"#,
+        r#"{"op":"c","after":{"id":2,"n":20}}"#,
+        r#"{"op":"c","after":{"id":3,"n":300}}"#,
+        r#"{"op":"u","before":{"id":1,"n":1},"after":{"id":1,"n":4}}"#,
+        r#"{"op":"d","before":{"id":2,"n":20}}"#,
+    ];
+    broker.send("twice", changes.iter().chain(&changes[2..]).map(|value| (0, "NULL", value)));
+    let table = |head| {
+        "SET 'table.exec.source.cdc-events-duplicate' = 'true';".to_owned()
+            + &broker.table(head, "twice", &[BOUNDED, "'format' = 'debezium-json'"])
+    };
+    assert_eq!(
+        select(&table("t (id INT, n BIGINT, primary key (id) NOT ENFORCED)"), "SELECT count(*) AS c, sum(n) AS s FROM t", 2),
+        ["2 304"]
+    );
+    assert_eq!(run(job(&(table("t (id INT, n BIGINT)") + TOTALS))).unwrap_err().code, Code::UnsupportedSchema);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tiderace_engine::plan::{Edition, PlanOptions, definition_with, plan_with};
+use tiderace_engine::plan::{Edition, ExplainFormat, PlanOptions, definition_with, plan_with};
 
 use crate::connect::{Connectors, Secrets};
 
@@ -20,7 +20,7 @@ fn tables_as_flink_documents_them_are_planned_or_refused_with_the_reason() {
         let sql = format!(
             "CREATE TABLE t (id BIGINT, s STRING {columns}) WITH ('properties.bootstrap.servers' = 'kafka.invalid:9092', {with}); {statement};"
         );
-        let planned = plan_with(&crate::register(Connectors::default()), Edition::default(), &sql, &options);
+        let planned = plan_with(&super::connectors(), Edition::default(), &sql, &options);
         let told = planned.map_or_else(|errors| errors.to_string(), |_| "fine".to_owned());
         let (code, reason) = expected.split_once(' ').unwrap_or((expected, ""));
         if !told.starts_with(code) || !told.contains(reason) || told.lines().count() > 1 {
@@ -42,4 +42,18 @@ fn addresses_and_passwords_are_no_part_of_a_job() {
     assert_ne!(of(moved, "here"), of(&format!("{moved}, 'properties.isolation.level' = 'read_uncommitted'"), "here"));
     let renamed = moved.replace("'a'", "'${x}'");
     assert_ne!(of(&renamed, "here"), of(&renamed, "there"));
+}
+
+#[test]
+fn explain_tells_the_guarantee_and_that_bare_avro_does_not_evolve() {
+    let explained = |options: &str| {
+        let sql = format!(
+            "CREATE TABLE t (n INT) WITH ('connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = 'kafka.invalid:9092', {options});
+             INSERT INTO t SELECT * FROM t;"
+        );
+        plan_with(&super::connectors(), Edition::default(), &sql, &PlanOptions::default()).unwrap().explain(ExplainFormat::Text)
+    };
+    assert_eq!(explained("'format' = 'avro'").matches("can't evolve").count(), 2);
+    let json = explained("'format' = 'json', 'sink.delivery-guarantee' = 'none'");
+    assert!(json.contains("at least once") && !json.contains("evolve"), "{json}");
 }

@@ -1,9 +1,11 @@
 //! The sink: what stands in the records.
 
 use rdkafka::Message;
-use rdkafka::message::Headers;
+use rdkafka::message::{Headers, OwnedMessage};
 
 use super::broker::{SHARED, text};
+use super::exactly_once::{EARLIEST, ONCE, catch_up};
+use super::process::revision_with;
 use super::*;
 use crate::error::Code;
 
@@ -43,6 +45,10 @@ fn keys_go_where_java_puts_them_and_other_records_in_turn() {
     assert_eq!(places.len(), 12);
     places.dedup();
     assert_eq!(places.len(), 6);
+    let (once, directory) = (keyed.replace("WITH (", &format!("WITH ({ONCE}, ")), tempfile::tempdir().unwrap());
+    run(kept(&format!("{once} INSERT INTO k {rows}"), directory.path())).unwrap();
+    let is_known = |record: &&OwnedMessage| places.contains(&format!("{} {}", text(record.key()), record.partition()));
+    assert_eq!(broker.read("keyed", 7).iter().filter(is_known).count(), 18);
     let error = run(job(&format!("{turns} INSERT INTO t SELECT repeat('x', 1048576);"))).unwrap_err();
     assert_eq!(error.code, Code::RecordTooLong, "{error}");
 }
@@ -75,4 +81,101 @@ fn changes_are_written_as_upserts_and_as_debezium_does() {
     for record in broker.read("counted-changes", 1) {
         assert!(text(record.payload()).contains(&format!("\"n\":{}", text(record.key()))));
     }
+}
+
+#[test]
+fn rows_that_the_topic_does_not_take_go_by_on_error() {
+    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    let rows = "CREATE TABLE g (n BIGINT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '299');
+        INSERT INTO o SELECT repeat('x', CASE WHEN n % 100 = 99 THEN 20000 ELSE 100 END), n FROM g;";
+    broker.topic("narrow-bad", 1);
+    let bad = broker.table("bad (origin STRING, code STRING, raw STRING)", "narrow-bad", &[ONCE, "'format' = 'csv'"]);
+    let write = |topic: &str, of_job: &str, options: &[&str]| {
+        broker.topic_with(topic, 1, &[("max.message.bytes", "3000")]);
+        let sql = format!("SET 'on_error' = '{of_job}'; {bad} {} {rows}", broker.table("o (s STRING, n BIGINT)", topic, options));
+        run(kept(&sql, &folder.path().join(topic)).cores(2)).map(|()| broker.values(topic, 1).len())
+    };
+    let error = write("narrow-fail", "fail", &[ONCE]).unwrap_err();
+    assert!(error.code == Code::RecordTooLong && error.message.contains("max.message.bytes is 3000"), "{error}");
+    assert_eq!(write("narrow-skip", "skip", &[]).unwrap(), 297);
+    assert_eq!(write("narrow-packed", "fail", &["'properties.compression.type' = 'zstd'"]).unwrap(), 300);
+    assert_eq!(write("narrow", "fail", &[ONCE, "'on_error' = 'dead_letter(bad)'"]).unwrap(), 297);
+    let letters: Vec<_> = broker.values("narrow-bad", 1).iter().map(|letter| letter.replace(['x', '"'], "")).collect();
+    assert_eq!(letters, [199, 299, 99].map(|n| format!("topic narrow,TR-3102,, {n}")));
+    broker.topic_with("keyless", 1, &[("cleanup.policy", "compact")]);
+    let keyless = broker.table("o (s STRING, n BIGINT)", "keyless", &[]) + rows;
+    assert_eq!(run(job(&keyless)).unwrap_err().code, Code::MissingField);
+}
+
+#[test]
+fn a_checkpoint_of_a_plan_without_the_dead_letters_of_sinks_opens() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    ["older", "older-out", "older-bad"].iter().for_each(|topic| broker.topic(topic, 1));
+    let sql = "SET 'on_error' = 'dead_letter(bad)';".to_owned()
+        + &broker.table("t (n BIGINT)", "older", &[EARLIEST])
+        + &broker.table("o (n BIGINT)", "older-out", &[])
+        + &broker.table("bad (code STRING)", "older-bad", &[])
+        + "INSERT INTO o SELECT n FROM t;";
+    broker.send_numbers("older", 1, 0..5);
+    let older = revision_with(&sql, directory.path(), 1, |nodes| {
+        let first = nodes.iter().position(|node| node.inputs.iter().any(|input| nodes[input.from.0 as usize].name == "o"));
+        nodes.truncate(first.unwrap());
+    });
+    until(|| status(&older, "t").behind == Some(0));
+    older.stop().unwrap();
+    broker.send_numbers("older", 1, 5..9);
+    catch_up(&sql, directory.path(), 1);
+    assert_eq!(broker.values("older-out", 1), numbers(0..9));
+}
+
+#[test]
+fn a_value_that_its_schema_does_not_have_costs_only_its_row() {
+    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    broker.topic("colours", 1);
+    let file = folder.path().join("m.proto");
+    std::fs::write(&file, r#"syntax = "proto3"; enum C { NONE = 0; RED = 1; } message M { int64 n = 1; C c = 2; }"#).unwrap();
+    let format =
+        format!("'format' = 'protobuf', 'protobuf.message-class-name' = 'M', 'protobuf.schema-file' = '{}'", file.display());
+    let table = broker.table("t (n BIGINT, c STRING)", "colours", &[&format, BOUNDED]);
+    let sql = format!("{table} INSERT INTO t VALUES (1, 'RED'), (2, 'PINK'), (3, 'RED'), (4, 'RED'), (5, 'TEAL');");
+    run(job(&format!("SET 'on_error' = 'skip'; {sql}"))).unwrap();
+    assert_eq!(select(&table, "SELECT n FROM t", 1), ["1", "3", "4"]);
+    assert_eq!(run(job(&sql)).unwrap_err().code, Code::NotOfSchema);
+}
+
+#[test]
+fn raw_numbers_are_big_endian() {
+    let broker = &*SHARED;
+    broker.topic("numbers", 1);
+    let formats = "'key.format' = 'raw', 'key.fields' = 'k', 'value.format' = 'raw', 'value.fields-include' = 'EXCEPT_KEY'";
+    let table = broker.table("t (k BIGINT, x FLOAT)", "numbers", &[formats, BOUNDED, "'on_error' = 'skip'"]);
+    run(job(&format!("{table} INSERT INTO t VALUES (-258, 1.5), (NULL, 2.5);"))).unwrap();
+    let first = broker.read("numbers", 1).remove(0);
+    assert_eq!((first.key().unwrap(), first.payload().unwrap()), (&(-258_i64).to_be_bytes()[..], &1.5_f32.to_be_bytes()[..]));
+    broker.send("numbers", [(0, "7", "four")]);
+    assert_eq!(select(&table, "SELECT * FROM t", 1), ["-258 1.5", "NULL 2.5"]);
+}
+
+#[test]
+fn behind_a_sink_that_stands_still_no_more_is_read_than_the_queues_hold() {
+    let broker = &*SHARED;
+    ["wide", "wide-out"].iter().for_each(|topic| broker.topic(topic, 4));
+    broker.send("wide", (0..1000).map(|n| (n % 4, "NULL", "x".repeat(100_000))));
+    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let format = format!("'format' = 'avro-confluent', 'avro-confluent.url' = 'http://{}'", mute.local_addr().unwrap());
+    let sql = broker.table("t (s STRING)", "wide", &["'format' = 'raw'"]) + &broker.table("o (s STRING)", "wide-out", &[&format]);
+    let pipeline = job(&(sql + "INSERT INTO o SELECT s FROM t;"))
+        .setting("engine.tick", "10 s")
+        .cores(1)
+        .memory_bytes(32 << 20)
+        .start()
+        .unwrap();
+    let mut before = None;
+    until(|| {
+        std::thread::sleep(Duration::from_secs(1));
+        let behind = status(&pipeline, "t").behind;
+        behind < Some(800) && std::mem::replace(&mut before, behind) == behind
+    });
+    pipeline.abort();
+    assert!(before > Some(500), "{before:?} of 100 kB each are unread");
 }

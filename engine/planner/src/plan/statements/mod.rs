@@ -324,6 +324,7 @@ impl Planner<'_> {
     }
 
     fn finish(mut self, whole: Span) -> Result<JobPlan, Diagnostics> {
+        self.tables.values_mut().for_each(|table| table.changes_repeat = self.settings.changes_repeat);
         for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
             alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
         }

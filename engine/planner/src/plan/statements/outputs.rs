@@ -152,7 +152,8 @@ impl Planner<'_> {
                 by_sink.entry(sink).or_default().push(node);
             }
         }
-        for (name, nodes) in by_sink {
+        // Those of sinks come last, where checkpoints without them expect them.
+        for (name, nodes) in by_sink.into_iter().chain(sink::judge(builder, sinks, &self.settings.on_error)) {
             let found =
                 self.tables.keys().find(|k| **k == name).or_else(|| self.tables.keys().find(|k| k.eq_ignore_ascii_case(&name)));
             let Some(found) = found.cloned() else {

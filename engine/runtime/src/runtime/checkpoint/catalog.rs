@@ -95,7 +95,17 @@ impl Catalog {
 
     /// Gives the restored tables of `shard` today's numbers, and returns `saved` in the order of `graph`. Refuses state that nobody takes,
     /// an operator whose state is missing, and a layout that this build doesn't declare.
-    pub(in crate::runtime) fn restore(&self, graph: &Graph, saved: Vec<NodeState>, shard: &mut Shard) -> Result<Vec<NodeState>> {
+    pub(in crate::runtime) fn restore(
+        &self,
+        graph: &Graph,
+        mut saved: Vec<NodeState>,
+        shard: &mut Shard,
+    ) -> Result<Vec<NodeState>> {
+        // Earlier builds planned no nodes for the dead letters of sinks. They keep nothing.
+        if graph.is_behind_sinks(saved.len()) {
+            let added = &graph.nodes[saved.len()..];
+            saved.extend(added.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }));
+        }
         let present: BTreeSet<u64> = shard.table_bytes().map(|(table, _)| table.0).collect();
         let is_same_plan = saved.iter().map(|state| &state.name).eq(graph.nodes.iter().map(|node| &node.name));
         let saved = if is_same_plan && !self.has_moved(&saved) { saved } else { self.by_uid(graph, saved, &present)? };

@@ -1,0 +1,150 @@
+//! Looks at an exactly-once sink's topic and marker as readers see them.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use rdkafka::Offset;
+use rdkafka::consumer::Consumer;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+
+use super::Session;
+use super::committer::Address;
+use super::marker::Marker;
+use crate::client::{Client, REQUEST, RETRY, START_PATIENCE, list};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ffi::Queue;
+use crate::internal;
+
+/// An offset for each of some partitions.
+pub type Ends = BTreeMap<i32, i64>;
+
+#[derive(Clone, Copy)]
+pub enum Isolation {
+    /// Partitions end where the oldest open transaction begins, and the marker can't be read while one has written it.
+    Committed,
+    Uncommitted,
+}
+
+/// What became of a record whose transaction has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    Committed,
+    Aborted,
+    /// Compacted or expired.
+    Gone,
+}
+
+pub struct Witness {
+    session: Arc<Session>,
+    address: Address,
+    /// By isolation; made when they are needed.
+    clients: [OnceCell<Arc<Client>>; 2],
+}
+
+impl Witness {
+    pub fn new(session: &Arc<Session>, address: &Address) -> Self {
+        Self { session: session.clone(), address: address.clone(), clients: Default::default() }
+    }
+
+    fn connect(&self, isolation: Isolation) -> Result<Arc<Client>> {
+        let mut config = self.session.login.consumer(&[
+            ("enable.partition.eof", "true"),
+            ("auto.offset.reset", "error"),
+            ("queued.min.messages", "1"),
+            ("fetch.max.bytes", "1048576"),
+            ("fetch.queue.backoff.ms", "5"),
+            // The marker is asked for right after a commit, which the broker completes within milliseconds.
+            ("retry.backoff.ms", "10"),
+        ]);
+        config.set("isolation.level", ["read_committed", "read_uncommitted"][isolation as usize]);
+        Client::new(&self.session.login, config, &self.address.id)
+    }
+
+    pub fn client(&self, isolation: Isolation) -> Result<&Arc<Client>> {
+        let cell = &self.clients[isolation as usize];
+        cell.get().map_or_else(|| self.connect(isolation).map(|client| cell.get_or_init(|| client)), Ok)
+    }
+
+    fn failed(&self, client: &Client, error: &KafkaError) -> Diagnostic {
+        client.context().explain(error, &format!("topic '{}'", self.address.topic), Code::SinkUnavailable)
+    }
+
+    pub fn marker(&self, isolation: Isolation) -> Result<Option<Marker>> {
+        let (client, Address { topic, id }) = (self.client(isolation)?, &self.address);
+        let failed = |error| client.context().explain(&error, &format!("group '{id}'"), Code::SinkUnavailable);
+        let found = list([(topic.as_str(), 0, Offset::Invalid)])
+            .and_then(|asked| client.consumer.committed_offsets(asked, REQUEST))
+            .map_err(failed)?;
+        let found = found
+            .find_partition(topic, 0)
+            .ok_or_else(|| internal("the broker's answer lacks the partition that was asked for"))?;
+        found.error().map_err(failed)?;
+        Ok(Marker::parse(found.offset(), found.metadata()))
+    }
+
+    pub fn ends(&self, isolation: Isolation, partitions: impl Iterator<Item = i32>) -> Result<Ends> {
+        let (client, topic) = (self.client(isolation)?, &self.address.topic);
+        let asked: Vec<_> = partitions.map(|partition| (topic.clone(), partition)).collect();
+        let ends = client.offsets(&asked, Offset::End).or_else(|_| {
+            // The client may not know of a new partition or leader yet.
+            client.consumer.fetch_metadata(Some(topic), REQUEST)?;
+            client.offsets(&asked, Offset::End)
+        });
+        Ok(ends.map_err(|error| self.failed(client, &error))?.into_iter().map(|((_, at), end)| (at, end)).collect())
+    }
+
+    /// The partitions with a transaction that is open below these offsets, and where it begins.
+    pub fn open_below(&self, ends: &Ends) -> Result<Ends> {
+        let mut stable = self.ends(Isolation::Committed, ends.keys().copied())?;
+        stable.retain(|at, stable| ends.get(at).is_some_and(|end| *stable < *end));
+        Ok(stable)
+    }
+
+    /// Reads the records at these offsets, below which no transaction is open.
+    pub fn fates(&self, records: &Ends) -> Result<BTreeMap<i32, Fate>> {
+        // In this order, so that a record that is compacted meanwhile isn't taken for aborted.
+        let committed = self.first_offsets(Isolation::Committed, records)?;
+        let stored = self.first_offsets(Isolation::Uncommitted, records)?;
+        let fate = |at, offset| match (committed.get(at), stored.get(at)) {
+            (Some(first), _) if first == offset => Fate::Committed,
+            (Some(_), Some(first)) if first == offset => Fate::Aborted,
+            _ => Fate::Gone,
+        };
+        Ok(records.iter().map(|(at, offset)| (*at, fate(at, offset))).collect())
+    }
+
+    /// The first record that a reader gets from these offsets on; `i64::MAX`: none. Partitions that lack the offset are left out.
+    fn first_offsets(&self, isolation: Isolation, starts: &Ends) -> Result<Ends> {
+        use RDKafkaErrorCode as E;
+        let (client, topic) = (self.connect(isolation)?, self.address.topic.as_str());
+        let (mut queue, mut left, mut firsts) = (Queue::new(&client), starts.clone(), Ends::new());
+        starts.keys().try_for_each(|at| queue.attach(topic, *at)).map_err(internal)?;
+        let assigned = list(starts.iter().map(|(at, offset)| (topic, *at, Offset::Offset(*offset))));
+        assigned.and_then(|all| client.consumer.incremental_assign(&all)).map_err(internal)?;
+        let mut heard = Instant::now();
+        while !left.is_empty() {
+            self.session.check_abort()?;
+            if heard.elapsed() >= START_PATIENCE {
+                return Err(self.failed(&client, &KafkaError::Global(E::OperationTimedOut)));
+            }
+            let Some(message) = queue.take(1, RETRY).pop() else { continue };
+            let at = message.partition();
+            let Some(start) = left.get(&at) else { continue };
+            let first = match message.error() {
+                None if message.offset() >= *start => Some(message.offset()),
+                Some(E::PartitionEOF) if message.offset() > *start => Some(i64::MAX),
+                Some(E::AutoOffsetReset | E::OffsetOutOfRange) => None,
+                None | Some(E::PartitionEOF) => continue,
+                // The client may skip records after an error, and they would seem aborted.
+                Some(error) => return Err(self.failed(&client, &KafkaError::MessageConsumption(error))),
+            };
+            firsts.extend(first.map(|first| (at, first)));
+            left.remove(&at);
+            heard = Instant::now();
+            list([(topic, at, Offset::Invalid)]).and_then(|one| client.consumer.pause(&one)).map_err(internal)?;
+        }
+        Ok(firsts)
+    }
+}

@@ -1,0 +1,125 @@
+//! One of two brokers is killed: partitions change their leader, or have none while a transaction ends.
+
+use rdkafka::Message;
+use rdkafka::producer::{BaseProducer, Producer};
+use tempfile::TempDir;
+use twox_hash::XxHash3_64;
+
+use super::broker::{ASK, Broker};
+use super::exactly_once::{EARLIEST, ONCE, catch_up};
+use super::process::Process;
+use super::*;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum End {
+    Abort,
+    Commit,
+    CommitAndCrashes,
+}
+
+/// A job that stands before the commit of records for a partition on each node.
+struct Case {
+    end: End,
+    topic: String,
+    id: String,
+    sql: String,
+    directory: TempDir,
+    process: Option<Process>,
+}
+
+impl Case {
+    fn new(broker: &Broker, end: End, marker_node: u32) -> Self {
+        let (topic, directory) = (format!("{end:?}{marker_node}"), tempfile::tempdir().unwrap());
+        broker.topic_on(&topic, &[&[1], &[2]]);
+        broker.topic_on(&format!("{topic}-in"), &[&[1]]);
+        let options =
+            "'format' = 'json', 'key.format' = 'json', 'key.fields' = 'n', 'properties.transaction.timeout.ms' = '600000'";
+        let sql = broker.table("t (a ARRAY<BIGINT>)", &format!("{topic}-in"), &[EARLIEST])
+            + &broker.table("o (n BIGINT)", &topic, &[ONCE, options])
+            + "INSERT INTO o SELECT n FROM t CROSS JOIN UNNEST(a) AS u (n);";
+        catch_up(&sql, directory.path(), 1);
+        // The job gets a name that puts its marker on that node: Java's hash of a text is even if the sum of its bytes is.
+        let mut names = (0..2).map(|n| (format!("\"{topic}{n}\""), format!("tiderace-{topic}{n}-o")));
+        let (name, id) = names.find(|(_, id)| id.bytes().map(u32::from).sum::<u32>() % 2 + 1 == marker_node).unwrap();
+        let file = std::fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path().join("job.json");
+        std::fs::write(file, format!("xxh3 {:016x}\n{name}\n", XxHash3_64::oneshot(name.as_bytes()))).unwrap();
+        let mut case = Self { end, topic, id, sql, directory, process: None };
+        case.send(broker, 0..20);
+        case.process = Some(Process::at("sent", &case.sql, case.directory.path(), 1));
+        case
+    }
+
+    /// As one record, so that one checkpoint has them all.
+    fn send(&self, broker: &Broker, range: std::ops::Range<i64>) {
+        broker.send(&format!("{}-in", self.topic), [(0, "NULL", format!("{{\"a\":{:?}}}", Vec::from_iter(range)))]);
+    }
+
+    fn end_transaction(&mut self, broker: &Broker) {
+        if self.end == End::Abort {
+            let successor: BaseProducer = broker.config().set("transactional.id", &self.id).create().unwrap();
+            successor.init_transactions(PATIENCE).unwrap();
+        } else {
+            self.process.as_mut().unwrap().go_on();
+        }
+        // KAFKA-20734, for which this test needs Kafka 4.3 or 4.4.0.
+        let skipped = format!("markers for {}, these partitions are likely deleted", self.id);
+        until(|| std::fs::read_to_string(broker.home.join("kafka/server.log")).unwrap().contains(&skipped));
+        self.process.take_if(|_| self.end != End::Commit);
+    }
+
+    fn recover(self, broker: &Broker) {
+        if self.end == End::CommitAndCrashes {
+            ["swept", "sent", "asked"].iter().for_each(|step| drop(Process::at(step, &self.sql, self.directory.path(), 1)));
+        }
+        self.send(broker, 20..40);
+        match self.process {
+            Some(_) => until(|| broker.values(&self.topic, 2).len() >= 40),
+            None => catch_up(&self.sql, self.directory.path(), 1),
+        }
+        assert_eq!(broker.values(&self.topic, 2), numbers(0..40), "{}", self.topic);
+        let all = broker.read_as("read_uncommitted", &self.topic, 2);
+        assert!(all.len() > 40 && all.iter().all(|record| record.payload().is_some()), "rows were aborted, and nothing else");
+    }
+}
+
+#[test]
+fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row() {
+    let (first, directory) = (&Broker::start(), tempfile::tempdir().unwrap());
+    let second = first.second();
+    first.topic_on("__transaction_state", &[&[1], &[1], &[1], &[1]]);
+    first.topic_on("__consumer_offsets", &[&[1], &[2], &[1], &[2]]);
+    ["led", "led-once", "led-plain"].iter().for_each(|topic| first.topic_on(topic, &[&[2, 1], &[1, 2]]));
+    let copy = |topic: &str, guarantee| {
+        let sink = first.table("o (n BIGINT)", topic, &[guarantee, "'sink.partitioner' = 'round-robin'"]);
+        let sql = first.table("t (n BIGINT)", "led", &[EARLIEST]) + &sink + "INSERT INTO o SELECT n FROM t;";
+        kept(&sql, &directory.path().join(topic)).start().unwrap()
+    };
+    let mut cases: Vec<Case> = std::thread::scope(|scope| {
+        let of_end = |end| [1, 2].map(|node| scope.spawn(move || Case::new(first, end, node)));
+        [End::Abort, End::Commit, End::CommitAndCrashes]
+            .map(of_end)
+            .into_iter()
+            .flatten()
+            .map(|case| case.join().unwrap())
+            .collect()
+    });
+    let copies = [copy("led-once", ONCE), copy("led-plain", "'sink.delivery-guarantee' = 'at-least-once'")];
+    first.send_numbers("led", 2, 0..100);
+    second.script("kill");
+    let nodes = || Some(first.admin.inner().fetch_metadata(Some("led"), ASK).ok()?.brokers().len());
+    until(|| nodes() == Some(1));
+    cases.iter_mut().for_each(|case| case.end_transaction(first));
+    first.send_numbers("led", 2, 100..200);
+    until(|| first.values("led-plain", 2).len() >= 200);
+    second.script("start");
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(move || case.recover(first));
+        }
+    });
+    for (copy, topic) in copies.into_iter().zip(["led-once", "led-plain"]) {
+        until(|| copy.progress().node("t").unwrap().rows_in >= 200);
+        copy.stop().unwrap();
+        assert_eq!(first.values(topic, 2), numbers(0..200), "{topic}");
+    }
+}
