@@ -1,6 +1,7 @@
 //! Interval, ASOF, temporal and lookup joins. What batch SQL can say of them stands in `tests/slt/time_joins.slt`.
 
 mod database;
+mod flink;
 mod lookup;
 mod model;
 mod steps;
@@ -90,7 +91,7 @@ fn play(mut job: JobPlan, timeline: &Timeline, options: JobOptions) -> Result<(N
     Ok((net(job.results[0].rows()?), report))
 }
 
-fn until(mut is_so: impl FnMut() -> bool) {
+pub fn until(mut is_so: impl FnMut() -> bool) {
     let start = std::time::Instant::now();
     while !is_so() {
         assert!(start.elapsed().as_secs() < 240, "it never comes");
