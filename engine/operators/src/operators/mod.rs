@@ -14,9 +14,11 @@
 pub mod aggregate;
 pub mod chain;
 pub mod emit;
+pub mod expiry;
 mod failures;
 pub mod join;
 pub mod known_rows;
+pub mod late_inserts;
 pub mod lookup;
 pub mod materialize;
 pub mod over;
@@ -101,6 +103,16 @@ pub trait Operator: Send {
     /// The watermark that goes out on a mark that it is done with: lower than `input` if it may still emit older rows. Must never go back.
     fn output_watermark(&self, input: Watermark) -> Watermark {
         input
+    }
+
+    /// Whether rows will come out without further input, so that its readers must heed its watermark even if all its inputs are idle.
+    fn owes_rows(&self) -> bool {
+        false
+    }
+
+    /// Itself, if it can forget keys.
+    fn forgetting(&mut self) -> Option<&mut dyn expiry::Forget> {
+        None
     }
 
     /// Whether its [`Progress::Waiting`] is for a thread of its own, which unparks the core's: the core may then sleep.

@@ -88,6 +88,11 @@ impl Tables {
         Self { next: first.0, end: first.0.saturating_add(TABLES_MAX), specs: Vec::new() }
     }
 
+    /// The same tables, and numbers for those of an operator around this one. They are those of windows, so `node` must have none.
+    pub(crate) fn extended(&self, node: NodeId) -> Result<Self> {
+        Ok(Self { specs: self.specs()?.to_vec(), ..Self::starting_at(TableId(TableIds::beyond(node))) })
+    }
+
     fn declare(&mut self, role: &str, layout: u16, kind: TableKind, width: usize, count: u64) -> TableId {
         let first = self.next;
         self.next += count;

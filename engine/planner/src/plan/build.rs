@@ -59,6 +59,8 @@ pub(super) struct Builder<'t> {
     pub top_ns: super::rank::Planned,
     /// Where late rows of the current statement go: set by window aggregations, read by the statement's planner.
     pub late_outputs: Vec<(NodeId, SchemaRef)>,
+    pub late: super::late_rows::LateSteps,
+    pub ttl_hints: super::expiry::Hints,
     /// The current statement, for errors without a place of their own.
     pub statement: Span,
 }
@@ -84,6 +86,8 @@ impl<'t> Builder<'t> {
             next_window: 0,
             top_ns: HashMap::new(),
             late_outputs: Vec::new(),
+            late: Default::default(),
+            ttl_hints: Default::default(),
             statement: Span { start: 0, end: 0 },
         }
     }
@@ -125,7 +129,7 @@ impl<'t> Builder<'t> {
 
     /// Plans `plan`. `emission` is for the topmost stateful node.
     pub(super) fn build(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
-        let key = (plan.clone(), emission.clone());
+        let key = (plan.clone(), self.late.written(emission));
         let shareable = !matches!(
             plan,
             LogicalPlan::TableScan(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Filter(_)
@@ -133,14 +137,14 @@ impl<'t> Builder<'t> {
         if shareable && let Some(stream) = self.memo.get(&key) {
             return Ok(stream.clone());
         }
-        let stream = self.build_node(plan, emission)?;
+        let stream = super::late_rows::build_node(self, plan, emission)?;
         if shareable {
             self.memo.insert(key, stream.clone());
         }
         Ok(stream)
     }
 
-    fn build_node(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
+    pub(super) fn build_node(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
         if let Some(join) = super::time_join::TimeJoin::of(plan) {
             return super::time_join::plan_node(self, join, emission);
         }
@@ -522,6 +526,7 @@ impl<'t> Builder<'t> {
 
     fn aggregate(&mut self, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
         let input = super::session_window::aggregate_input(self, aggregate, emission)?;
+        self.ttl_hints.turn_to(&aggregate.input);
         if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
             return self.grouping_sets(aggregate, sets, input, emission);
         }

@@ -8,6 +8,7 @@ use datafusion::logical_expr::Expr;
 
 use super::build::{Builder, Calls, keys_bound, with_names, with_types};
 use super::emission::{Emission, EmissionMode};
+use super::expiry::{self, Kept};
 use super::explain::NodeInfo;
 use super::settings::AggregatePhases;
 use super::spelling::spell;
@@ -35,7 +36,11 @@ pub(super) fn aggregate(
     let key_names: Vec<String> = keys.iter().map(|key| spell(key, input.names())).collect();
     let is_of_fixed_size = calls.are_of_fixed_size(kind == ChangeKind::Append);
     let placed = builder.columns(input, exprs, &names)?;
-    let placed = super::known_rows::checked(builder, placed)?;
+    // Deletes of its rows would empty a total, whose row stays.
+    let expiring = Vec::from_iter(0..if kind == ChangeKind::Append || totals.is_empty() { keys.len() } else { 0 });
+    let expires = expiry::ttl_us(builder, &expiring).is_some();
+    // Expiry drops unknown deletes itself.
+    let placed = if expires { placed } else { super::known_rows::checked(builder, placed)? };
     let columns = with_names(placed.base.as_arrow(), &key_names);
     let roles: Vec<TimeRole> = placed.roles[..keys.len()].to_vec();
     let plan = GroupPlan {
@@ -58,7 +63,14 @@ pub(super) fn aggregate(
     if !descriptions.is_empty() {
         info = info.detail(descriptions.join(", "));
     }
-    let node = if splits(builder, &plan, keys)? {
+    let kept = match (plan.append_only, is_of_fixed_size) {
+        (false, _) => Kept::Changing,
+        (true, false) => Kept::Growing,
+        (true, true) => Kept::Fixed,
+    };
+    // All state of a group must expire at once, so in one place.
+    let may_split = kept == Kept::Fixed || !expires;
+    let node = if may_split && splits(builder, &plan, keys)? {
         two_phases(builder, &placed, &plan, &output, info, &key_names, totals)?
     } else {
         let node = NodeId(builder.graph.nodes.len() as u32);
@@ -69,13 +81,17 @@ pub(super) fn aggregate(
         let edge = Input { from: placed.node, port: placed.port, route };
         builder.operator(label, factory, vec![edge], output.clone(), info)
     };
+    expiry::apply(builder, &expiring, kept)?;
     let base = with_types(schema, &output).map_err(|e| builder.refuse(&e))?;
     // Event time does not survive a grouping that may retract rows; processing time is a value like others behind it.
     let mut all_roles: Vec<TimeRole> =
         roles.into_iter().map(|r| if changes == ChangeKind::Append { r } else { TimeRole::None }).collect();
     all_roles.resize(base.fields().len(), TimeRole::None);
     let mut stream = Stream::behind(node, base, all_roles, changes, has_watermark);
-    stream.unique_keys = vec![(0..keys.len()).collect()];
+    // A key that has expired comes out again, beside its final row.
+    if !expires || changes == ChangeKind::Retract {
+        stream.unique_keys = vec![(0..keys.len()).collect()];
+    }
     stream.shown = shown;
     Ok(stream)
 }
@@ -144,9 +160,9 @@ fn check(builder: &Builder<'_>, emission: &Emission) -> Result<()> {
             "group by the window_start and window_end of TUMBLE, HOP or CUMULATE, or leave EMIT out",
         );
     }
-    if emission.lateness_us > 0 || emission.wants_late {
+    if emission.lateness_us > 0 {
         return refuse(
-            "ALLOW LATENESS and LATE DATA TO need a window: no row is late for a group without one".into(),
+            "ALLOW LATENESS needs a window: no row is late for a group without one".into(),
             "group by a window, or leave the clause out",
         );
     }

@@ -25,6 +25,7 @@ mod diagnose;
 mod edition;
 mod emission;
 mod error_place;
+mod expiry;
 mod explain;
 #[cfg(test)]
 mod extremes;
@@ -36,6 +37,7 @@ mod grouping_sets;
 mod join;
 mod kept_names;
 mod known_rows;
+mod late_rows;
 mod long_product;
 mod names;
 mod not_null;

@@ -82,7 +82,7 @@ pub const SETTINGS: &[OptionSpec] = &[
         kind: OptionType::Duration,
         default: None,
         required: false,
-        doc: "For how long a regular join keeps a row, in the job's time. The hint STATE_TTL wins. Left out, or 0: until the row is deleted.",
+        doc: "For how long a regular join keeps a row, in the job's time. The hint STATE_TTL wins. Left out: table.exec.state.ttl; 0: until the row is deleted.",
     },
     OptionSpec {
         key: "join.state-ttl.retract",
@@ -160,6 +160,20 @@ pub const SETTINGS: &[OptionSpec] = &[
         default: Some("0"),
         required: false,
         doc: "`scan.watermark.idle-timeout` of all tables that don't set it; 0: never.",
+    },
+    OptionSpec {
+        key: "table.exec.state.ttl",
+        kind: OptionType::Duration,
+        default: Some("0"),
+        required: false,
+        doc: "For how long GROUP BY, Top-N, deduplication and OVER keep an idle key, and a regular join a row, in the job's time. The hint STATE_TTL and join.state-ttl win. 0: for ever.",
+    },
+    OptionSpec {
+        key: "table.exec.state.ttl.retract",
+        kind: OptionType::Bool,
+        default: Some("false"),
+        required: false,
+        doc: "Whether the results of a key that expires are retracted. false: they stay, as in Flink. With table.exec.state.ttl it is also the default of join.state-ttl.retract.",
     },
     OptionSpec {
         key: "time.max_future",
@@ -370,9 +384,11 @@ impl Settings {
             "explain.duration" => {
                 self.explain_duration = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?
             }
-            "join.cross.max-rows" | "join.state-ttl" | "join.state-ttl.retract" => {
-                self.joins.set(spec.key, value).map_err(wrong)?
-            }
+            "join.cross.max-rows"
+            | "join.state-ttl"
+            | "join.state-ttl.retract"
+            | "table.exec.state.ttl"
+            | "table.exec.state.ttl.retract" => self.joins.set(spec.key, value).map_err(wrong)?,
             "engine.aggregate-phases" => {
                 self.phases = match value.to_ascii_lowercase().as_str() {
                     "auto" => AggregatePhases::Auto,
@@ -464,6 +480,8 @@ mod tests {
             "trim_pad",
             "Asia/Tokyo",
             "30 s",
+            "36 h",
+            "true",
             "1 d",
         ]) {
             Settings::default().set(spec.key, value, None).unwrap();

@@ -22,7 +22,7 @@ use crate::error::{Code, Diagnostic, Result, Span};
 use crate::ids::NodeId;
 use crate::operators::aggregate::TableIds;
 use crate::operators::emit::{EmitAfterWatermark, EmitEvery};
-use crate::operators::{Operator, PORT_LATE, PORT_MAIN};
+use crate::operators::{Operator, PORT_MAIN};
 use crate::runtime::graph::{Input, OperatorFactory, Role, Route, SinkSpec};
 use crate::sql::types::{DeclaredLength, data_type_name};
 
@@ -242,7 +242,7 @@ pub(super) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
 
 /// Whether a column may be written into another type without being asked: numbers into numbers (checked at run time), text into text,
 /// times into times.
-fn fits(from: &DataType, to: &DataType) -> bool {
+pub(super) fn fits(from: &DataType, to: &DataType) -> bool {
     use DataType as T;
     let text = |t: &DataType| matches!(t, T::Utf8 | T::Utf8View | T::LargeUtf8);
     let bytes = |t: &DataType| matches!(t, T::Binary | T::BinaryView | T::LargeBinary | T::FixedSizeBinary(_));
@@ -366,24 +366,16 @@ fn changelog(stream: &Stream, target: &Target, emission: &Emission, span: Span) 
     }
 }
 
-/// Late rows of the statement's window aggregation go to a sink of their own.
-pub(super) fn late(builder: &mut Builder<'_>, from: NodeId, late_schema: &SchemaRef, target: &Target, span: Span) -> Result<()> {
-    let base = unqualified(late_schema).map_err(|e| diagnose(&e, span))?;
-    let roles = vec![TimeRole::None; base.fields().len()];
-    let mut stream = Stream::behind(from, base, roles, ChangeKind::Append, true);
-    stream.port = PORT_LATE;
-    side(builder, stream, target, span, "LATE DATA TO")
-}
-
 /// Gives each sink that may reject rows its policy: its table's, else that of the table that its rows come from, else the job's. The answer
-/// is those with dead letters, by where these go.
+/// is those with dead letters, by where these go. Nodes before `first` have theirs.
 pub(super) fn judge(
     builder: &mut Builder<'_>,
     targets: &HashMap<String, Target>,
     of_job: &OnError,
+    first: usize,
 ) -> BTreeMap<String, Vec<NodeId>> {
     let mut by_table: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
-    for at in 0..builder.graph.nodes.len() {
+    for at in first..builder.graph.nodes.len() {
         let node = &builder.graph.nodes[at];
         let Role::Sink(SinkSpec { sink, .. }) = &node.role else { continue };
         if !sink.rejects_rows() {
@@ -414,7 +406,7 @@ pub(super) fn rejected(builder: &mut Builder<'_>, nodes: &[NodeId], target: &Tar
 }
 
 /// Columns go to the sink's columns of the same name; the sink may have fewer, none that the stream has not.
-fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, span: Span, what: &str) -> Result<()> {
+pub(super) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, span: Span, what: &str) -> Result<()> {
     let mut exprs = Vec::new();
     for field in target.schema.fields() {
         let found = stream

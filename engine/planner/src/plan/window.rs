@@ -147,6 +147,9 @@ pub(super) fn aggregate(
     emission: &Emission,
 ) -> Result<Stream> {
     let (kind, has_watermark) = (input.kind, input.has_watermark);
+    // KnownRows knows rows by all their columns, and its checkpoints have those of late rows only at a statement's last step.
+    let is_checked = kind == ChangeKind::Retract && builder.consistency == crate::state::Consistency::Lenient;
+    let emission = &if is_checked { builder.late.written(emission) } else { emission.clone() };
     let plain: Vec<&Expr> = keys.iter().zip(&window.bounds).filter(|(_, b)| b.is_none()).map(|(k, _)| k).collect();
     let mut exprs: Vec<Expr> = plain.iter().map(|k| (*k).clone()).chain(calls.exprs.iter().cloned()).collect();
     let key_count = plain.len();

@@ -10,7 +10,7 @@ use crate::error::{Code, Diagnostic};
 /// Hints of this language and of Flink, and why there is nothing for them to do.
 const KNOWN: &[(&str, &str)] = &[
     ("BROADCAST", "it names no table"),
-    ("LOOKUP", "lookups are always asynchronous and in order, and a key without rows isn't asked for again"),
+    ("LOOKUP", "it names no table"),
     ("MULTI_JOIN", "tables are joined two at a time"),
     ("NEST_LOOP", "streams are always joined by the hash of their keys"),
     ("SHUFFLE_HASH", "streams are always joined by the hash of their keys"),

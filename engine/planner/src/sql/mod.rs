@@ -22,6 +22,7 @@ mod hints;
 mod ignored;
 pub mod interval;
 mod keyword;
+pub(crate) mod lookup_hint;
 mod named_window;
 pub mod names;
 mod number;

@@ -13,6 +13,8 @@ use crate::error::{Code, Diagnostic, Result};
 
 pub(super) const NAME: &str = "STATE_TTL";
 const ALIAS: &str = "__state_ttl ";
+/// For the only table of a SELECT. The time and the place of the hint follow.
+const ALIAS_OF_KEYS: &str = "__key_ttl ";
 
 /// A time to live in µs; 0 is for ever.
 pub(crate) fn parse_us(text: &str) -> Option<i64> {
@@ -24,6 +26,11 @@ pub(crate) fn of_alias(alias: &str) -> Option<i64> {
     alias.strip_prefix(ALIAS)?.parse().ok()
 }
 
+/// The same where it is for the keys of a grouping, a Top-N or an OVER window.
+pub(crate) fn of_keys(alias: &str) -> Option<i64> {
+    alias.strip_prefix(ALIAS_OF_KEYS)?.split(' ').next()?.parse().ok()
+}
+
 /// Applies the hints of each SELECT of `query`, not those of its subqueries.
 pub(super) fn rewrite(query: &mut Query) -> Result<()> {
     body(&mut query.body)
@@ -33,14 +40,14 @@ fn body(set: &mut SetExpr) -> Result<()> {
     match set {
         SetExpr::Select(select) if !select.optimizer_hints.is_empty() => {
             let span = span_of_node(select.as_ref());
-            in_select(select).map_err(|error| error.at(span))
+            in_select(select, span.map_or(0, |span| span.start)).map_err(|error| error.at(span))
         }
         SetExpr::SetOperation { left, right, .. } => body(left).and_then(|()| body(right)),
         _ => Ok(()),
     }
 }
 
-fn in_select(select: &mut Select) -> Result<()> {
+fn in_select(select: &mut Select, place: usize) -> Result<()> {
     let mut given = Vec::new();
     for hint in select.optimizer_hints.iter().filter(|hint| hint.text.to_ascii_uppercase().contains(NAME)) {
         given.extend(arguments(&hint.text).ok_or_else(|| {
@@ -58,6 +65,7 @@ fn in_select(select: &mut Select) -> Result<()> {
             relations.push((&mut join.relation, is_kept));
         }
     }
+    let is_alone = relations.len() == 1;
     for (table, ttl_us) in given {
         let found = relations.iter_mut().find_map(|(relation, is_kept)| {
             let name = name_of(relation).filter(|name| name.value.eq_ignore_ascii_case(&table))?;
@@ -70,13 +78,12 @@ fn in_select(select: &mut Select) -> Result<()> {
             )
             .hint("name a table by its alias, if it has one"));
         };
-        if !is_kept {
+        if !is_kept && !is_alone {
             let what = format!("the hint STATE_TTL has no effect here: `{table}` is no input of a regular join");
-            return Err(
-                Diagnostic::new(Code::Unsupported, what).hint("leave the hint out; a window bounds the state of a GROUP BY")
-            );
+            return Err(Diagnostic::new(Code::Unsupported, what).hint("for a GROUP BY, make the join a subquery and name that"));
         }
-        **relation = aliased(aliased(relation.clone(), Ident::with_quote('"', format!("{ALIAS}{ttl_us}"))), name);
+        let alias = if is_alone { format!("{ALIAS_OF_KEYS}{ttl_us} {place}") } else { format!("{ALIAS}{ttl_us}") };
+        **relation = aliased(aliased(relation.clone(), Ident::with_quote('"', alias)), name);
     }
     Ok(())
 }

@@ -18,12 +18,15 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use super::dialect::TideraceDialect;
 use super::group_window::call;
 use super::keyword::is_word;
+use super::lookup_hint::LookupHint;
 use super::tokens::{span_of, span_of_node};
 use crate::connect::parse_duration;
 use crate::error::{Code, Diagnostic, Result};
 
 /// The function that marks a join.
 pub(crate) const MARKER: &str = "__time_join";
+/// In place of `temporal`, before the text of a hint LOOKUP.
+pub(crate) const LOOKUP: &str = "lookup ";
 /// The most offsets of a probe.
 const OFFSETS_MAX: usize = 1000;
 /// The greatest offset: a hundred years.
@@ -257,7 +260,9 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
 
 fn body(set: &mut SetExpr) -> Result<()> {
     match set {
-        SetExpr::Select(select) => select.from.iter_mut().try_for_each(temporal).and_then(|()| broadcast(select)),
+        SetExpr::Select(select) => {
+            lookups(select).and_then(|()| select.from.iter_mut().try_for_each(temporal)).and_then(|()| broadcast(select))
+        }
         SetExpr::SetOperation { left, right, .. } => body(left).and_then(|()| body(right)),
         _ => Ok(()),
     }
@@ -287,29 +292,59 @@ fn misplaced_version() -> Diagnostic {
     Diagnostic::new(Code::Unsupported, MISPLACED_VERSION).hint(TEMPORAL_FORM)
 }
 
-fn broadcast(select: &mut Select) -> Result<()> {
-    let mut names = Vec::new();
+/// Takes the hints of this name away; the text between the parentheses of each.
+fn take_hints(select: &mut Select, name: &str) -> Vec<String> {
+    let mut found = Vec::new();
     for hint in &mut select.optimizer_hints {
         let mut others = String::new();
         for one in hint.text.split_inclusive(')') {
             match one.strip_suffix(')').and_then(|one| one.split_once('(')) {
-                Some((word, tables)) if word.replace(',', "").trim().eq_ignore_ascii_case("BROADCAST") => {
-                    names.extend(tables.split(',').map(|name| name.trim().trim_matches(['`', '"', '\'']).to_owned()));
-                }
+                Some((word, text)) if word.replace(',', "").trim().eq_ignore_ascii_case(name) => found.push(text.to_owned()),
                 _ => others.push_str(one),
             }
         }
         hint.text = others;
     }
-    for name in names {
-        let is_it = |relation: &TableFactor| {
-            let (own, alias) = match relation {
-                TableFactor::Table { name, alias, .. } => (Some(super::names::last(name)), alias),
-                TableFactor::Derived { alias, .. } => (None, alias),
-                _ => return false,
-            };
-            own.iter().chain(alias.iter().map(|alias| &alias.name.value)).any(|known| known.eq_ignore_ascii_case(&name))
-        };
+    found
+}
+
+fn is_called(relation: &TableFactor, name: &str) -> bool {
+    let (own, alias) = match relation {
+        TableFactor::Table { name, alias, .. } => (Some(super::names::last(name)), alias),
+        TableFactor::Derived { alias, .. } => (None, alias),
+        _ => return false,
+    };
+    own.iter().chain(alias.iter().map(|alias| &alias.name.value)).any(|known| known.eq_ignore_ascii_case(name))
+}
+
+fn lookups(select: &mut Select) -> Result<()> {
+    for text in take_hints(select, "LOOKUP") {
+        let table = LookupHint::parse(&text).map_err(|error| error.at(span_of_node(select)))?.table;
+        let mut is_found = false;
+        for join in select.from.iter_mut().flat_map(|from| &mut from.joins).filter(|join| is_called(&join.relation, &table)) {
+            if let TableFactor::Table { version, .. } = &mut join.relation
+                && let Some(TableVersion::ForSystemTimeAsOf(time)) = version.clone()
+            {
+                (*version, is_found) = (None, true);
+                mark(join, &format!("{LOOKUP}{text}"), Some(time))?;
+            }
+        }
+        if !is_found {
+            return Err(Diagnostic::new(
+                Code::UnknownHint,
+                format!("the hint LOOKUP names `{table}`, which is not looked up here"),
+            )
+            .at(span_of_node(select))
+            .hint("write one hint for each table in JOIN … FOR SYSTEM_TIME AS OF PROCTIME()"));
+        }
+    }
+    Ok(())
+}
+
+fn broadcast(select: &mut Select) -> Result<()> {
+    for name in take_hints(select, "BROADCAST").iter().flat_map(|tables| tables.split(',')) {
+        let name = name.trim().trim_matches(['`', '"', '\'']);
+        let is_it = |relation: &TableFactor| is_called(relation, name);
         let found = select.from.iter_mut().find_map(|from| match is_it(&from.relation) {
             true => from.joins.first_mut().zip(Some("broadcast left")),
             false => from.joins.iter_mut().find(|join| is_it(&join.relation)).zip(Some("broadcast")),

@@ -42,6 +42,8 @@ pub struct Control {
     snapshots: Vec<Mutex<CoreSnapshot>>,
     /// Cores that have opened, and their sources that have answered once.
     opened: AtomicUsize,
+    /// Nodes that multiply their rows, over all cores.
+    pub(super) multiplying: AtomicUsize,
     /// Blocks of a checkpoint that were read.
     blocks_read: Arc<AtomicU64>,
     /// Checkpoints that were completed, and the time of the last one.
@@ -69,6 +71,7 @@ impl Control {
             wakes,
             io_threads: Mutex::new(Vec::new()),
             opened: AtomicUsize::new(0),
+            multiplying: AtomicUsize::new(0),
             blocks_read: Arc::default(),
             completed: Mutex::default(),
             at_end: Mutex::default(),

@@ -7,6 +7,7 @@
 //! or a batch with [`Progress::More`] gets its next slice in the next turn: rows, marks and sources go on in between.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arrow::array::{Int64Array, RecordBatch, StringArray};
 
@@ -14,6 +15,7 @@ use super::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreNote, NodeNot
 use super::control::{Control, at_node};
 use super::env::Env;
 use super::exchange::{Exchange, Links, lane_bytes_max};
+use super::fan_out::{self, FanOut};
 use super::graph::{Graph, Role};
 use super::inbox::{Inbox, LaneMark};
 use super::options::JobOptions;
@@ -92,6 +94,7 @@ struct Node {
     done: bool,
     /// It, or a node behind it, holds something until event time has advanced.
     waits_for_time: bool,
+    fan_out: FanOut,
     rows_in: u64,
     rows_out: u64,
     bytes_in: u64,
@@ -224,6 +227,7 @@ impl Core {
                 waits_since_us: None,
                 done: false,
                 waits_for_time: false,
+                fan_out: FanOut::default(),
                 rows_in: 0,
                 rows_out: 0,
                 bytes_in: 0,
@@ -291,7 +295,7 @@ impl Core {
         while !self.control.is_aborted() {
             self.turn += 1;
             let each = lane_bytes_max(self.state.shard.budget_bytes(), self.used_bytes(), self.exchange.lane_count());
-            self.lane_bytes_max = each.clamp(1, self.edge_bytes_max.max(1));
+            self.lane_bytes_max = if self.multiplies() { 1 } else { each.clamp(1, self.edge_bytes_max.max(1)) };
             let idle_before = self.idle_us;
             let mut worked = self.exchange.pump(&mut self.inboxes);
             worked |= self.run_nodes()?;
@@ -450,6 +454,7 @@ impl Core {
         let node = &mut self.nodes[at];
         node.rows_in += batch.num_rows() as u64;
         node.bytes_in += bytes as u64;
+        node.fan_out.begin(batch.num_rows(), node.rows_out, &self.control.multiplying);
         self.take_in(at, Held { port, rest: batch, is_prepared: false })
     }
 
@@ -475,6 +480,11 @@ impl Core {
             }
             Ok(Progress::Done)
         })?;
+        let node = &mut self.nodes[at];
+        // Without state, what a row becomes is bounded by the row or by the query.
+        if matches!(&node.stage, Stage::Operator(operator) if operator.tables().is_some()) {
+            node.fan_out.note(node.rows_out, &self.control.multiplying);
+        }
         if progress != Progress::Done {
             self.hold(at, held);
         } else if held.rest.num_rows() > 0 {
@@ -503,10 +513,12 @@ impl Core {
             Progress::Done => {
                 node.firing = None;
                 node.done = mark.mark.last;
+                node.fan_out.step(node.done, &self.control.multiplying);
                 self.inboxes[at].complete(mark);
                 let mut passed = *mark;
                 if let Stage::Operator(operator) = &node.stage {
                     passed.mark.watermark = operator.output_watermark(mark.mark.watermark);
+                    passed.idle &= !operator.owes_rows();
                 }
                 self.exchange.mark(at, passed, &mut self.inboxes)?;
                 self.marks_completed = true;
@@ -611,6 +623,10 @@ impl Core {
         self.state.shard.used_bytes() + self.netted_bytes
     }
 
+    fn multiplies(&self) -> bool {
+        self.control.multiplying.load(Ordering::Relaxed) > 0
+    }
+
     fn is_under_pressure(&self) -> bool {
         self.used_bytes() / 100 * 100 > self.state.shard.budget_bytes() / 100 * PRESSURE_PERCENT
     }
@@ -619,6 +635,7 @@ impl Core {
         let mut worked = false;
         let stopped = self.control.is_stopped();
         let share = if self.is_under_pressure() { 4 } else { 1 };
+        let poll_rows = if self.multiplies() { self.poll_rows.min(fan_out::POLL_ROWS) } else { self.poll_rows };
         for at in 0..self.nodes.len() {
             let Node { stage: Stage::Source(source), .. } = &mut self.nodes[at] else { continue };
             if source.is_closed() {
@@ -642,7 +659,7 @@ impl Core {
                 profiler.begin();
             }
             let polled = source
-                .poll(now_us, (self.poll_rows / share).max(1), &mut node.accounts, &mut self.out)
+                .poll(now_us, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
                 .map_err(|failure| at_node(failure, "source", &node.name))?;
             if polled == Polled::Some {
                 if let Some(profiler) = &mut self.profiler {

@@ -14,6 +14,7 @@ mod control;
 mod core;
 pub mod env;
 mod exchange;
+mod fan_out;
 pub mod graph;
 mod inbox;
 mod job;

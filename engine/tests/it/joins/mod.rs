@@ -2,4 +2,4 @@
 
 mod generated;
 mod model;
-mod steps;
+pub mod steps;

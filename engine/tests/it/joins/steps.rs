@@ -18,11 +18,11 @@ use crate::data::net_rows;
 const SECOND: i64 = 1_000_000;
 const NOTHING: [&str; 0] = [];
 
-struct Steps {
+pub struct Steps {
     graph: Graph,
     operators: Vec<Option<Box<dyn Operator>>>,
-    shard: Shard,
-    accounts: RowAccounts,
+    pub shard: Shard,
+    pub accounts: RowAccounts,
     last: EpochMark,
     written: Vec<DeltaBatch>,
     /// The most rows that one call has emitted, and how many calls there were.
@@ -32,7 +32,7 @@ struct Steps {
 
 impl Steps {
     /// `a` and `b` only grow, `c` and `d` change.
-    fn new(sql: &str) -> Self {
+    pub fn new(sql: &str) -> Self {
         let tables = [("a", "json"), ("b", "json"), ("c", "debezium-json"), ("d", "debezium-json")].map(|(name, format)| {
             format!(
                 "CREATE TABLE {name} (k STRING, v STRING, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
@@ -52,8 +52,19 @@ impl Steps {
         Self { graph, operators, shard, accounts: RowAccounts::default(), last, written: Vec::new(), most_rows: 0, calls: 0 }
     }
 
+    /// Keeps only what a checkpoint would.
+    pub fn restart(&mut self) {
+        for (node, operator) in self.graph.nodes.iter().zip(&mut self.operators) {
+            if let (Role::Operator(make), Some(operator)) = (&node.role, operator) {
+                let saved = std::mem::replace(operator, make(CoreId(0)).unwrap()).save();
+                operator.restore(&saved).unwrap();
+                operator.open(&mut self.shard).unwrap();
+            }
+        }
+    }
+
     /// Rows are `k,v` or `k,v,second`.
-    fn try_push(&mut self, table: &str, weight: i64, rows: &[impl AsRef<str>]) -> Result<()> {
+    pub fn try_push(&mut self, table: &str, weight: i64, rows: &[impl AsRef<str>]) -> Result<()> {
         let at = self.graph.nodes.iter().position(|node| node.name == table).unwrap();
         let schema = self.graph.nodes[at].schema.clone();
         let columns = schema.fields().iter().map(|field| {
@@ -71,12 +82,12 @@ impl Steps {
         self.send(at, 0, &DeltaBatch::new(batch, Weights::from_vec(vec![weight; rows.len()])))
     }
 
-    fn insert(&mut self, table: &str, rows: &[impl AsRef<str>]) -> &mut Self {
+    pub fn insert(&mut self, table: &str, rows: &[impl AsRef<str>]) -> &mut Self {
         self.try_push(table, 1, rows).unwrap();
         self
     }
 
-    fn delete(&mut self, table: &str, rows: &[impl AsRef<str>]) -> &mut Self {
+    pub fn delete(&mut self, table: &str, rows: &[impl AsRef<str>]) -> &mut Self {
         self.try_push(table, -1, rows).unwrap();
         self
     }
@@ -126,7 +137,7 @@ impl Steps {
         Ok(net.iter().map(|(row, weight)| format!("{weight:+} {row}")).collect())
     }
 
-    fn tick(&mut self, second: i64) -> Vec<String> {
+    pub fn tick(&mut self, second: i64) -> Vec<String> {
         self.try_tick(second).unwrap()
     }
 }

@@ -131,3 +131,23 @@ fn all_of_a_group_lies_in_its_vnode() {
         assert_eq!(vnodes, of_groups, "{id:?}");
     }
 }
+
+#[test]
+fn groups_are_the_same_state_in_one_phase_and_in_two() {
+    let folder = tempfile::tempdir().unwrap();
+    let input = folder.path().join("in");
+    std::fs::create_dir(&input).unwrap();
+    for (run, phases) in [(1, "one"), (2, "two"), (3, "one")] {
+        let sql = format!(
+            "SET 'engine.aggregate-phases' = '{phases}';
+             CREATE TABLE t (k BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'source.monitor-interval' = '20 ms');
+             CREATE MATERIALIZED VIEW v AS SELECT k, count(*) AS n, sum(k) AS s FROM t GROUP BY k",
+            input.display()
+        );
+        std::fs::write(input.join(format!("{run}.csv")), "1\n2\n").unwrap();
+        let job = start(planned(&sql, 2), folder.path());
+        super::until(|| job.is_finished() || job.progress().sources().any(|source| source.rows_in == 2));
+        job.stop().unwrap();
+        assert_eq!(lines(&job.rows("v").unwrap()), [1, 2].map(|k| format!("{k} {run} {}", k * run)));
+    }
+}

@@ -2,6 +2,10 @@
 
 mod analysis;
 mod catalog;
+mod deferred;
+mod expiry;
+mod hot_key;
+mod late;
 mod lenient;
 mod records;
 mod released;
@@ -13,6 +17,8 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::util::display::array_value_to_string;
 use tiderace_engine::plan::{JobPlan, PlanOptions, plan};
 use tiderace_engine::runtime::JobOptions;
+
+use crate::time_joins::until;
 
 /// The rows as sorted lines.
 pub fn lines(rows: &RecordBatch) -> Vec<String> {

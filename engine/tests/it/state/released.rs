@@ -1,17 +1,23 @@
 //! Each stateful operator goes on from the checkpoints of a release (`compat/2/operators`), and ends with that release's answer.
 
 use std::fs;
+use std::ops::Bound;
 use std::path::Path;
 use std::process::Command;
 
-use tiderace_engine::embed::Pipeline;
+use serde_json::Value;
+use tiderace_engine::{Pipeline, key};
+use tiderace_storage::{Checkpoints, Shard, ShardOptions, open_device};
 
 /// The jobs mostly wait for their sources' rates.
 const THREADS: usize = 8;
 
 fn go_on(job: &Path) -> anyhow::Result<()> {
     let read = |name: &str| fs::read_to_string(job.join(name));
-    let builder = Pipeline::builder(&read("job.sql")?).cores(read("cores")?.parse()?);
+    let cores = read("cores")?.parse()?;
+    // Windows and timers are gone at the end.
+    (0..cores).try_for_each(|core| lies_in_own_vnodes(&job.join("checkpoints"), core, cores))?;
+    let builder = Pipeline::builder(&read("job.sql")?).cores(cores);
     let pipeline = builder.checkpoints(job.join("checkpoints")).start()?;
     let report = pipeline.wait()?;
     let (source, all) = if read("job.sql")?.contains("'nexmark'") { ("datagen", 2000) } else { ("events", 600) };
@@ -19,6 +25,40 @@ fn go_on(job: &Path) -> anyhow::Result<()> {
     anyhow::ensure!((1..all).contains(&rows), "it read {rows} of {all} rows");
     let (answer, wanted) = (super::lines(&pipeline.query(&read("question.sql")?)?).concat(), read("answer")?);
     anyhow::ensure!(answer == wanted, "rows and their digest are {answer}, and were {wanted}");
+    drop(pipeline);
+    (0..cores).try_for_each(|core| lies_in_own_vnodes(&job.join("checkpoints"), core, cores))
+}
+
+/// Each record that a core has stored, in any checkpoint, is in a declared table and in a vnode of that core.
+fn lies_in_own_vnodes(folder: &Path, core: usize, cores: usize) -> anyhow::Result<()> {
+    let mut stored = Checkpoints::open(open_device(&folder.join(format!("core-{core}")), false).unwrap().0, 9).unwrap();
+    let (versions, mut seen) = (stored.versions().to_vec(), 0);
+    for version in versions {
+        let Ok(note) = fs::read_to_string(folder.join(format!("v{version:020}-core-{core}.json"))) else { continue };
+        let note: Value = serde_json::from_str(note.split_once('\n').unwrap().1)?;
+        let (checkpoint, mut shard) = (stored.load(version).unwrap(), Shard::new(ShardOptions { budget_bytes: 1 << 30 }));
+        stored.restore(&checkpoint, &mut shard, 0..checkpoint.vnode_count(), |_, _| true).unwrap();
+        seen += 1;
+        for id in shard.table_bytes().map(|(id, _)| id).collect::<Vec<_>>() {
+            let mut declared =
+                note["nodes"].as_array().unwrap().iter().filter_map(|node| node["catalog"]["tables"].as_array()).flatten();
+            let table = declared
+                .find(|table| (table["ids"]["start"].as_u64()..table["ids"]["end"].as_u64()).contains(&Some(id.0)))
+                .unwrap();
+            if table["kind"] == "local" {
+                continue;
+            }
+            let (point, mut records) = (shard.point(id, 0), Vec::new());
+            point.scan(0, 100_000, &mut records);
+            let mut vnodes: Vec<u64> = records.iter().map(|record| point.hash(*record) >> 48).collect();
+            let (at, ordered) =
+                (if table["kind"] == "timers" { 8 } else { 0 }, shard.ordered(id).range(Bound::Unbounded, Bound::Unbounded));
+            vnodes.extend(ordered.map(|(key, _)| u64::from(u16::from_be_bytes([key[at], key[at + 1]]))));
+            let is_own = |vnode: &u64| usize::from(key::owner(key::vnode(vnode << 48, 256), 256, cores).0) == core;
+            anyhow::ensure!(vnodes.iter().all(is_own), "core {core} has foreign records in {table}");
+        }
+    }
+    anyhow::ensure!(seen > 0, "core {core} has no checkpoint");
     Ok(())
 }
 
@@ -28,7 +68,7 @@ fn operators_go_on_from_checkpoints_of_format_2() {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../compat/2/operators/killed.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(scratch.path()).status().unwrap().success());
     let jobs: Vec<_> = fs::read_dir(scratch.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(jobs.len(), 50);
+    assert!(jobs.len() >= 50);
     let failure = |job: &Path| go_on(job).err().map(|error| format!("{}: {error}\n", job.file_name().unwrap().display()));
     let failures: String = std::thread::scope(|scope| {
         let shares = jobs.chunks(jobs.len().div_ceil(THREADS));

@@ -1,5 +1,7 @@
 //! `GROUP BY` without windows: at each mark the old result of each changed group is retracted, and the new one emitted.
 
+mod expiry;
+
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, UInt64Array, make_comparator, new_null_array};
@@ -17,6 +19,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::row_json;
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys, RowCodec};
+use crate::operators::expiry::Forget;
 use crate::operators::touched::Touched;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::state::Tables;
@@ -327,6 +330,10 @@ pub(crate) fn same_rows(evaluated: &Evaluated, count: usize) -> Result<impl Fn(u
 }
 
 impl Operator for GroupAggregate {
+    fn forgetting(&mut self) -> Option<&mut dyn Forget> {
+        Some(self)
+    }
+
     fn tables(&self) -> Option<&Tables> {
         Some(&self.tables)
     }

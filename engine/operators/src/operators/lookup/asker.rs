@@ -7,13 +7,14 @@ use std::time::Instant;
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::compute::{cast, concat};
 use arrow::datatypes::{Schema, SchemaRef};
+use tiderace_storage::Shard;
 
 use super::LookupCounts;
-use super::cache::Cache;
+use super::cache::SharedCache;
 use super::index::{Index, TableRows};
 use super::retry::{Owner, Retry};
 use crate::connect::Rejected;
-use crate::connect::lookup::{ANSWER_BYTES_MAX, Caching, KEYS_MAX, LookupClient, LookupOptions, LookupRef};
+use crate::connect::lookup::{ANSWER_BYTES_MAX, KEYS_MAX, LookupClient, LookupOptions, LookupRef};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::time_join::{JoinInput, assemble, internal, taken};
@@ -35,12 +36,19 @@ pub(super) struct Answer {
 pub(super) struct Asker {
     questions: SyncSender<Vec<ArrayRef>>,
     answers: Receiver<Result<Answer>>,
+    cache: Option<Arc<SharedCache>>,
     _owner: Owner,
 }
 
 impl Asker {
     /// `found`: the columns of the table's answers, and those that it is asked by. Answers wake the calling thread.
-    pub(super) fn start(table: &LookupRef, found: &JoinInput, rows: &TableRows, options: LookupOptions) -> Result<Self> {
+    pub(super) fn start(
+        table: &LookupRef,
+        found: &JoinInput,
+        rows: &TableRows,
+        options: LookupOptions,
+        cache: Option<Arc<SharedCache>>,
+    ) -> Result<Self> {
         let key_fields = found.keys.iter().map(|at| found.schema.field(*at).clone().with_nullable(true));
         let key_schema = Arc::new(Schema::new(key_fields.collect::<Vec<_>>()));
         let mut client = Client {
@@ -51,7 +59,7 @@ impl Asker {
             found: found.clone(),
             format: RowFormat::new(&found.schema)?,
             rows: rows.clone(),
-            cache: if let Caching::Partial(limits) = options.cache { Some(Cache::new(limits, options.bytes_max)) } else { None },
+            cache: cache.clone(),
         };
         let ((questions, asked), (answered, answers)) = (sync_channel(BATCHES_MAX), sync_channel(1));
         let core = std::thread::current();
@@ -67,11 +75,14 @@ impl Asker {
                 }
             }
         })?;
-        Ok(Self { questions, answers, _owner: owner })
+        Ok(Self { questions, answers, cache, _owner: owner })
     }
 
     /// Asks for the keys of a batch. At most [`BATCHES_MAX`] may be unanswered.
-    pub(super) fn ask(&self, keys: Vec<ArrayRef>) {
+    pub(super) fn ask(&self, keys: Vec<ArrayRef>, shard: &Shard) {
+        if let Some(cache) = &self.cache {
+            cache.fit_beside(shard);
+        }
         // If the thread has ended, its last answer says why.
         let _ended = self.questions.try_send(keys);
     }
@@ -94,7 +105,7 @@ struct Client {
     found: JoinInput,
     format: RowFormat,
     rows: TableRows,
-    cache: Option<Cache>,
+    cache: Option<Arc<SharedCache>>,
 }
 
 impl Client {
@@ -110,14 +121,16 @@ impl Client {
         let (wanted, mut keys, now) = (self.keys(batches)?, Keys::default(), Instant::now());
         self.codec.encode(&wanted, &mut keys)?;
         let (mut all, mut missing, mut seen) = (Rows::default(), Vec::new(), hashbrown::HashSet::new());
+        let mut cache = self.cache.as_deref().map(SharedCache::lock);
         for row in 0..wanted.num_rows() {
             if wanted.columns().iter().all(|column| column.is_valid(row)) && seen.insert(keys.key(row)) {
-                match self.cache.as_mut().and_then(|cache| cache.get(keys.key(row), now)) {
+                match cache.as_mut().and_then(|cache| cache.get(keys.key(row), now)) {
                     Some(rows) => rows.iter().for_each(|row| all.push(row)),
                     None => missing.push(row as u32),
                 }
             }
         }
+        drop(cache);
         let (cached_bytes, mut encoded) = (all.byte_len(), Rows::default());
         for part in missing.chunks(KEYS_MAX) {
             retry.check()?;
@@ -129,12 +142,13 @@ impl Client {
                 return Err(Diagnostic::new(Code::LookupTooLarge, message)
                     .hint("join on a key that has fewer rows, or select fewer columns"));
             }
+            let mut cache = self.cache.as_deref().map(SharedCache::lock);
             for key in part.iter().map(|row| *row as usize) {
                 let of_key = || {
                     std::iter::successors(found.first(&keys, key), |row| found.next(*row)).map(|row| encoded.row(row as usize))
                 };
                 of_key().for_each(|row| all.push(row));
-                if let Some(cache) = &mut self.cache {
+                if let Some(cache) = &mut cache {
                     let mut rows = Rows::default();
                     of_key().for_each(|row| rows.push(row));
                     cache.put(keys.key(key), rows, now);

@@ -1,12 +1,14 @@
 //! Recent answers of a lookup table, bounded in rows, bytes and age. Answers leave by CLOCK: the oldest, unless it was used meanwhile.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
+use tiderace_storage::Shard;
 
-use crate::connect::lookup::CacheLimits;
+use crate::connect::lookup::{CacheLimits, Caching, LookupOptions};
 use crate::state::Rows;
 
 /// About what an answer takes beside its key and rows, and a row beside its columns.
@@ -37,7 +39,7 @@ fn size(key: &[u8], rows: &Rows) -> (usize, usize) {
 }
 
 impl Cache {
-    pub(super) fn new(limits: CacheLimits, bytes_max: usize) -> Self {
+    fn new(limits: CacheLimits, bytes_max: usize) -> Self {
         Self { limits, bytes_max, answers: HashMap::new(), order: VecDeque::new(), rows: 0, bytes: 0 }
     }
 
@@ -63,6 +65,10 @@ impl Cache {
             Some(expired) => self.release(key, &expired),
             None => self.order.push_back(shared),
         }
+        self.trim();
+    }
+
+    fn trim(&mut self) {
         while (self.rows > self.limits.rows_max || self.bytes > self.bytes_max)
             && let Some(oldest) = self.order.pop_front()
         {
@@ -77,5 +83,36 @@ impl Cache {
     fn release(&mut self, key: &[u8], answer: &Answer) {
         let (count, bytes) = size(key, &answer.rows);
         (self.rows, self.bytes) = (self.rows - count, self.bytes - bytes);
+    }
+}
+
+/// The cache of one core's connections. It lives in the memory that state leaves, and shrinks as that grows.
+pub(super) struct SharedCache {
+    cache: Mutex<Cache>,
+    bytes_max: usize,
+    room_bytes: AtomicUsize,
+}
+
+impl SharedCache {
+    pub(super) fn of(options: LookupOptions) -> Option<Arc<Self>> {
+        let Caching::Partial(limits) = options.cache else { return None };
+        Some(Arc::new(Self {
+            cache: Mutex::new(Cache::new(limits, 0)),
+            bytes_max: options.bytes_max,
+            room_bytes: AtomicUsize::new(0),
+        }))
+    }
+
+    /// For the core. Half of what is free stays so, for queues and for the next rows' state.
+    pub(super) fn fit_beside(&self, shard: &Shard) {
+        self.room_bytes.store(shard.budget_bytes().saturating_sub(shard.used_bytes()) / 2, Ordering::Relaxed);
+    }
+
+    /// For its threads.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Cache> {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.bytes_max = self.bytes_max.min(self.room_bytes.load(Ordering::Relaxed));
+        cache.trim();
+        cache
     }
 }

@@ -7,6 +7,7 @@ use arrow::array::UInt32Builder;
 use arrow::datatypes::SchemaRef;
 
 use super::asker::{Asker, BATCHES_MAX};
+use super::cache::SharedCache;
 use super::index::{Index, TableRows};
 use super::loader::{Loader, WholeTable};
 use super::pinned::{Answered, Pinned};
@@ -21,7 +22,7 @@ use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progr
 use crate::state::{Consistency, Tables};
 
 /// A core takes no further batch while so many of its rows wait for answers.
-const WAITING_ROWS_MAX: usize = 2 * SLICE_ROWS;
+pub(super) const WAITING_ROWS_MAX: usize = 2 * SLICE_ROWS;
 
 /// How a table's rows are found.
 #[derive(Clone, Debug)]
@@ -96,7 +97,7 @@ enum Supplier {
 }
 
 /// Rows that are being joined.
-struct Probe {
+pub(super) struct Probe {
     batch: DeltaBatch,
     index: Arc<Index>,
     /// The first candidate of each row.
@@ -139,9 +140,10 @@ impl LookupJoin {
         };
         let supplier = match &plan.access {
             Access::Whole(table) => Supplier::Loader(table.loader(&plan.right, plan.options)?),
-            Access::ByKey { table, found, asked } => {
-                Supplier::Asker(Asker::start(table, found, &plan.right, plan.options)?, asked.clone())
-            }
+            Access::ByKey { table, found, asked } => Supplier::Asker(
+                Asker::start(table, found, &plan.right, plan.options, SharedCache::of(plan.options))?,
+                asked.clone(),
+            ),
         };
         Ok(Self {
             codec: KeyCodec::new(&plan.left.schema, &plan.left.keys)?,
@@ -160,8 +162,7 @@ impl LookupJoin {
 
     /// Takes the supplier's newest table or next answer, if there is one.
     fn receive(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
-        let name = &self.plan.right.name;
-        let of_table = |error: Diagnostic| Diagnostic { message: format!("lookup table `{name}`: {}", error.message), ..error };
+        let of_table = |error| self.plan.of_table(error);
         let rejected: Vec<Rejected> = match &self.supplier {
             Supplier::Loader(loader) => {
                 let Some((loaded, rejected)) = loader.newest().map_err(of_table)? else { return Ok(()) };
@@ -181,11 +182,7 @@ impl LookupJoin {
                 answer.rejected
             }
         };
-        let own = cx.rows.policy;
-        cx.rows.policy = self.plan.policy.unwrap_or(own);
-        rejected.into_iter().try_for_each(|bad| cx.rows.reject(bad))?;
-        cx.rows.policy = own;
-        Ok(())
+        self.plan.reject(rejected, cx)
     }
 
     /// The oldest rows that wait, if their answer is there.
@@ -208,7 +205,7 @@ impl LookupJoin {
             self.waiting.pop_front();
             self.index.take_if(|(_, batches)| *batches == 0);
         }
-        Ok(Some(Probe { batch, index, firsts, cursor: Cursor::default() }))
+        Ok(Some(Probe::new(batch, index, firsts)))
     }
 
     /// Joins a slice of the oldest rows; `Done` when none are left.
@@ -220,13 +217,38 @@ impl LookupJoin {
             self.probe = self.next_probe(cx)?;
         }
         let Some(mut probe) = self.probe.take() else { return Ok(Progress::Waiting) };
-        self.join_slice(&mut probe, cx, out)?;
-        self.probe = (probe.cursor.row < probe.firsts.len()).then_some(probe);
+        probe.join_slice(&self.plan, cx, out)?;
+        self.probe = (!probe.is_done()).then_some(probe);
         Ok(if self.probe.is_none() && self.waiting.is_empty() { Progress::Done } else { Progress::More })
     }
+}
 
-    fn join_slice(&self, probe: &mut Probe, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let Probe { batch, index, firsts, cursor } = probe;
+impl LookupPlan {
+    pub(super) fn of_table(&self, error: Diagnostic) -> Diagnostic {
+        Diagnostic { message: format!("lookup table `{}`: {}", self.right.name, error.message), ..error }
+    }
+
+    /// Accounts for bad rows of the table, under its own policy.
+    pub(super) fn reject(&self, rejected: Vec<Rejected>, cx: &mut OpCx<'_>) -> Result<()> {
+        let own = cx.rows.policy;
+        cx.rows.policy = self.policy.unwrap_or(own);
+        rejected.into_iter().try_for_each(|bad| cx.rows.reject(bad))?;
+        cx.rows.policy = own;
+        Ok(())
+    }
+}
+
+impl Probe {
+    pub(super) fn new(batch: DeltaBatch, index: Arc<Index>, firsts: Vec<Option<u32>>) -> Self {
+        Self { batch, index, firsts, cursor: Cursor::default() }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.cursor.row >= self.firsts.len()
+    }
+
+    pub(super) fn join_slice(&mut self, plan: &LookupPlan, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let Self { batch, index, firsts, cursor } = self;
         let count = batch.num_rows();
         let (first, mut lefts, mut rights) = (cursor.row, Vec::with_capacity(count), Vec::with_capacity(count));
         while cursor.row < count && lefts.len() < SLICE_ROWS {
@@ -237,13 +259,13 @@ impl LookupJoin {
             }
             cursor.row += usize::from(cursor.candidate.is_none());
         }
-        let (left, right) = (self.plan.left.own(&batch.rows), self.plan.right.input.own(&index.rows));
-        if let Some(condition) = &self.plan.condition {
+        let (left, right) = (plan.left.own(&batch.rows), plan.right.input.own(&index.rows));
+        if let Some(condition) = &plan.condition {
             let pairs = [taken(left, &lefts.clone().into())?, taken(right, &rights.clone().into())?].concat();
             let passing = condition.passing(pairs, lefts.len(), cx)?;
             (lefts, rights) = passing.iter().map(|at| (lefts[*at as usize], rights[*at as usize])).unzip();
         }
-        let rights = if self.plan.is_outer {
+        let rights = if plan.is_outer {
             let mut padded = UInt32Builder::with_capacity(rights.len());
             let mut pairs = std::mem::take(&mut lefts).into_iter().zip(rights).peekable();
             for row in first..=cursor.row {
@@ -265,7 +287,7 @@ impl LookupJoin {
         // Most often each row has one partner, and its columns need no copy.
         let mut columns = if lefts.iter().copied().eq(0..count as u32) { left.to_vec() } else { taken(left, &lefts.into())? };
         columns.extend(taken(right, &rights)?);
-        out.emit(PORT_MAIN, DeltaBatch::new(assemble(&self.plan.output, columns, weights.len())?, weights));
+        out.emit(PORT_MAIN, DeltaBatch::new(assemble(&plan.output, columns, weights.len())?, weights));
         Ok(())
     }
 }
@@ -302,7 +324,9 @@ impl Operator for LookupJoin {
         if has_room && rest.num_rows() > 0 {
             let batch = rest.take_front(rest.num_rows().min(SLICE_ROWS));
             match &self.supplier {
-                Supplier::Asker(asker, columns) => asker.ask(columns.iter().map(|at| batch.rows.column(*at).clone()).collect()),
+                Supplier::Asker(asker, columns) => {
+                    asker.ask(columns.iter().map(|at| batch.rows.column(*at).clone()).collect(), cx.shard)
+                }
                 Supplier::Loader(_) => self.counts.hits += batch.num_rows() as u64,
             }
             self.waiting.push_back(batch);

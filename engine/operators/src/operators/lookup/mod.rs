@@ -4,16 +4,20 @@
 //! whole table:  loader (one a join) ─ reads it, again when it changes ─▶ Index ─▶ all cores, at their next mark
 //! by key:       core ─ keys of a batch ─▶ asker (one a core) ─ cache, then the table ─▶ Index of the answers ─▶ core
 //! ```
-//! A mark waits until all rows before it are answered, so a checkpoint has nothing under way to keep.
+//! A mark waits until all rows before it are answered, so a checkpoint has nothing under way to keep; but see [`DeferredLookup`].
 
+mod alarm;
 mod asker;
+mod backlog;
 mod cache;
+mod deferred;
 mod index;
 mod join;
 mod loader;
 mod pinned;
 mod retry;
 
+pub use deferred::{Deferral, DeferredLookup};
 pub use index::TableRows;
 pub use join::{Access, LookupCounts, LookupJoin, LookupPlan, Retractions};
 pub use loader::WholeTable;

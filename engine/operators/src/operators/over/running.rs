@@ -5,6 +5,8 @@
 //! key ‖ place → group ‖ time ‖ row                                                                 numbers: i64, little endian
 //! ```
 
+mod expiry;
+
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use tiderace_storage::{PointTable, Shard, TableId};
@@ -16,6 +18,7 @@ use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::ids::{CoreId, NodeId};
 use crate::key::Keys;
+use crate::operators::expiry::Forget;
 use crate::operators::rank::partitions::Partitions;
 use crate::operators::rank::slots::{overflow, push_part};
 use crate::operators::rank::{Clock, batch_of, damaged, internal, once_each, take_i64, take_rows};
@@ -260,6 +263,10 @@ impl RunningOver {
 }
 
 impl Operator for RunningOver {
+    fn forgetting(&mut self) -> Option<&mut dyn Forget> {
+        Some(self)
+    }
+
     fn tables(&self) -> Option<&Tables> {
         Some(&self.tables)
     }

@@ -11,6 +11,8 @@ use super::{Partitioning, Ranks, batch_of, once_each, take_i64, take_rows};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::ids::NodeId;
+use crate::key::Keys;
+use crate::operators::expiry::Forget;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use crate::state::Tables;
 
@@ -43,6 +45,10 @@ impl FirstRows {
 }
 
 impl Operator for FirstRows {
+    fn forgetting(&mut self) -> Option<&mut dyn Forget> {
+        Some(self)
+    }
+
     fn tables(&self) -> Option<&Tables> {
         Some(&self.tables)
     }
@@ -78,5 +84,15 @@ impl Operator for FirstRows {
 
     fn on_mark(&mut self, _mark: &EpochMark, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
         Ok(Progress::Done)
+    }
+}
+
+impl Forget for FirstRows {
+    fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
+        let table = cx.shard.point(self.counts, COUNT_BYTES);
+        for (at, hash) in keys.hashes.iter().enumerate() {
+            table.remove(*hash, keys.key(at));
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! The best rows of each partition.
 
+mod expiry;
+
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array};
@@ -15,6 +17,7 @@ use super::{Clock, Partitioning, RankFunction, Ranks, Ties, batch_of, take_delta
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::ids::NodeId;
+use crate::operators::expiry::Forget;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
 
@@ -352,6 +355,10 @@ impl TopN {
 }
 
 impl Operator for TopN {
+    fn forgetting(&mut self) -> Option<&mut dyn Forget> {
+        Some(self)
+    }
+
     fn tables(&self) -> Option<&Tables> {
         Some(&self.tables)
     }

@@ -128,10 +128,10 @@ impl SessionWindows {
         for at in 0..expired.len() {
             table.remove(expired.row(at));
         }
-        let (mut columns, weights) = (self.input_format.decode_columns(self.encoded.iter())?, Weights::from_vec(weights));
+        let (mut columns, weights) = (self.read_format.decode_columns(self.encoded.iter())?, Weights::from_vec(weights));
         if let Some(slots) = &mut self.slots {
             let records = slots.records(shard, &self.firing.slot_keys(&owners));
-            slots.add(shard, &records, &DeltaBatch::new(batch_of(&self.plan.by.input, columns, owners.len())?, weights))?;
+            slots.add(shard, &records, &DeltaBatch::new(batch_of(self.read_format.schema(), columns, owners.len())?, weights))?;
         } else {
             columns.extend(self.bounds(&owners));
             out.emit(PORT_MAIN, DeltaBatch::new(batch_of(&self.schema, columns, owners.len())?, weights));

@@ -74,6 +74,8 @@ pub struct SessionWindows {
     plan: SessionPlan,
     schema: SchemaRef,
     input_format: RowFormat,
+    /// The first columns of a stored row, as far as results need them. Those for `LATE DATA TO` may follow or not.
+    read_format: RowFormat,
     output_format: RowFormat,
     tables: Tables,
     lists: TableId,
@@ -109,9 +111,15 @@ impl SessionWindows {
         let (mut tables, schema) = (Tables::of(node), plan.output_schema());
         let slots = plan.calls.as_ref().map(|calls| Slots::new(calls, &plan.by.input, true, &mut tables, "sessions", core));
         let slots = slots.transpose()?;
+        let read = plan.calls.as_ref().map_or(plan.by.input.fields().len(), |calls| {
+            let columns =
+                calls.iter().flat_map(|call| call.args.iter().chain(&call.filter).chain(call.order_by.iter().map(|(at, _)| at)));
+            columns.max().map_or(0, |last| last + 1)
+        });
         Ok(Self {
             plan: plan.clone(),
             input_format: RowFormat::new(&plan.by.input)?,
+            read_format: RowFormat::of_columns(&plan.by.input, &Vec::from_iter(0..read))?,
             output_format: RowFormat::new(&schema)?,
             schema,
             lists: tables.point("sessions", 1, 0),

@@ -96,7 +96,7 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         columns,
         output: Arc::new(Schema::new(fields)),
         window,
-        retracts_expired: builder.joins.retracts_expired,
+        retracts_expired: builder.joins.retracts_expired(),
         cross_rows_max: builder.joins.cross_rows_max,
         consistency: builder.consistency,
     };
@@ -284,9 +284,9 @@ fn check_emission(builder: &Builder<'_>, plan: &JoinPlan, emission: &Emission) -
     let wants_final_rows = matches!(emission.mode, EmissionMode::OnWindowClose | EmissionMode::AfterWatermark);
     let (what, hint) = if emission.lateness_us > 0 {
         ("ALLOW LATENESS is for aggregations over windows, not for joins", "give the tables a later WATERMARK instead")
-    } else if plan.window.is_none() && (wants_final_rows || emission.wants_late) {
+    } else if plan.window.is_none() && wants_final_rows {
         (
-            "this EMIT clause needs a window: the result of this query is never complete, and no row is late for it",
+            "this EMIT clause needs a window: the result of this query is never complete",
             "join on window_start and window_end of both sides, or leave the clause out",
         )
     } else if wants_final_rows && !plan.emits_append_only() {

@@ -1,4 +1,4 @@
-//! The settings `join.*`, and the hint STATE_TTL as a join finds it.
+//! The settings `join.*` and `table.exec.state.ttl`, and the hint STATE_TTL as a join finds it.
 
 use datafusion::logical_expr::{Join, LogicalPlan};
 
@@ -10,9 +10,13 @@ use crate::sql::state_ttl;
 #[derive(Clone, Copy, Debug)]
 pub struct JoinSettings {
     /// `join.state-ttl`; 0 keeps rows for ever.
-    ttl_us: i64,
+    ttl_us: Option<i64>,
+    /// `table.exec.state.ttl`, for joins without a time of their own and for other operators.
+    pub(in crate::plan) state_ttl_us: i64,
+    /// `table.exec.state.ttl.retract`.
+    pub(in crate::plan) retracts_state: bool,
     /// `join.state-ttl.retract`.
-    pub(super) retracts_expired: bool,
+    retracts_expired: Option<bool>,
     /// `join.cross.max-rows`.
     pub(super) cross_rows_max: u64,
     /// Whether the job has an expression that may fail for half an update.
@@ -21,16 +25,28 @@ pub struct JoinSettings {
 
 impl Default for JoinSettings {
     fn default() -> Self {
-        Self { ttl_us: 0, retracts_expired: true, cross_rows_max: 10_000, nets_changes: false }
+        Self {
+            ttl_us: None,
+            state_ttl_us: 0,
+            retracts_state: false,
+            retracts_expired: None,
+            cross_rows_max: 10_000,
+            nets_changes: false,
+        }
     }
 }
 
 impl JoinSettings {
     /// Takes a setting; the error says what its value must be.
     pub(in crate::plan) fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        let ttl_us = |text: &str| state_ttl::parse_us(text).ok_or("a duration such as '1 d'");
+        let switch = || value.to_ascii_lowercase().parse::<bool>().or(Err("true or false"));
         match key {
-            "join.state-ttl" => self.ttl_us = state_ttl::parse_us(value).ok_or("a duration such as '1 d'")?,
-            "join.state-ttl.retract" => self.retracts_expired = value.to_ascii_lowercase().parse().or(Err("true or false"))?,
+            "join.state-ttl" => self.ttl_us = Some(ttl_us(value)?),
+            "join.state-ttl.retract" => self.retracts_expired = Some(switch()?),
+            // As in Flink, a bare number is milliseconds.
+            "table.exec.state.ttl" => self.state_ttl_us = ttl_us(&format!("{value} ms")).or_else(|_| ttl_us(value))?,
+            "table.exec.state.ttl.retract" => self.retracts_state = switch()?,
             _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a number above 0")?,
         }
         Ok(())
@@ -41,8 +57,13 @@ impl JoinSettings {
         Self { nets_changes: queries.any(super::rules::may_fail_behind_a_join), ..self }
     }
 
+    /// A job that is written for Flink expects results to stay in its sinks.
+    pub(super) fn retracts_expired(&self) -> bool {
+        self.retracts_expired.unwrap_or(self.state_ttl_us == 0 || self.retracts_state)
+    }
+
     pub(super) fn ttl_us_of(&self, input: &LogicalPlan) -> Option<i64> {
-        Some(hinted_us(input).unwrap_or(self.ttl_us)).filter(|us| *us > 0)
+        Some(hinted_us(input).or(self.ttl_us).unwrap_or(self.state_ttl_us)).filter(|us| *us > 0)
     }
 }
 

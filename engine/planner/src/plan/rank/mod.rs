@@ -328,13 +328,13 @@ fn has_window_aggregate(plan: &LogicalPlan) -> bool {
 fn input(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<(Stream, bool)> {
     let late_outputs = builder.late_outputs.len();
     let below = if is_ranked(plan) || has_window_aggregate(plan) { emission.clone() } else { Emission::default() };
-    Ok((builder.build(plan, &below)?, emission.wants_late && builder.late_outputs.len() == late_outputs))
+    let stream = builder.build(plan, &below)?;
+    builder.ttl_hints.turn_to(plan);
+    Ok((stream, emission.wants_late && builder.late_outputs.len() == late_outputs))
 }
 
 /// Whether nodes of this module, or the windows below them, do all that the EMIT clause asks of windows.
-pub(super) fn heeds(builder: &Builder<'_>, plan: &LogicalPlan, stream: &Stream, emission: &Emission) -> bool {
+pub(super) fn heeds(plan: &LogicalPlan, stream: &Stream, emission: &Emission) -> bool {
     let is_final = emission.mode != EmissionMode::OnWindowClose || stream.kind == ChangeKind::Append;
-    is_ranked(plan)
-        && (has_window_aggregate(plan) || is_final && emission.lateness_us == 0)
-        && !(emission.wants_late && builder.late_outputs.is_empty())
+    is_ranked(plan) && (has_window_aggregate(plan) || is_final && emission.lateness_us == 0)
 }

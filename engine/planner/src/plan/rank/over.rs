@@ -16,6 +16,7 @@ use crate::operators::over::{ChangingOver, Frame, FrameUnits, OverCall, OverFunc
 use crate::plan::build::{Builder, Calls};
 use crate::plan::compile::{column_at, literal};
 use crate::plan::emission::Emission;
+use crate::plan::expiry::{self, Kept};
 use crate::plan::explain::NodeInfo;
 use crate::plan::spelling::{Names, spell, spell_all};
 use crate::plan::stream::{ChangeKind, StateBound, Stream};
@@ -97,8 +98,13 @@ fn stage(
         };
         let consistency = builder.consistency;
         rows.hold(window);
-        return rows
-            .extend(builder, info, &output, window, move |node, core| ChangingOver::new(&plan, window, consistency, node, core));
+        let stream = rows.extend(builder, info, &output, window, move |node, core| {
+            ChangingOver::new(&plan, window, consistency, node, core)
+        })?;
+        if window.is_none() {
+            expiry::apply(builder, &rows.by.keys, Kept::Changing)?;
+        }
+        return Ok(stream);
     }
     match clock {
         Some(clock) => rows.sort_by_time(builder, clock)?,
@@ -109,7 +115,10 @@ fn stage(
             .filter(|call| call.frame.units == FrameUnits::Groups)
             .for_each(|call| call.frame.units = FrameUnits::Rows),
     }
-    if plan.calls.iter().any(|call| call.frame.end > Some(0)) {
+    let looks_ahead = plan.calls.iter().any(|call| call.frame.end > Some(0));
+    // Rows that wait for their successors would be lost.
+    let may_expire = !looks_ahead && plan.range_back().is_none();
+    if looks_ahead {
         rows.hold(None);
     }
     let bound = match plan.range_back() {
@@ -119,7 +128,11 @@ fn stage(
     };
     let info =
         NodeInfo::new("RunningOver").notes(&details).shown(&texts).state("accumulators, and the rows of sliding frames", bound);
-    rows.extend(builder, info, &output, None, move |node, core| RunningOver::new(&plan, clock, node, core))
+    let stream = rows.extend(builder, info, &output, None, move |node, core| RunningOver::new(&plan, clock, node, core))?;
+    if may_expire {
+        expiry::apply(builder, &rows.by.keys, if are_of_fixed_size { Kept::Fixed } else { Kept::Growing })?;
+    }
+    Ok(stream)
 }
 
 impl<'c> Written<'c> {

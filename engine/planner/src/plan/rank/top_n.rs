@@ -11,6 +11,7 @@ use crate::operators::rank::{FirstRows, RANKS_MAX, RankFunction, Ranks, Ties, To
 use crate::plan::build::Builder;
 use crate::plan::compile::column_at;
 use crate::plan::emission::Emission;
+use crate::plan::expiry::{self, Kept};
 use crate::plan::explain::NodeInfo;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole, plain_column};
 use crate::plan::temporal_filter;
@@ -23,10 +24,10 @@ const FIRST: Ranks = Ranks { function: RankFunction::RowNumber, from: 1, to: 1, 
 /// Plans a filter that bounds a rank, with the projection above it; `None` if the plan is something else.
 pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<Option<Stream>> {
     let Some(BoundedRank { window, call, ranks, between, rest, above }) = BoundedRank::of(plan) else { return Ok(None) };
-    let key = (window.clone(), ranks, emission.clone());
+    let key = (window.clone(), ranks, builder.late.written(emission));
     let stream = match builder.top_ns.get(&key) {
         // Each statement needs its own way to its late rows.
-        Some(stream) if !emission.wants_late => stream.clone(),
+        Some(stream) if !key.2.wants_late => stream.clone(),
         _ => {
             let (stream, wants_late) = input(builder, &window.input, emission)?;
             let mut rows = Partitioned::new(builder, stream, &call.params.partition_by, &call.params.order_by, &[])?;
@@ -119,7 +120,8 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
     let waits = deduplicates && time.is_some() && window.is_none() && !emission.mode.shows_open_windows();
     let sorted_by = rows.time_order().filter(|_| waits);
     let output = ranks.output_schema(&rows.by.input);
-    let mut stream = if sorted_by.is_some() || is_numbered && window.is_none() && rows.is_by_arrival() {
+    let counts = sorted_by.is_some() || is_numbered && window.is_none() && rows.is_by_arrival();
+    let mut stream = if counts {
         if let Some(clock) = sorted_by {
             rows.sort_by_time(builder, clock)?;
         }
@@ -147,7 +149,18 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         rows.hold(window.or_else(|| (deduplicates && ties == Ties::Newest).then(|| rows.clock(rows.by.order[0].0))?));
         rows.extend(builder, info, &output, window, move |node, _| TopN::new(&plan, node))?
     };
-    if is_numbered && (ranks.are_shown || ranks.from == ranks.to && !rows.by.keys.is_empty()) {
+    if window.is_none() {
+        let kept = match (append_only, is_numbered) {
+            (false, _) => Kept::Changing,
+            (true, false) => Kept::Growing,
+            (true, true) if counts && deduplicates => Kept::Seen,
+            (true, true) => Kept::Fixed,
+        };
+        expiry::apply(builder, &rows.by.keys, kept)?;
+    }
+    // A key that has expired comes out again, beside its final row.
+    let repeats_keys = counts && expiry::ttl_us(builder, &rows.by.keys).is_some();
+    if is_numbered && !repeats_keys && (ranks.are_shown || ranks.from == ranks.to && !rows.by.keys.is_empty()) {
         let rank = ranks.are_shown.then_some(rows.by.input.fields().len());
         stream.unique_keys.insert(0, rows.by.keys.iter().copied().chain(rank).collect());
     }

@@ -81,6 +81,7 @@ impl Planner<'_> {
         builder.joins = self.settings.joins.for_queries(outputs.iter().map(|output| &output.plan));
         builder.phases = self.settings.phases;
         builder.lengths = self.settings.lengths;
+        outputs.iter().filter(|output| output.emit.late_data_to.is_some()).for_each(|output| builder.late.want(&output.plan));
         let mut done = Assembled::default();
         let mut errors = Vec::new();
         let mut sinks: HashMap<String, Target> = HashMap::new();
@@ -93,7 +94,7 @@ impl Planner<'_> {
             }
         }
         if errors.is_empty()
-            && let Err(error) = self.dead_letters(&mut builder, &mut sinks, whole)
+            && let Err(error) = self.side_outputs(&mut builder, &mut sinks, whole)
         {
             errors.push(error);
         }

@@ -39,14 +39,14 @@ impl Planner<'_> {
             Destination::Shared { is_materialized: true, .. } => rank::view_rows(builder, &output.plan, &emission)?,
             _ => builder.build(&output.plan, &emission)?,
         };
+        crate::plan::expiry::check_hints(builder, &output.plan)?;
         let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
-        let needs_window = matches!(emission.mode, crate::plan::emission::EmissionMode::OnWindowClose)
-            || emission.lateness_us > 0
-            || (emission.wants_late && builder.late_outputs.is_empty());
+        let needs_window =
+            matches!(emission.mode, crate::plan::emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
         if needs_window
             && builder.infos[stream.node.0 as usize].kind != "WindowJoin"
             && !reaches_window(&output.plan)
-            && !rank::heeds(builder, &output.plan, &stream, &emission)
+            && !rank::heeds(&output.plan, &stream, &emission)
         {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
@@ -56,8 +56,9 @@ impl Planner<'_> {
             .hint("group by the window_start and window_end of TUMBLE, HOP or CUMULATE"));
         }
         let stream = sink::emit(builder, stream, &emission, windowed && reaches_window(&output.plan))?;
-        if emission.wants_late {
-            self.late_rows(builder, output, sinks)?;
+        if let Some(late) = &output.emit.late_data_to {
+            let name = &self.catalog.sink(&late.value).map_err(|e| e.at(late.span))?.name;
+            crate::plan::late_rows::plan(builder, stream.node, self.target(name, sinks)?, late.span)?;
         }
         match &output.destination {
             Destination::Table { name, columns } => {
@@ -131,20 +132,24 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn late_rows(&self, builder: &mut Builder<'_>, output: &Output, sinks: &mut HashMap<String, Target>) -> Result<()> {
-        let Some(late) = &output.emit.late_data_to else { return Ok(()) };
-        let name = self.catalog.sink(&late.value).map_err(|e| e.at(late.span))?.name.clone();
-        let outputs = std::mem::take(&mut builder.late_outputs);
-        let target = self.target(&name, sinks)?;
-        for (node, schema) in outputs {
-            sink::late(builder, node, &schema, target, late.span)?;
-        }
-        Ok(())
+    /// Adds what stands behind all statements: the ways of rejected rows, and of the late rows of earlier steps.
+    pub(super) fn side_outputs(&self, builder: &mut Builder<'_>, sinks: &mut HashMap<String, Target>, whole: Span) -> Result<()> {
+        self.dead_letters(builder, sinks, 0, whole)?;
+        let first = builder.graph.nodes.len();
+        crate::plan::late_rows::finish(builder, sinks)?;
+        self.dead_letters(builder, sinks, first, whole)
     }
 
-    pub(super) fn dead_letters(&self, builder: &mut Builder<'_>, sinks: &mut HashMap<String, Target>, whole: Span) -> Result<()> {
+    /// Of the nodes from `first` on.
+    fn dead_letters(
+        &self,
+        builder: &mut Builder<'_>,
+        sinks: &mut HashMap<String, Target>,
+        first: usize,
+        whole: Span,
+    ) -> Result<()> {
         let mut by_sink: BTreeMap<String, Vec<crate::ids::NodeId>> = BTreeMap::new();
-        for node in builder.rejecting_nodes() {
+        for node in builder.rejecting_nodes().into_iter().filter(|node| node.0 as usize >= first) {
             let spec = &builder.graph.nodes[node.0 as usize];
             let table = builder.judged_as.get(&node).unwrap_or(&spec.name);
             let own = self.tables.get(table).and_then(|t| t.on_error.clone());
@@ -153,7 +158,7 @@ impl Planner<'_> {
             }
         }
         // Those of sinks come last, where checkpoints without them expect them.
-        for (name, nodes) in by_sink.into_iter().chain(sink::judge(builder, sinks, &self.settings.on_error)) {
+        for (name, nodes) in by_sink.into_iter().chain(sink::judge(builder, sinks, &self.settings.on_error, first)) {
             let found =
                 self.tables.keys().find(|k| **k == name).or_else(|| self.tables.keys().find(|k| k.eq_ignore_ascii_case(&name)));
             let Some(found) = found.cloned() else {

@@ -54,6 +54,10 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
     {
         return Ok(stream);
     }
+    if join.hint.is_some() {
+        let what = "the hint LOOKUP has no effect here: the table is read as a stream of versions, not asked";
+        return Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"));
+    }
     let pick = match join.kind {
         Kind::Broadcast => {
             let what = "only a table that ends and has no deletes can be broadcast, such as files or a database, with filters and computed columns";

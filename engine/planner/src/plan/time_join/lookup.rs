@@ -12,11 +12,12 @@ use crate::connect::{Options, SourceRef, table_options};
 use crate::error::{Code, Result};
 use crate::ids::NodeId;
 use crate::operators::chain::FusedChain;
-use crate::operators::lookup::{Access, LookupJoin, LookupPlan, Retractions, TableRows, WholeTable};
+use crate::operators::lookup::{Access, Deferral, DeferredLookup, LookupJoin, LookupPlan, Retractions, TableRows, WholeTable};
 use crate::operators::time_join::JoinInput;
 use crate::operators::{Operator, RowPolicy};
 use crate::plan::build::Builder;
 use crate::plan::compile::compile;
+use crate::plan::explain::NodeInfo;
 use crate::plan::settings::OnError;
 use crate::plan::source::in_table;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
@@ -81,17 +82,47 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         let repeated = (0..left.width).filter(|at| sides.streams[0].roles[*at] != TimeRole::Processing);
         Retractions::Pinned(repeated.collect(), builder.consistency)
     } else {
-        edge.route = Route::Local;
+        if left.keys.is_empty() || !join.hint.as_ref().is_some_and(|hint| hint.shuffles) {
+            edge.route = Route::Local;
+        }
         if retracts { Retractions::SameTable } else { Retractions::None }
     };
+    let deferral = join.hint.as_ref().and_then(|hint| hint.deferral);
+    if let Some(deferral) = deferral {
+        if retracts {
+            let what = "the hint LOOKUP lets rows wait beyond their epoch, and the left side of this join retracts rows";
+            return Err(builder.unsupported(
+                Code::Unsupported,
+                what,
+                "look up before what retracts, or leave the hint out: keys are then asked for in batches, in order",
+            ));
+        }
+        info = deferred(info, deferral);
+    }
     let (node, output) = (NodeId(builder.graph.nodes.len() as u32), schema.inner().clone());
     let plan = LookupPlan { left, retractions, right, access, options, policy, condition, is_outer: join.is_outer, output };
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(LookupJoin::new(&plan, node)?) as Box<dyn Operator>));
+    let factory: OperatorFactory = Arc::new(move |_| {
+        Ok(match deferral {
+            Some(deferral) => Box::new(DeferredLookup::new(&plan, deferral, node)?) as Box<dyn Operator>,
+            None => Box::new(LookupJoin::new(&plan, node)?),
+        })
+    });
     builder.operator(operator, factory, vec![edge], schema.inner().clone(), info.notes(&sides.streams[1].notes));
     // Rows of two tables meet here, so the left one's `on_error` ends.
     builder.judged_as.remove(&node);
     builder.graph.nodes[node.0 as usize].policy = builder.policy;
     Ok(Some(behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()))))
+}
+
+/// What EXPLAIN says of the hint LOOKUP.
+fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
+    if deferral.attempts_max > 1 {
+        info = info.detail(format!("asks {} times for a key without rows, {:?} apart", deferral.attempts_max, deferral.delay));
+    }
+    let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
+    let size = if let StateBound::Fixed(size) = &info.bound { format!("{size}; ") } else { String::new() };
+    info.detail(if deferral.is_ordered { "rows keep their order" } else { "rows come out as they are answered" })
+        .state(cache + "rows that wait for an answer", StateBound::Fixed(format!("{size}{} rows a core", deferral.rows_max)))
 }
 
 /// The keys of the join that are columns of the source, and these columns.

@@ -17,7 +17,8 @@ use datafusion::logical_expr::{
 use super::invalid;
 use crate::plan::compile::literal;
 use crate::plan::diagnose::external;
-use crate::sql::time_join::MARKER;
+use crate::sql::lookup_hint::LookupHint;
+use crate::sql::time_join::{LOOKUP, MARKER};
 
 /// How the join was written.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -41,6 +42,7 @@ pub(in crate::plan) struct TimeJoin {
     pub(super) condition: Expr,
     /// The times that the clause names.
     pub(super) times: Vec<Expr>,
+    pub(super) hint: Option<LookupHint>,
     offset_columns: Vec<(Option<TableReference>, FieldRef)>,
     pub(super) schema: DFSchemaRef,
 }
@@ -167,10 +169,11 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
         split_conjunction(filter).into_iter().partition(|part| marked(part).is_some());
     let [marker] = markers[..] else { return Err(malformed()) };
     let (word, args) = marked(marker).ok_or_else(malformed)?;
+    let hint = word.strip_prefix(LOOKUP).map(LookupHint::parse).transpose().map_err(external)?;
     let kind = match (word, args) {
         ("asof", []) => Kind::AsOf,
         ("nearest", [_, _]) => Kind::Nearest,
-        ("temporal", [_]) => Kind::Temporal,
+        (_, [_]) if word == "temporal" || hint.is_some() => Kind::Temporal,
         ("broadcast" | "broadcast left", []) => Kind::Broadcast,
         ("probe", [_, _, offsets]) => {
             let offsets_us = text(offsets).unwrap_or_default().split(' ').map(|ms| ms.parse::<i64>().ok()?.checked_mul(1000));
@@ -199,6 +202,7 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
         is_outer: join.join_type == outer,
         condition: conjunction(parts.into_iter().cloned()).unwrap_or_else(|| lit(true)),
         times: args.iter().take(2).cloned().collect(),
+        hint,
         offset_columns: Vec::new(),
         schema: join.schema.clone(),
     };

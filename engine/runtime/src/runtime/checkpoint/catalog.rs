@@ -10,8 +10,8 @@ use tiderace_storage::{Shard, TableId};
 use super::NodeState;
 use super::manifest::fingerprint;
 use crate::error::{Code, Diagnostic, Result};
-use crate::operators::SLICE_ROWS;
-use crate::runtime::graph::{Graph, Role};
+use crate::operators::{PORT_LATE, SLICE_ROWS};
+use crate::runtime::graph::{Graph, Input, Role};
 use crate::state::{RowFormat, TableSpec};
 
 /// Numbers from here on are no node's: tables rest there while others still have their new numbers.
@@ -106,6 +106,7 @@ impl Catalog {
             let added = &graph.nodes[saved.len()..];
             saved.extend(added.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }));
         }
+        self.add_late_ways(graph, &mut saved);
         let present: BTreeSet<u64> = shard.table_bytes().map(|(table, _)| table.0).collect();
         let is_same_plan = saved.iter().map(|state| &state.name).eq(graph.nodes.iter().map(|node| &node.name));
         let saved = if is_same_plan && !self.has_moved(&saved) { saved } else { self.by_uid(graph, saved, &present)? };
@@ -137,6 +138,18 @@ impl Catalog {
             move_table(shard, TableId(spare), *to);
         }
         Ok(saved)
+    }
+
+    /// This build may keep the late rows of more steps, by nodes without state at the end of the graph.
+    fn add_late_ways(&self, graph: &Graph, saved: &mut Vec<NodeState>) {
+        let Some((known, added)) = graph.nodes.split_at_checked(saved.len()) else { return };
+        let is_late = |input: &Input| input.port == PORT_LATE || input.from.0 as usize >= known.len();
+        if saved.iter().map(|state| &state.name).eq(known.iter().map(|node| &node.name))
+            && added.iter().all(|node| matches!(&node.inputs[..], [input] if is_late(input)))
+            && self.entries[known.len()..].iter().flatten().all(|entry| entry.tables.is_empty())
+        {
+            saved.extend(added.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }));
+        }
     }
 
     /// Whether a saved node's uid is that of a node in another place today.
@@ -184,7 +197,7 @@ fn within(present: &BTreeSet<u64>, ids: &Range<u64>) -> impl Iterator<Item = u64
 
 fn mismatch(message: &str) -> Diagnostic {
     Diagnostic::new(Code::CheckpointMismatch, message)
-        .hint("another build of Tiderace may have made it: go on with that one, or begin anew with another directory")
+        .hint("the job may have had other hints (STATE_TTL, LOOKUP, BROADCAST) or another build of Tiderace: go on with those, or begin anew with another directory")
 }
 
 /// Copies a table and drops it, so that the next checkpoint sees both as changes. Takes the table's memory once more meanwhile.

@@ -1,0 +1,198 @@
+//! A time to live for the keys of an operator with one input: groups, Top-N, deduplication, OVER.
+//!
+//! ```text
+//! rows ─▶ notes when each key came ─▶ operator ─▶ results
+//! mark ─▶ operator ─▶ idle keys ─┬─ growing input:  the operator forgets them  ─┬─▶ retractions, if they are wanted
+//!                                └─ changing input: their rows are deleted     ─┘
+//! ```
+
+mod idle_keys;
+mod kept_rows;
+
+use arrow::datatypes::SchemaRef;
+use tiderace_storage::Shard;
+
+use self::idle_keys::IdleKeys;
+use self::kept_rows::KeptRows;
+use super::rank::internal;
+use super::{EpochMark, OpCx, Operator, Output, Port, Progress};
+use crate::batch::DeltaBatch;
+use crate::error::Result;
+use crate::ids::NodeId;
+use crate::key::{KeyCodec, Keys};
+use crate::state::Tables;
+
+/// An operator over append-only input that can drop all that it knows of a key.
+pub trait Forget {
+    /// Called once, after [`Operator::open`], if keys may have been forgotten in an earlier run.
+    fn clean_up(&mut self, _shard: &mut Shard) {}
+
+    /// Forgets `keys`, between two epochs, and emits the retractions of those results that may change.
+    fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()>;
+}
+
+/// When keys expire, and what follows.
+#[derive(Clone, Debug)]
+pub struct ExpiryPlan {
+    /// The operator's input.
+    pub input: SchemaRef,
+    /// The columns of its key.
+    pub keys: Vec<usize>,
+    /// The time to live, in epoch time.
+    pub ttl_us: i64,
+    /// Whether each row starts the time again, or only a key's first.
+    pub renews: bool,
+    /// Whether the results of an expired key are retracted.
+    pub retracts: bool,
+    /// Whether a key expires by deletes of its rows instead of [`Forget`]. Needed if the input changes.
+    pub keeps_rows: bool,
+}
+
+/// How far a mark has come.
+enum Stage {
+    /// The operator ends the epoch.
+    Ending,
+    /// The next idle keys are looked for.
+    Searching,
+    /// The operator takes deletes of their rows.
+    Deleting(DeltaBatch),
+    /// It applies them, as at the end of an epoch.
+    Settling,
+}
+
+/// See the module.
+pub struct Expiring {
+    operator: Box<dyn Operator>,
+    retracts: bool,
+    tables: Tables,
+    codec: KeyCodec,
+    idle: IdleKeys,
+    rows: Option<KeptRows>,
+    is_in_batch: bool,
+    stage: Stage,
+    keys: Keys,
+    /// How many of the expired `keys` have no rows any more.
+    emptied: usize,
+}
+
+impl Expiring {
+    /// `operator`, of `node`, with a time to live.
+    pub fn new(operator: Box<dyn Operator>, plan: &ExpiryPlan, node: NodeId) -> Result<Self> {
+        let mut tables = operator.tables().ok_or_else(cannot_forget)?.extended(node)?;
+        Ok(Self {
+            operator,
+            retracts: plan.retracts,
+            codec: KeyCodec::new(&plan.input, &plan.keys)?,
+            idle: IdleKeys::new(plan, &mut tables),
+            rows: plan.keeps_rows.then(|| KeptRows::new(&plan.input, &mut tables)).transpose()?,
+            tables,
+            is_in_batch: false,
+            stage: Stage::Ending,
+            keys: Keys::default(),
+            emptied: 0,
+        })
+    }
+
+    /// One step of expiry.
+    fn expire(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let (progress, next) = match &mut self.stage {
+            Stage::Deleting(rest) => (self.operator.on_part(0, rest, cx, out)?, Stage::Settling),
+            Stage::Settling => (self.operator.on_mark(mark, cx, out)?, Stage::Searching),
+            Stage::Ending | Stage::Searching => {
+                if self.emptied == self.keys.hashes.len() {
+                    self.emptied = 0;
+                    if !self.idle.take(mark.time_us, cx, &mut self.keys)? {
+                        self.stage = Stage::Ending;
+                        return Ok(Progress::Done);
+                    }
+                }
+                let next = if let Some(rows) = &mut self.rows {
+                    rows.take(&self.keys, &mut self.emptied, cx.shard)?.map_or(Stage::Searching, Stage::Deleting)
+                } else {
+                    self.emptied = self.keys.hashes.len();
+                    if self.emptied > 0 {
+                        self.operator.forgetting().ok_or_else(cannot_forget)?.forget(&self.keys, cx, out)?;
+                    }
+                    Stage::Searching
+                };
+                (Progress::Done, next)
+            }
+        };
+        if progress != Progress::Done {
+            return Ok(progress);
+        }
+        self.stage = next;
+        Ok(Progress::More)
+    }
+}
+
+fn cannot_forget() -> crate::error::Diagnostic {
+    internal("its keys can't expire")
+}
+
+impl Operator for Expiring {
+    fn place(&mut self, is_here: &dyn Fn(u64) -> bool) {
+        self.operator.place(is_here);
+    }
+
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
+    fn open(&mut self, shard: &mut Shard) -> Result<()> {
+        self.operator.open(shard)?;
+        if self.rows.is_none() {
+            self.operator.forgetting().ok_or_else(cannot_forget)?.clean_up(shard);
+        }
+        Ok(())
+    }
+
+    fn save(&self) -> Vec<u64> {
+        self.operator.save()
+    }
+
+    fn restore(&mut self, saved: &[u64]) -> Result<()> {
+        self.operator.restore(saved)
+    }
+
+    fn prepare(&mut self, port: Port, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<bool> {
+        self.codec.encode(&batch.rows, &mut self.keys)?;
+        Ok(self.idle.fetch(&self.keys, cx) && self.operator.prepare(port, batch, cx)?)
+    }
+
+    fn on_delta(&mut self, port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        cx.may_wait = false;
+        while self.on_part(port, &mut batch, cx, out)? != Progress::Done {}
+        Ok(())
+    }
+
+    fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if !self.is_in_batch {
+            self.codec.encode(&rest.rows, &mut self.keys)?;
+            self.idle.touch(&self.keys, cx);
+            if let Some(rows) = &mut self.rows {
+                *rest = rows.admit(rest, &self.keys, cx.shard)?;
+            }
+            if rest.num_rows() == 0 {
+                return Ok(Progress::Done);
+            }
+        }
+        let progress = self.operator.on_part(port, rest, cx, out)?;
+        self.is_in_batch = progress != Progress::Done;
+        Ok(progress)
+    }
+
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        if matches!(self.stage, Stage::Ending) {
+            let progress = self.operator.on_mark(mark, cx, out)?;
+            if progress != Progress::Done {
+                return Ok(progress);
+            }
+            if let Some(rows) = &mut self.rows {
+                rows.end_epoch(cx.rows)?;
+            }
+            (self.stage, self.emptied) = (Stage::Searching, self.keys.hashes.len());
+        }
+        if self.retracts { self.expire(mark, cx, out) } else { self.expire(mark, cx, &mut Output::default()) }
+    }
+}

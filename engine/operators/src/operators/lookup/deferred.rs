@@ -1,0 +1,292 @@
+//! The lookup join of the hint LOOKUP: marks pass the rows that wait, which are state meanwhile and hold the watermark back.
+//!
+//! ```text
+//! batch ─▶ unasked ─▶ a connection ─▶ answered ─▶ in its turn, or at once ─▶ probe
+//!             ▲                          │ misses
+//!             └───────── delay ◀─────────┘
+//! ```
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tiderace_storage::Shard;
+
+use super::alarm::Alarm;
+use super::asker::{Asker, BATCHES_MAX};
+use super::backlog::{Backlog, Waiting};
+use super::cache::SharedCache;
+use super::index::Index;
+use super::join::{Access, LookupCounts, LookupPlan, Probe, WAITING_ROWS_MAX};
+use super::loader::Loader;
+use crate::batch::DeltaBatch;
+use crate::connect::lookup::{Caching, KEYS_MAX};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::NodeId;
+use crate::key::{KeyCodec, Keys};
+use crate::operators::rank::take_delta;
+use crate::operators::time_join::internal;
+use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, Watermark};
+use crate::state::Tables;
+
+/// The connections of a core that asks asynchronously.
+const CONNECTIONS: usize = 4;
+/// How often within the timeout the connections are looked at.
+const LOOKS: u32 = 8;
+
+/// How a [`DeferredLookup`] waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Deferral {
+    /// Whether several questions may be under way.
+    pub is_async: bool,
+    /// Whether the rows of a core keep their order.
+    pub is_ordered: bool,
+    /// The most rows of a core that wait; at least 1.
+    pub rows_max: usize,
+    /// How long a connection may take for an answer.
+    pub timeout: Duration,
+    /// How often a key without rows is asked for in all.
+    pub attempts_max: u64,
+    /// The time between these attempts.
+    pub delay: Duration,
+}
+
+impl Default for Deferral {
+    fn default() -> Self {
+        Self {
+            is_async: true,
+            is_ordered: true,
+            rows_max: WAITING_ROWS_MAX,
+            timeout: Duration::from_secs(300),
+            attempts_max: 1,
+            delay: Duration::ZERO,
+        }
+    }
+}
+
+struct Connection {
+    asker: Asker,
+    /// The batches that it has to answer, the oldest first.
+    asked: VecDeque<u64>,
+    /// How often it was looked at while it owed its next answer.
+    silent_looks: u32,
+}
+
+/// See the module. Its input is append-only.
+pub struct DeferredLookup {
+    plan: LookupPlan,
+    deferral: Deferral,
+    tables: Tables,
+    backlog: Backlog,
+    loader: Option<Arc<Loader>>,
+    connections: Vec<Connection>,
+    unasked: VecDeque<u64>,
+    /// Answers that may have misses.
+    answered: VecDeque<(u64, Arc<Index>)>,
+    /// Final answers, with the first candidate of each row.
+    ready: BTreeMap<u64, (Arc<Index>, Vec<Option<u32>>)>,
+    delayed: Alarm,
+    watch: Alarm,
+    probe: Option<Probe>,
+    /// Whether a mark is being processed.
+    is_ending: bool,
+    codec: KeyCodec,
+    keys: Keys,
+    counts: LookupCounts,
+}
+
+impl DeferredLookup {
+    /// One core's instance, to be made on that core's thread.
+    pub fn new(plan: &LookupPlan, deferral: Deferral, node: NodeId) -> Result<Self> {
+        let (mut tables, mut options, mut loader, mut connections) = (Tables::of(node), plan.options, None, Vec::new());
+        if let Caching::Partial(limits) = &mut options.cache {
+            limits.keeps_missing &= deferral.attempts_max == 1;
+        }
+        match &plan.access {
+            Access::Whole(table) => loader = Some(table.loader(&plan.right, options)?),
+            Access::ByKey { table, found, .. } => {
+                let cache = SharedCache::of(options);
+                for _ in 0..if deferral.is_async { CONNECTIONS } else { 1 } {
+                    let asker = Asker::start(table, found, &plan.right, options, cache.clone())?;
+                    connections.push(Connection { asker, asked: VecDeque::new(), silent_looks: 0 });
+                }
+            }
+        }
+        let watch = Alarm::start(deferral.timeout / LOOKS)?;
+        watch.set(0);
+        Ok(Self {
+            plan: plan.clone(),
+            deferral,
+            backlog: Backlog::new(&plan.left.schema, &mut tables)?,
+            tables,
+            loader,
+            connections,
+            unasked: VecDeque::new(),
+            answered: VecDeque::new(),
+            ready: BTreeMap::new(),
+            delayed: Alarm::start(deferral.delay)?,
+            watch,
+            probe: None,
+            is_ending: false,
+            codec: KeyCodec::new(&plan.left.schema, &plan.left.keys)?,
+            keys: Keys::default(),
+            counts: LookupCounts::default(),
+        })
+    }
+
+    /// Takes the answers that are there, and asks for what is due.
+    fn poll(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
+        let plan = &self.plan;
+        self.unasked.extend(std::iter::from_fn(|| self.delayed.rung()));
+        if let Some(loader) = &self.loader
+            && let Some((loaded, rejected)) = loader.newest().map_err(|e| plan.of_table(e))?
+        {
+            plan.reject(rejected, cx)?;
+            for number in self.unasked.drain(..) {
+                self.counts.hits += self.backlog.batches()[&number].batch.num_rows() as u64;
+                self.answered.push_back((number, loaded.index.clone()));
+            }
+        }
+        let Access::ByKey { asked: columns, .. } = &plan.access else { return Ok(()) };
+        let looks = self.watch.rung().inspect(|number| self.watch.set(*number)).is_some();
+        for connection in &mut self.connections {
+            connection.silent_looks += u32::from(looks && !connection.asked.is_empty());
+            while let Some(answer) = connection.asker.answer().map_err(|e| plan.of_table(e))? {
+                self.answered.extend(connection.asked.drain(..answer.batches).map(|number| (number, answer.index.clone())));
+                self.counts += answer.counts;
+                connection.silent_looks = 0;
+                plan.reject(answer.rejected, cx)?;
+            }
+            if connection.silent_looks > LOOKS {
+                let error = Diagnostic::new(Code::SourceUnavailable, format!("no answer within {:?}", self.deferral.timeout));
+                return Err(plan.of_table(error.hint("look at the database, or raise 'timeout' in the hint LOOKUP")));
+            }
+        }
+        while let Some(free) = self.connections.iter_mut().min_by_key(|connection| connection.asked.len())
+            && free.asked.len() < BATCHES_MAX
+            && let Some(number) = self.unasked.pop_front()
+        {
+            let rows = &self.backlog.batches()[&number].batch.rows;
+            free.asker.ask(columns.iter().map(|at| rows.column(*at).clone()).collect(), cx.shard);
+            free.asked.push_back(number);
+        }
+        Ok(())
+    }
+
+    /// Makes an answered batch ready, or delays it for its misses. Gives those of its rows that needn't wait with them.
+    fn judge(&mut self, number: u64, index: Arc<Index>) -> Result<Option<Probe>> {
+        let Waiting { batch, attempts, .. } = &self.backlog.batches()[&number];
+        self.codec.encode(&batch.rows, &mut self.keys)?;
+        let firsts: Vec<_> = (0..batch.num_rows()).map(|row| index.first(&self.keys, row)).collect();
+        let can_match = self.plan.left.can_match(&batch.rows);
+        let is_miss = |row: usize| firsts[row].is_none() && can_match.as_ref().is_none_or(|valid| valid.is_valid(row));
+        let Some(first_miss) = (0..firsts.len()).position(is_miss).filter(|_| attempts + 1 < self.deferral.attempts_max) else {
+            self.ready.insert(number, (index, firsts));
+            return Ok(None);
+        };
+        let is_oldest = self.is_oldest(number);
+        let goes = |row: &u32| {
+            if self.deferral.is_ordered { is_oldest && (*row as usize) < first_miss } else { !is_miss(*row as usize) }
+        };
+        let (going, staying): (Vec<u32>, Vec<u32>) = (0..firsts.len() as u32).partition(goes);
+        let Some(Waiting { batch, watermark, attempts }) = self.backlog.take(number) else { return Ok(None) };
+        self.backlog.put(number, Waiting { batch: take_delta(&batch, &staying)?, watermark, attempts: attempts + 1 });
+        self.delayed.set(number);
+        if going.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Probe::new(take_delta(&batch, &going)?, index, going.iter().map(|row| firsts[*row as usize]).collect())))
+    }
+
+    fn is_oldest(&self, number: u64) -> bool {
+        self.backlog.batches().keys().next() == Some(&number)
+    }
+
+    /// Joins a slice of the rows that may come out; whether there was anything to do.
+    fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
+        if self.probe.is_none() {
+            if self.ready.keys().next().is_some_and(|number| !self.deferral.is_ordered || self.is_oldest(*number))
+                && let Some((number, (index, firsts))) = self.ready.pop_first()
+            {
+                self.probe = self.backlog.take(number).map(|waiting| Probe::new(waiting.batch, index, firsts));
+            } else if let Some((number, index)) = self.answered.pop_front() {
+                self.probe = self.judge(number, index)?;
+            } else {
+                return Ok(false);
+            }
+        }
+        if let Some(mut probe) = self.probe.take() {
+            probe.join_slice(&self.plan, cx, out)?;
+            self.probe = (!probe.is_done()).then_some(probe);
+        }
+        Ok(true)
+    }
+}
+
+impl Operator for DeferredLookup {
+    fn tables(&self) -> Option<&Tables> {
+        Some(&self.tables)
+    }
+
+    fn open(&mut self, shard: &mut Shard) -> Result<()> {
+        self.backlog.load(shard)?;
+        for (number, waiting) in self.backlog.batches() {
+            if waiting.attempts == 0 { self.unasked.push_back(*number) } else { self.delayed.set(*number) }
+        }
+        Ok(())
+    }
+
+    fn output_watermark(&self, input: Watermark) -> Watermark {
+        self.backlog.batches().values().next().map_or(input, |oldest| oldest.watermark)
+    }
+
+    fn owes_rows(&self) -> bool {
+        self.backlog.rows() > 0
+    }
+
+    fn is_woken(&self) -> bool {
+        true
+    }
+
+    fn lookups(&self) -> Option<LookupCounts> {
+        Some(self.counts)
+    }
+
+    fn on_delta(&mut self, _port: Port, _batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
+        Err(internal("a lookup takes rows by on_part, as it may have to wait"))
+    }
+
+    fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let count = rest.num_rows().min(KEYS_MAX).min(self.deferral.rows_max.saturating_sub(self.backlog.rows()));
+        if count > 0 {
+            // A batch becomes one record.
+            let bytes: usize = rest.rows.columns().iter().map(|column| crate::batch::values_bytes(column, 0, count)).sum();
+            let batch = rest.take_front(count.div_ceil(bytes.div_ceil(SLICE_BYTES).max(1)));
+            self.unasked.push_back(self.backlog.push(batch, cx.watermark));
+        }
+        self.poll(cx)?;
+        Ok(match self.advance(cx, out)? {
+            false if rest.num_rows() == 0 => Progress::Done,
+            false if count == 0 => Progress::Waiting,
+            _ => Progress::More,
+        })
+    }
+
+    fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+        let drains = mark.last || mark.watermark == Watermark::MAX;
+        // Once a mark, or short delays could keep it here.
+        if !std::mem::replace(&mut self.is_ending, true) || drains {
+            self.poll(cx)?;
+        }
+        if self.advance(cx, out)? {
+            return Ok(Progress::More);
+        }
+        if drains && self.owes_rows() {
+            return Ok(Progress::Waiting);
+        }
+        self.is_ending = false;
+        self.backlog.store(cx.shard)?;
+        Ok(Progress::Done)
+    }
+}

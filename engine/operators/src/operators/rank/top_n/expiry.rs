@@ -1,0 +1,24 @@
+//! How the partitions of a Top-N over append-only input expire.
+
+use super::TopN;
+use crate::error::Result;
+use crate::key::Keys;
+use crate::operators::expiry::Forget;
+use crate::operators::{OpCx, Output};
+
+impl Forget for TopN {
+    fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
+        let table = cx.shard.point(self.best, 0);
+        for (at, hash) in keys.hashes.iter().enumerate() {
+            self.ranking.load(table.get(*hash, keys.key(at)).unwrap_or_default())?;
+            table.remove(*hash, keys.key(at));
+            for entry in &self.ranking.entries {
+                self.changes.push(&self.ranking, entry, entry.before, -1, self.plan.ranks);
+            }
+            if self.changes.fill_a_slice() {
+                self.emit(None, out)?;
+            }
+        }
+        self.emit(None, out)
+    }
+}

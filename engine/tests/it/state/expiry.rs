@@ -1,0 +1,132 @@
+//! Keys with a time to live. The oracle is the same query without one, in which each life of a key is a key of its own.
+
+use std::collections::BTreeMap;
+
+use tiderace_engine::error::Code;
+use tiderace_engine::{InputBatch, Pipeline};
+
+use super::{lines, pairs, until};
+use crate::data::Rng;
+use crate::joins::steps::Steps;
+
+const TTL: i64 = 3;
+const FIRST: &str = "SELECT k, v FROM {t} QUALIFY row_number() OVER (PARTITION BY k ORDER BY PROCTIME()) = 1";
+const FINAL: &[&str] = &[
+    FIRST,
+    "SELECT DISTINCT k FROM {t}",
+    "SELECT k, count(DISTINCT v) OVER w, lag(v, 2) OVER w, first_value(v) OVER w FROM {t} WINDOW w AS (PARTITION BY k ORDER BY PROCTIME())",
+];
+const CHANGING: &[&str] = &[
+    "SET 'engine.aggregate-phases' = 'two'; SELECT k, count(*), sum(length(v)) FROM {t} GROUP BY k",
+    "SET 'engine.aggregate-phases' = 'two'; SELECT k, count(DISTINCT v) FROM {t} GROUP BY k",
+    "SELECT k, max(v), string_agg(v, '' ORDER BY v) FROM {t} GROUP BY k",
+    "SELECT DISTINCT ON (k) k, v FROM {t} ORDER BY k, v DESC",
+    "SELECT k, v, row_number() OVER (PARTITION BY k ORDER BY v) AS n FROM {t} QUALIFY n <= 2",
+    "SELECT k, v FROM {t} QUALIFY rank() OVER (PARTITION BY k ORDER BY v) <= 2",
+    "SELECT k, v, count(*) OVER (PARTITION BY k ORDER BY v) FROM {t}",
+];
+
+#[derive(Default)]
+struct Life {
+    began: i64,
+    renewed: i64,
+    values: Vec<String>,
+}
+
+fn add(net: &mut BTreeMap<String, i64>, changes: impl IntoIterator<Item = String>) {
+    for change in changes {
+        let (weight, row) = change.split_once(' ').unwrap();
+        *net.entry(row.to_owned()).or_default() += weight.parse::<i64>().unwrap();
+    }
+    net.retain(|_, weight| *weight != 0);
+}
+
+fn check(query: &str, table: &str, retracts: bool, random: &mut Rng) {
+    let sql = query.replace("{t}", table);
+    let settings = format!("SET 'table.exec.state.ttl' = '{TTL}000'; SET 'table.exec.state.ttl.retract' = '{retracts}';");
+    let (mut job, mut oracle) = (Steps::new(&(settings + &sql)), Steps::new(&sql));
+    let (mut got, mut of_lives, mut lives, mut dropped) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::<u64, Life>::new(), 0);
+    for now in 0..90 {
+        let rows: Vec<_> = (0..if now < 80 { random.below(7) } else { 0 })
+            .map(|_| {
+                (table == "c" && random.below(3) == 0, random.below(6), "a long value ".repeat(random.below(3) as usize * 2))
+            })
+            .collect();
+        // The job gets deletes before their rows, too.
+        for (deletes, k, v) in &rows {
+            job.try_push(table, if *deletes { -1 } else { 1 }, &[format!("{k},{v}")]).unwrap();
+        }
+        for (deletes, k, v) in rows.iter().filter(|row| !row.0).chain(rows.iter().filter(|row| row.0)) {
+            let life = lives.entry(*k).or_insert_with(|| Life { began: now, ..Life::default() });
+            life.renewed = if query == FIRST { life.began } else { now };
+            match (deletes, life.values.iter().position(|known| known == v)) {
+                (false, _) => life.values.push(v.clone()),
+                (true, Some(at)) => _ = life.values.remove(at),
+                (true, None) => {
+                    dropped += 1;
+                    continue;
+                }
+            }
+            oracle.try_push(table, if *deletes { -1 } else { 1 }, &[format!("{}#{k},{v}", life.began)]).unwrap();
+        }
+        add(&mut got, job.tick(now + 1));
+        add(&mut of_lives, oracle.tick(now + 1));
+        lives.retain(|_, life| life.renewed + TTL > now + 1);
+        let is_alive = |row: &str| lives.iter().any(|(k, life)| row.starts_with(&format!("{}#{k}", life.began)));
+        let (shown, mut wanted) =
+            (of_lives.iter().filter(|(row, _)| !retracts || FINAL.contains(&query) || is_alive(row)), BTreeMap::new());
+        add(&mut wanted, shown.map(|(row, weight)| format!("{weight} {}", row.split_once('#').unwrap().1)));
+        assert_eq!(got, wanted, "{sql}, retracts: {retracts}, at {now}");
+        if random.below(9) == 0 {
+            job.restart();
+        }
+    }
+    assert_eq!(job.accounts.rejected, Vec::from_iter((dropped > 0).then_some((Code::NegativeWeight, dropped))), "{sql}");
+    assert_eq!(job.shard.records(), 0, "{sql}");
+}
+
+#[test]
+fn an_idle_key_begins_anew_and_leaves_nothing() {
+    let random = &mut Rng::new(17);
+    for retracts in [false, true] {
+        FINAL.iter().chain(CHANGING).for_each(|query| check(query, "a", retracts, random));
+        CHANGING.iter().for_each(|query| check(query, "c", retracts, random));
+    }
+}
+
+#[test]
+fn the_setting_bounds_a_job_and_a_hint_wins() {
+    let mut job = Steps::new(
+        "SET 'table.exec.state.ttl' = '3 s'; SET 'state.require_bound' = 'true';
+         SELECT /*+ STATE_TTL('j' = '9 s') */ k, count(*) FROM (SELECT a.k FROM a JOIN b ON a.k = b.k) j GROUP BY k",
+    );
+    assert_eq!(job.insert("a", &["1"]).insert("b", &["1"]).tick(5), ["+1 1|1"]);
+    assert_eq!(job.insert("a", &["1"]).insert("b", &["1"]).tick(14), ["-1 1|1", "+1 1|2"]);
+    assert_eq!(job.shard.records(), 0);
+}
+
+#[test]
+fn keys_expire_after_a_restart_and_from_a_device_but_totals_do_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let builder = |ttl: &str| {
+        let sql = format!(
+            "SET 'table.exec.state.ttl.retract' = 'true'; SET 'engine.tick' = '10 ms';
+             CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'memory');
+             CREATE VIEW g AS SELECT /*+ STATE_TTL('t' = '{ttl}') */ k, sum(v) AS v FROM t GROUP BY ROLLUP (k);
+             CREATE MATERIALIZED VIEW r AS SELECT count(*) AS n, sum(v) AS v FROM g"
+        );
+        Pipeline::builder(&sql).cores(3)
+    };
+    let push = |job: &Pipeline| job.input("t").unwrap().push(InputBatch::new(pairs((0..3000).map(|k| (k, 1)))).at(1)).unwrap();
+    let job = builder("1 d").checkpoints(folder.path().join("c")).start().unwrap();
+    push(&job);
+    assert_eq!(lines(&job.rows("r").unwrap()), ["3001 6000"]);
+    job.stop().unwrap();
+    drop(job);
+    let restarted = builder("1 ms").checkpoints(folder.path().join("c")).start().unwrap();
+    let on_device = builder("50 ms").setting("state.directory", folder.path().join("s").to_str().unwrap()).start().unwrap();
+    push(&on_device);
+    for job in [restarted, on_device] {
+        until(|| lines(&job.rows("r").unwrap()) == ["1 3000"]);
+    }
+}
