@@ -292,10 +292,12 @@ fn nothing_is_divided_by_the_total_of_the_epoch_before() {
 
 #[test]
 fn no_expression_fails_for_half_an_update() {
-    let difference = "CAST(CAST(c.v AS INT) - CAST(d.v AS INT) AS SMALLINT)";
+    let difference = "abs(CAST(CAST(c.v AS INT) - CAST(d.v AS INT) AS SMALLINT))";
     for sql in [
         format!("SELECT {difference} FROM c JOIN d ON c.k = d.k"),
         format!("SELECT max({difference}) FROM c JOIN d ON c.k = d.k"),
+        format!("SELECT d.k FROM c LEFT JOIN d ON c.k = d.k AND {difference} = 1"),
+        format!("SELECT k FROM c WHERE EXISTS (SELECT 1 FROM d WHERE c.k = d.k AND {difference} = 1)"),
     ] {
         let mut job = Steps::new(&sql);
         assert_eq!(job.insert("c", &["1,1"]).insert("d", &["1,0"]).tick(1), ["+1 1"], "{sql}");
