@@ -45,7 +45,7 @@ use crate::time::Watermark;
 pub use connectors::{Connector, Connectors};
 pub use options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use registry::{ConnectorSpec, TableSpec, connector, connectors};
-pub use run::{ConnectorStatus, JobRun, RunCheckpoints, RunFlags};
+pub use run::{ConnectorStatus, JobRun, RunCheckpoints, RunFlags, Slot};
 pub use secrets::Secrets;
 pub use tiderace_base::row::{Rejected, RowKind};
 
@@ -131,6 +131,15 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     /// How it stands with its foreign system. Never blocks.
     fn status(&self) -> ConnectorStatus {
         ConnectorStatus::default()
+    }
+    /// The slot that this run has taken, if that outlives the run. Never blocks.
+    fn slot(&self) -> Option<Slot> {
+        None
+    }
+    /// Drops its slot, after which no checkpoint of the job is of use; says in a sentence what was done. `None`: it never has one.
+    /// Called without a run or after one, perhaps twice; waits need a limit.
+    fn drop_slot(&self) -> Result<Option<String>> {
+        Ok(None)
     }
     /// Opens this core's share of the splits. The shares are disjoint and together the whole input, for any `cores`.
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>>;

@@ -87,3 +87,21 @@ pub struct ConnectorStatus {
     /// Records that became no rows since the start, by cause.
     pub counts: Vec<(&'static str, u64)>,
 }
+
+/// A source's place in a server's log. The server keeps the log from there on, also while the job doesn't run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Slot {
+    /// The slot and its server, for messages.
+    pub name: String,
+    /// How much log the server kept for it when it was last asked.
+    pub retained_bytes: u64,
+}
+
+impl Slot {
+    /// Both.
+    #[must_use]
+    pub fn new(name: String, retained_bytes: u64) -> Self {
+        Self { name, retained_bytes }
+    }
+}

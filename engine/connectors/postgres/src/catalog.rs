@@ -18,6 +18,9 @@ pub struct Attribute {
     pub is_generated: bool,
     /// Its place in the primary key.
     pub key_place: Option<usize>,
+    /// Its `attnum`, which no other column of the table ever gets. Older checkpoints have none.
+    #[serde(default)]
+    pub number: Option<i16>,
 }
 
 pub fn attributes(connection: &mut Connection, table: u32) -> Talk<Vec<Attribute>> {
@@ -25,12 +28,19 @@ pub fn attributes(connection: &mut Connection, table: u32) -> Talk<Vec<Attribute
         "SELECT attname, atttypid, atttypmod, \
            format_type(atttypid, -1) || coalesce(' COLLATE ' || nullif(attcollation, 0)::regcollation::text, ''), attgenerated, \
            (SELECT place FROM pg_constraint, unnest(conkey) WITH ORDINALITY k(number, place) \
-             WHERE conrelid = attrelid AND contype = 'p' AND NOT condeferrable AND number = attnum) \
+             WHERE conrelid = attrelid AND contype = 'p' AND NOT condeferrable AND number = attnum), attnum \
          FROM pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
     ))?;
-    let attribute = |[name, kind, modifier, cast, generated, place]: [String; 6]| {
+    let attribute = |[name, kind, modifier, cast, generated, place, number]: [String; 7]| {
         let kind = (parsed(&kind)?, parsed(&modifier)?);
-        Ok(Attribute { name, kind, cast, is_generated: !generated.is_empty(), key_place: place.parse().ok() })
+        Ok(Attribute {
+            name,
+            kind,
+            cast,
+            is_generated: !generated.is_empty(),
+            key_place: place.parse().ok(),
+            number: number.parse().ok(),
+        })
     };
     rows.into_iter().map(attribute).collect()
 }

@@ -43,6 +43,10 @@ pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
         // Sessions are in UTC, so each kind of timestamp can be read as the other.
         Kind::Timestamp(_, false) => column.append_text(text.strip_suffix("+00").unwrap_or(text), rules),
         Kind::Timestamp(_, true) if !text.ends_with("+00") => column.append_text(&format!("{text}Z"), rules),
+        // As `bit(1)` is printed.
+        _ if *column.field.data_type() == DataType::Boolean && matches!(text, "0" | "1") => {
+            column.append_text(if text == "1" { "true" } else { "false" }, rules)
+        }
         Kind::Bytes(_) => column.append_text(text, TextRules { raw_bytes: !text.starts_with(r"\x"), ..rules }),
         Kind::List { .. } => {
             // Bounds stand first where they don't begin at 1.

@@ -66,6 +66,12 @@ impl Capture {
         }
     }
 
+    /// What the thread does that measures the slot.
+    pub fn watcher(&self) -> impl FnOnce() + Send + use<> {
+        let (settings, shared, stop) = (self.settings.clone(), self.shared.clone(), self.stop.clone());
+        move || shared.retained.watch(&settings, &stop)
+    }
+
     /// Returns `Ok` at the end of a bounded input.
     pub fn run(mut self) -> Result<()> {
         self.persist().map_err(|fault| fault.told(&self.settings.server, Code::SourceUnavailable))
@@ -118,6 +124,9 @@ impl Capture {
             return Err(setup::gone(format!("{} is another cluster than the one that the job has read", settings.server)));
         }
         setup::check_slot(&mut sql, &self.slot, place.log.lsn)?;
+        if !self.is_temporary {
+            self.shared.retained.measure(&mut sql, &settings)?;
+        }
         if place.log.phase == Phase::Snapshot {
             snapshot::read(self, &mut sql, &mut place)?;
         }

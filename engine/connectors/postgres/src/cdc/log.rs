@@ -26,6 +26,7 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
     let settings = capture.settings.clone();
     let check = |sql: &mut Connection, slot: &str, place: &Place| {
         setup::check_slot(sql, slot, place.log.lsn)?;
+        check_columns(sql, &settings, &place.tables)?;
         let lost = setup::unpublished(sql, &settings, &place.tables)?;
         lost.map_or(Ok(()), |table| Err(changed(table, "was dropped, or taken out of the publication")))
     };
@@ -39,7 +40,17 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
     // Only now nobody else can move the slot.
     check(sql, &capture.slot, &place)?;
     let batch = Batch::new(&settings)?;
-    let mut log = Log { settings: settings.clone(), place, batch, layouts: BTreeMap::new(), open: None, held: Vec::new() };
+    let mut log = Log {
+        settings: settings.clone(),
+        place,
+        batch,
+        layouts: BTreeMap::new(),
+        described: None,
+        has_new_layouts: false,
+        sparse: BTreeMap::new(),
+        open: None,
+        held: Vec::new(),
+    };
     let (mut delivered, mut checked) = (Instant::now(), Instant::now());
     let (mut messages, mut bytes) = (0, 0);
     loop {
@@ -57,6 +68,9 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
         let now = Instant::now();
         let is_due = messages >= BATCH_ROWS || messages > 0 && now - delivered >= LINGER;
         if is_due && log.open.is_none() || bytes >= BATCH_BYTES_MAX {
+            if std::mem::take(&mut log.has_new_layouts) {
+                check_columns(sql, &settings, &log.place.tables)?;
+            }
             log.hand_over(sql)?;
             capture.deliver(log.batch.take()?, &log.place, Some(stream))?;
             (messages, bytes, delivered) = (0, 0, Instant::now());
@@ -69,13 +83,19 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
     }
 }
 
+fn check_columns(sql: &mut Connection, settings: &Settings, tables: &[Table]) -> Talk<()> {
+    let replaced = setup::replaced(sql, settings, tables)?;
+    replaced.map_or(Ok(()), |(table, name)| Err(changed(table, &format!("has another column under the name '{name}'"))))
+}
+
 fn changed(table: &Table, how: &str) -> Fault {
     Diagnostic::new(Code::CapturedTableChanged, format!("table {} {how}", table.full_name())).hint(NEW_SNAPSHOT).into()
 }
 
 fn partial(table: &Table, what: &str) -> Fault {
     let name = table.full_name();
-    let hint = format!("run ALTER TABLE {name} REPLICA IDENTITY FULL; then {NEW_SNAPSHOT}");
+    let also = if table.is_partitioned { ", and the same for each partition when it is created" } else { "" };
+    let hint = format!("run ALTER TABLE {name} REPLICA IDENTITY FULL{also}; then {NEW_SNAPSHOT}");
     Diagnostic::new(Code::PartialRow, format!("a change of {name} lacks {what}")).hint(hint).into()
 }
 
@@ -83,7 +103,10 @@ fn partial(table: &Table, what: &str) -> Fault {
 fn is_alike(a: (u32, i32), b: (u32, i32)) -> bool {
     const INTEGERS: &[u32] = &[20, 21, 23];
     const TEXTS: &[u32] = &[25, 1043];
-    a == b || [INTEGERS, TEXTS].iter().any(|class| class.contains(&a.0) && class.contains(&b.0))
+    const NUMERIC: u32 = 1700;
+    // The low half of the modifier has the scale.
+    let has_same_scale = (a.0, b.0) == (NUMERIC, NUMERIC) && a.1 as u16 == b.1 as u16;
+    a == b || has_same_scale || [INTEGERS, TEXTS].iter().any(|class| class.contains(&a.0) && class.contains(&b.0))
 }
 
 struct Log {
@@ -92,6 +115,12 @@ struct Log {
     batch: Batch,
     /// By a table's OID: its index, and where [`Settings::cells`] stand in its tuples.
     layouts: BTreeMap<u32, (usize, Vec<usize>)>,
+    /// Whether one came since the last delivery.
+    has_new_layouts: bool,
+    /// A partitioned table that was described just now: the partition of the next change follows.
+    described: Option<u32>,
+    /// By table and partition, how many values its old rows have, if not all. The server pads them with NULL and calls them whole.
+    sparse: BTreeMap<(u32, u32), usize>,
     /// The transaction that is being read, and how many of its changes came.
     open: Option<(Transaction, u64)>,
     /// During the hand-over, rows wait here until their batch ends.
@@ -118,7 +147,17 @@ impl Log {
                 at.begun = at.begun.filter(|(commit_lsn, _)| *commit_lsn >= end_lsn);
                 self.open = None;
             }
-            Message::Relation { table, columns } => {
+            Message::Relation { table, columns, old_values } => {
+                if let Some(root) = self.described.take().filter(|_| self.settings.upsert_key.is_none()) {
+                    self.sparse.remove(&(root, table));
+                    if let Some(count) = old_values {
+                        tracing::warn!(
+                            oid = table,
+                            "a partition lacks REPLICA IDENTITY FULL: its first update or delete stops the job"
+                        );
+                        self.sparse.insert((root, table), count);
+                    }
+                }
                 let Some((index, table)) = self.place.tables.iter().enumerate().find(|(_, of)| of.oid == table) else {
                     return Ok(());
                 };
@@ -129,6 +168,7 @@ impl Log {
                         None => Err(changed(table, &format!("no longer has or publishes column '{}'", wanted.name))),
                     });
                 self.layouts.insert(table.oid, (index, places.collect::<Talk<_>>()?));
+                (self.has_new_layouts, self.described) = (true, table.is_partitioned.then_some(table.oid));
             }
             Message::Truncate(oids) => {
                 let xid = self.open.ok_or_else(Fault::garbled)?.0.xid;
@@ -144,6 +184,7 @@ impl Log {
     }
 
     fn change<'a>(&mut self, change: &Change<'a>) -> Talk<()> {
+        self.described = None;
         let Some((index, places)) = self.layouts.get(&change.table) else { return Ok(()) };
         let (transaction, count) = self.open.as_mut().ok_or_else(Fault::garbled)?;
         *count += 1;
@@ -153,7 +194,12 @@ impl Log {
         }
         self.place.log.begun = reached;
         let (table, is_upsert) = (&self.place.tables[*index], self.settings.upsert_key.is_some());
-        if change.lacks_old && !is_upsert {
+        let is_padded = |old: &Tuple<'a>| {
+            let most = self.sparse.range((table.oid, 0)..=(table.oid, u32::MAX)).map(|(_, count)| *count).max();
+            most.is_some_and(|most| old.iter().filter(|value| **value != Some(None)).count() <= most)
+                && places.iter().any(|at| old.get(*at) == Some(&Some(None)))
+        };
+        if !is_upsert && (change.lacks_old || change.old.as_ref().is_some_and(is_padded)) {
             return Err(partial(table, "its old row"));
         }
         let cells = |tuple: &Tuple<'a>| -> Talk<Row<'a>> {

@@ -7,19 +7,20 @@ mod options;
 mod pgoutput;
 mod place;
 mod setup;
+mod slot;
 mod snapshot;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Thread};
 
 use arrow::datatypes::SchemaRef;
 use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::ids::SplitId;
 use tiderace_connect::connect::{
-    ConnectorSpec, ConnectorStatus, CoreInit, JobRun, Position, Ring, Source, SourceEvent, SourcePoll, SourceReader,
+    ConnectorSpec, ConnectorStatus, CoreInit, JobRun, Position, Ring, Slot, Source, SourceEvent, SourcePoll, SourceReader,
 };
 
 use crate::fault::{TICK, Waiting};
@@ -53,6 +54,7 @@ struct Shared {
     /// The LSN of this run's newest checkpoint; 0: none yet.
     checkpointed: AtomicU64,
     waiting: Waiting,
+    retained: slot::Retained,
 }
 
 #[derive(Debug)]
@@ -103,6 +105,15 @@ impl Source for CdcSource {
         self.shared.waiting.status()
     }
 
+    fn slot(&self) -> Option<Slot> {
+        self.shared.retained.slot(&self.settings)
+    }
+
+    fn drop_slot(&self) -> Result<Option<String>> {
+        let dropped = (!self.is_bounded()).then(|| slot::remove(&self.settings));
+        dropped.transpose().map_err(|fault| fault.told(&self.settings.server, Code::SourceUnavailable))
+    }
+
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
         self.reopen(init, &Position::new())
     }
@@ -116,7 +127,15 @@ impl Source for CdcSource {
             let stop = Arc::new(move || flag.load(Ordering::Relaxed));
             capture = Some(Capture::new(self.settings.clone(), Place::read(position)?, out, self.shared.clone(), stop));
         }
-        Ok(Box::new(Reader { capture, thread: None, deliveries, is_dropped, holds_watermark: true, entries: Vec::new() }))
+        Ok(Box::new(Reader {
+            capture,
+            thread: None,
+            watcher: None,
+            deliveries,
+            is_dropped,
+            holds_watermark: true,
+            entries: Vec::new(),
+        }))
     }
 }
 
@@ -124,6 +143,8 @@ struct Reader {
     /// Until the first poll: a thread that a pinned core began would share that core.
     capture: Option<Capture>,
     thread: Option<JoinHandle<Result<()>>>,
+    /// Measures the slot.
+    watcher: Option<Thread>,
     deliveries: Receiver<Delivery>,
     is_dropped: Arc<AtomicBool>,
     holds_watermark: bool,
@@ -134,9 +155,12 @@ struct Reader {
 impl SourceReader for Reader {
     fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
         if let Some(capture) = self.capture.take() {
+            let no_thread =
+                |e: std::io::Error| Diagnostic::new(Code::SourceUnavailable, format!("no thread can be started: {e}"));
+            let watcher = std::thread::Builder::new().name("postgres-slot".into()).spawn(capture.watcher());
+            self.watcher = Some(watcher.map_err(no_thread)?.thread().clone());
             let thread = std::thread::Builder::new().name("postgres-cdc".into()).spawn(move || capture.run());
-            self.thread =
-                Some(thread.map_err(|e| Diagnostic::new(Code::SourceUnavailable, format!("no thread can be started: {e}")))?);
+            self.thread = Some(thread.map_err(no_thread)?);
             out.extend([ROWS, SNAPSHOT].map(SourceEvent::SplitOpened));
         }
         match self.deliveries.recv_timeout(TICK) {
@@ -173,5 +197,6 @@ impl SourceReader for Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.is_dropped.store(true, Ordering::Relaxed);
+        self.watcher.iter().for_each(Thread::unpark);
     }
 }

@@ -77,8 +77,12 @@ pub const OPTIONS: &[OptionSpec] = &[
         "scan.lsn-commit.checkpoints-num-delay",
         "Refused: a job goes on from its newest checkpoint, so the slot follows that.",
     ),
+    refused("scan.newly-added-table.enabled", "Refused: tables are matched once, at the job's first start."),
+    refused("scan.include-partitioned-tables.enabled", "Refused: a partitioned table is always read as one table."),
+    refused("scan.read-changelog-as-append-only.enabled", "Refused: changes are read as changes."),
+    refused("server-time-zone", "Refused: sessions are in UTC."),
     refused("connect.max-retries", "Refused: a running job waits for its server."),
-    refused("connection.pool.size", "Refused: a source has two connections."),
+    refused("connection.pool.size", "Refused: a source keeps two connections."),
 ];
 
 /// Another address is the same job: the checkpoint knows the cluster.

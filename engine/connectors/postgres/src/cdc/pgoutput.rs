@@ -40,6 +40,8 @@ pub enum Message<'a> {
     Relation {
         table: u32,
         columns: Vec<(&'a str, (u32, i32))>,
+        /// How many values its old rows have; `None`: all.
+        old_values: Option<usize>,
     },
     Change(Change<'a>),
     Truncate(Vec<u32>),
@@ -66,12 +68,14 @@ impl<'a> Message<'a> {
                 Self::Commit { end_lsn: body.u64()? }
             }
             b'R' => {
-                let (table, _schema, _name, _identity) = (body.u32()?, body.name()?, body.name()?, body.u8()?);
+                let (table, _schema, _name, identity) = (body.u32()?, body.name()?, body.name()?, body.u8()?);
+                let mut keys = 0;
                 let columns = (0..body.u16()?).map(|_| {
-                    let _flags = body.u8()?;
+                    keys += usize::from(body.u8()? & 1);
                     Ok((body.name()?, (body.u32()?, body.u32()? as i32)))
                 });
-                Self::Relation { table, columns: columns.collect::<Talk<_>>()? }
+                let columns = columns.collect::<Talk<_>>()?;
+                Self::Relation { table, columns, old_values: (identity != b'f').then_some(keys) }
             }
             kind @ (b'I' | b'U' | b'D') => {
                 let mut change = Change { table: body.u32()?, old: None, new: None, lacks_old: kind != b'I' };

@@ -4,6 +4,7 @@ use tiderace_base::error::{Code, Diagnostic};
 
 use super::options::{Settings, Start};
 use super::place::{Table, lsn_text};
+use super::slot::CREATED_HERE;
 use crate::catalog::{attributes, find};
 use crate::connection::{Connection, identifier, list, literal, parsed};
 use crate::fault::{Fault, Stop, Talk, pause};
@@ -104,6 +105,21 @@ pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables:
     Ok(tables.iter().find(|table| !published.contains(&[table.oid.to_string()])))
 }
 
+/// A column that is read, and whose name has gone to another one. The log has only names, and no changes for the new values.
+pub fn replaced<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> Talk<Option<(&'t Table, String)>> {
+    let known = list(tables.iter().flat_map(|table| {
+        settings.cells(table).filter_map(move |of| Some(format!("({}, {}, {})", table.oid, literal(&of.name), of.number?)))
+    }));
+    if known.is_empty() {
+        return Ok(None);
+    }
+    let mut found = connection.rows(&format!(
+        "SELECT attrelid, attname FROM pg_attribute JOIN (VALUES {known}) k \
+           ON attrelid = column1::oid AND attname = column2::name WHERE attnum <> column3 LIMIT 1"
+    ))?;
+    Ok(found.pop().and_then(|[oid, name]| Some((tables.iter().find(|table| table.oid.to_string() == oid)?, name))))
+}
+
 /// Creates the publication unless it is there.
 pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table]) -> Talk<()> {
     let level: String = connection.value("SHOW wal_level")?;
@@ -129,7 +145,11 @@ pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table
         if !settings.creates_publication {
             return Err(missing());
         }
-        connection.execute(&create).map_err(|fault| if fault.has_state("42501") { missing() } else { fault })?;
+        // One of another name may serve several slots.
+        let comment = if settings.publication == settings.slot { CREATED_HERE } else { "" };
+        connection
+            .execute(&format!("{create}; COMMENT ON PUBLICATION {name} IS '{comment}'"))
+            .map_err(|fault| if fault.has_state("42501") { missing() } else { fault })?;
     }
     let Some(table) = unpublished(connection, settings, tables)? else { return Ok(()) };
     Err(unfit(

@@ -27,10 +27,21 @@ pub struct Target {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Head {
+pub struct Head {
     layout: u32,
-    target: Target,
+    pub target: Target,
     has_deletions: bool,
+}
+
+impl Head {
+    /// Whether a line is a deletion, and its values.
+    pub fn change<'a>(&self, line: &'a str) -> (bool, &'a str) {
+        if self.target.key.is_empty() {
+            return (false, line);
+        }
+        let mut parts = line.splitn(3, '\t');
+        (parts.nth(1) == Some("1"), parts.next().unwrap_or_default())
+    }
 }
 
 /// A line for each change. With a key it begins with the change's number, and whether it is a deletion.
@@ -72,15 +83,20 @@ impl Block {
     }
 }
 
-/// Applies the bytes of a block, inside a transaction.
-pub fn apply(connection: &mut Connection, block: &[u8]) -> Talk<()> {
+/// The head and the lines of a block.
+pub fn read(block: &[u8]) -> Talk<(Head, &[u8])> {
     let mut parts = block.splitn(2, |byte| *byte == b'\n');
     let head = parts.next().and_then(|head| serde_json::from_slice::<Head>(head).ok()).filter(|head| head.layout == LAYOUT);
-    let (Some(Head { target, has_deletions, .. }), Some(lines)) = (head, parts.next()) else {
+    let (Some(head), Some(lines)) = (head, parts.next()) else {
         return Err(
             Diagnostic::new(Code::CheckpointDamaged, "the outbox has rows that this version can't send to PostgreSQL").into()
         );
     };
+    Ok((head, lines))
+}
+
+/// Applies lines of a block, inside a transaction.
+pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &Head, lines: &[u8]) -> Talk<()> {
     let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
     if key.is_empty() {
         return connection.copy(&format!("COPY {table} ({columns}) FROM STDIN"), lines);
@@ -94,7 +110,7 @@ pub fn apply(connection: &mut Connection, block: &[u8]) -> Talk<()> {
     );
     connection.copy(&format!("{create}; COPY {stage} FROM STDIN"), lines)?;
     let last = format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, tiderace_number DESC) s");
-    if has_deletions {
+    if *has_deletions {
         // The stage has no statistics: without the settings the planner may scan the whole table for a few keys.
         connection.execute(&format!(
             "SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \

@@ -4,7 +4,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::RunCheckpoints;
 use tiderace_connect::connect::outbox::Outbox;
 
-use super::block;
+use super::refusals::Refusals;
 use crate::connection::{Connection, literal, parsed};
 use crate::fault::{Fault, Talk};
 
@@ -87,18 +87,19 @@ impl Ledger {
         Ok((checkpoint, parsed(&owner)?))
     }
 
-    /// Applies a checkpoint's rows in one transaction, unless the database has them.
-    pub fn commit(&self, connection: &mut Connection, version: u64, pieces: &[String]) -> Talk<()> {
+    /// Applies a checkpoint's rows in one transaction, unless the database has them; returns how many it refused.
+    pub fn commit(&self, connection: &mut Connection, version: u64, pieces: &[String], refusals: &Refusals) -> Talk<u64> {
         let Self { table, id, outbox, .. } = self;
         let (checkpoint, owner) = self.lock(connection, version)?;
         if owner != self.owner {
             return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
         }
+        let mut refused = 0;
         if checkpoint < version {
             let mut applied = Ok(());
             let read = outbox.read(pieces, &mut |bytes: &[u8]| {
                 if !bytes.is_empty() {
-                    applied = block::apply(connection, bytes);
+                    applied = refusals.apply(connection, bytes).map(|rows| refused += rows);
                 }
                 if applied.is_ok() { Ok(()) } else { Err(Diagnostic::new(Code::Internal, "a block was not applied")) }
             });
@@ -106,6 +107,7 @@ impl Ledger {
             read?;
         }
         connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id}); COMMIT"))?;
-        Ok(outbox.note_sent(version, pieces)?)
+        outbox.note_sent(version, pieces)?;
+        Ok(refused)
     }
 }

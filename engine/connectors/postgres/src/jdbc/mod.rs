@@ -3,6 +3,7 @@
 mod block;
 mod ledger;
 mod lookup;
+mod refusals;
 mod sink;
 mod source;
 mod url;
@@ -50,6 +51,12 @@ const OPTIONS: &[OptionSpec] = &[
         "",
         "Where an exactly-once sink notes its last checkpoint; `tiderace_commits` beside the table when left out.",
     ),
+    optional(
+        refusals::DEAD_LETTER_TABLE,
+        Text,
+        "",
+        "A table of the same database for rows that it refuses; created if it is missing.",
+    ),
     optional("sink.buffer-flush.max-rows", Integer, "0", "At least once: writes as soon as so many rows wait; 0: at 4 MiB."),
     optional("sink.buffer-flush.interval", Duration, "1 s", "At least once: the longest that rows wait; 0: until a checkpoint."),
     optional("sink.max-retries", Integer, "", "How often a server that is away is tried again; without end when left out."),
@@ -60,7 +67,8 @@ const OPTIONS: &[OptionSpec] = &[
 ];
 
 /// Another address is the same job: the commit table tells whether it is the same database.
-pub const OF_RUNNING: &[&str] = &["url", "username", "password", "driver", "connection.max-retry-timeout", "sink.max-retries"];
+pub const OF_RUNNING: &[&str] =
+    &["url", "username", "password", "driver", "connection.max-retry-timeout", "sink.max-retries", refusals::DEAD_LETTER_TABLE];
 
 /// What source and sink have in common: the server, and the table's name there.
 fn address(table: &TableSpec<'_>) -> Result<(Server, String)> {

@@ -13,8 +13,9 @@ use tiderace_connect::connect::{
     TableSpec, parse_duration,
 };
 
-use super::block::{self, Block, Target};
+use super::block::{Block, Target};
 use super::ledger::{BEGIN, Ledger, commit_table};
+use super::refusals::{Refusals, advised};
 use crate::catalog::describe;
 use crate::connection::{Connection, identifier};
 use crate::fault::{Fault, Stop, Talk, Waiting, pause};
@@ -37,7 +38,21 @@ struct Settings {
     flush_rows: u64,
     flush_interval: Duration,
     retries_max: u64,
+    refusals: Refusals,
     waiting: Waiting,
+    /// Rows that writers have taken, and the database hasn't confirmed.
+    unsent: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl Settings {
+    fn note_sent(&self, rows: u64, refused: u64) {
+        // Those of an earlier process were never counted.
+        self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
+        if refused > 0 && self.refused.fetch_add(refused, Ordering::Relaxed) == 0 {
+            tracing::warn!(sink = self.name, "PostgreSQL refuses rows, and the job goes on: the server's log says why");
+        }
+    }
 }
 
 pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
@@ -59,12 +74,15 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         flush_rows: flush_rows.filter(|rows| *rows > 0).unwrap_or(u64::MAX),
         flush_interval: flush_interval.map_or(Duration::from_secs(1), |time| if time.is_zero() { Duration::MAX } else { time }),
         retries_max: options.integer("sink.max-retries")?.unwrap_or(u64::MAX),
+        refusals: Refusals::read(options)?,
         waiting: Waiting::default(),
+        unsent: AtomicU64::new(0),
+        refused: AtomicU64::new(0),
         server,
         table,
         is_exactly_once,
     };
-    Ok(Arc::new(JdbcSink { settings: Arc::new(settings), run: Mutex::default(), unsent: AtomicU64::new(0) }))
+    Ok(Arc::new(JdbcSink { settings: Arc::new(settings), run: Mutex::default() }))
 }
 
 /// A connection that is made anew when it breaks.
@@ -93,7 +111,7 @@ impl Link {
                 }
                 Err(fault) => Err(fault),
             };
-            paused.map_err(|fault| fault.told(server, Code::SinkUnavailable))?;
+            paused.map_err(|fault| advised(fault, |fault| fault.told(server, Code::SinkUnavailable)))?;
             failures += 1;
         }
     }
@@ -102,6 +120,7 @@ impl Link {
 /// What is known from the start of a run.
 struct Run {
     target: Target,
+    refusals: Refusals,
     /// `None`: at least once.
     ledger: Option<Ledger>,
     link: Link,
@@ -110,8 +129,6 @@ struct Run {
 struct JdbcSink {
     settings: Arc<Settings>,
     run: Mutex<Option<Run>>,
-    /// Rows of the checkpoint that is being committed.
-    unsent: AtomicU64,
 }
 
 impl std::fmt::Debug for JdbcSink {
@@ -140,12 +157,14 @@ impl JdbcSink {
         let target = Target { table, key: settings.key.iter().map(|at| columns[*at].clone()).collect(), columns };
         // A missing right or unique index shows now, not when a checkpoint has rows that can't be sent.
         connection.execute("BEGIN")?;
-        block::apply(&mut connection, &Block::new(target.clone()).take())?;
+        Refusals::Fail.apply(&mut connection, &Block::new(target.clone()).take())?;
         connection.execute("ROLLBACK")?;
+        let refusals = settings.refusals.open(&mut connection)?;
+        settings.unsent.store(0, Ordering::Relaxed);
         let checkpoints = run.checkpoints.as_ref().filter(|_| settings.is_exactly_once != Some(false));
         let ledger = checkpoints.map(|checkpoints| self.claim(&mut connection, &target, checkpoints)).transpose()?;
         let link = Link { settings: settings.clone(), stop, connection: ledger.is_some().then_some(connection) };
-        Ok(Run { target, ledger, link })
+        Ok(Run { target, refusals, ledger, link })
     }
 }
 
@@ -173,12 +192,11 @@ impl Sink for JdbcSink {
     }
 
     fn commit_version(&self, version: u64, pieces: &[String]) -> Result<()> {
-        self.unsent.store(Outbox::records(pieces), Ordering::Relaxed);
-        self.with_run(|Run { ledger, link, .. }| match ledger {
-            Some(ledger) if !pieces.is_empty() => link.persist(|connection| ledger.commit(connection, version, pieces)),
-            _ => Ok(()),
+        let refused = self.with_run(|Run { ledger, refusals, link, .. }| match ledger {
+            Some(ledger) if !pieces.is_empty() => link.persist(|connection| ledger.commit(connection, version, pieces, refusals)),
+            _ => Ok(0),
         })?;
-        self.unsent.store(0, Ordering::Relaxed);
+        self.settings.note_sent(Outbox::records(pieces), refused);
         Ok(())
     }
 
@@ -186,9 +204,13 @@ impl Sink for JdbcSink {
         if Outbox::records_in(&earlier.folder, pieces) == 0 || Outbox::open(&earlier.folder)?.sent()? >= earlier.version {
             return Ok(());
         }
-        self.with_run(|Run { target, link, .. }| {
-            link.persist(|connection| self.claim(connection, target, earlier)?.commit(connection, earlier.version, pieces))
-        })
+        let refused = self.with_run(|Run { target, refusals, link, .. }| {
+            link.persist(|connection| {
+                self.claim(connection, target, earlier)?.commit(connection, earlier.version, pieces, refusals)
+            })
+        })?;
+        self.settings.note_sent(0, refused);
+        Ok(())
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
@@ -200,7 +222,9 @@ impl Sink for JdbcSink {
     }
 
     fn status(&self) -> ConnectorStatus {
-        ConnectorStatus { behind: Some(self.unsent.load(Ordering::Relaxed)), ..self.settings.waiting.status() }
+        let Settings { unsent, refused, waiting, .. } = &*self.settings;
+        let counts = vec![("refused", refused.load(Ordering::Relaxed))];
+        ConnectorStatus { behind: Some(unsent.load(Ordering::Relaxed)), counts, ..waiting.status() }
     }
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
@@ -209,7 +233,13 @@ impl Sink for JdbcSink {
                 Some(ledger) => Outlet::Outbox(ledger.outbox.writer()),
                 None => Outlet::Server(Link { settings: self.settings.clone(), stop: run.link.stop.clone(), connection: None }),
             };
-            Ok(Writer { block: Block::new(run.target.clone()), outlet, flushed: Instant::now() })
+            Ok(Writer {
+                settings: self.settings.clone(),
+                refusals: run.refusals.clone(),
+                block: Block::new(run.target.clone()),
+                outlet,
+                flushed: Instant::now(),
+            })
         })?;
         Ok(Box::new(writer))
     }
@@ -221,6 +251,8 @@ enum Outlet {
 }
 
 struct Writer {
+    settings: Arc<Settings>,
+    refusals: Refusals,
     block: Block,
     outlet: Outlet,
     flushed: Instant,
@@ -236,11 +268,15 @@ impl Writer {
         match &mut self.outlet {
             // An empty record for each further row: the outbox's count is what users are told of unsent rows.
             Outlet::Outbox(outbox) => outbox.append(&[&bytes]).and_then(|()| (1..rows).try_for_each(|_| outbox.append(&[]))),
-            Outlet::Server(link) => link.persist(|connection| {
-                connection.execute(BEGIN)?;
-                block::apply(connection, &bytes)?;
-                connection.execute("COMMIT")
-            }),
+            Outlet::Server(link) => {
+                let refused = link.persist(|connection| {
+                    connection.execute(BEGIN)?;
+                    let refused = self.refusals.apply(connection, &bytes)?;
+                    connection.execute("COMMIT").map(|()| refused)
+                })?;
+                self.settings.note_sent(rows, refused);
+                Ok(())
+            }
         }
     }
 }
@@ -249,6 +285,7 @@ impl SinkWriter for Writer {
     fn write(&mut self, _epoch: Epoch, Changes { rows, kinds }: &Changes) -> Result<()> {
         let columns = rows.schema_ref().fields().iter().zip(rows.columns());
         let columns = columns.map(|(field, array)| Printer::new(field, array)).collect::<Result<Vec<_>>>()?;
+        self.settings.unsent.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
         for row in 0..rows.num_rows() {
             self.block.push(&columns, row, kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete));
             if self.block.is_full() {

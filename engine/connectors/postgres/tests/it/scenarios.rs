@@ -6,18 +6,28 @@
 //! | `postgres SQL`, `meanwhile SQL`, `join` | runs it; begins it; waits for that |
 //! | `is CONDITION`, `until CONDITION` | holds in the database: now; soon |
 //! | `job SQL`, `plain SQL` | starts a job with new checkpoints; without any |
-//! | `checkpoint`, `kill`, `again`, `kills N` | waits for one; aborts the job; goes on from its checkpoint; all that N times |
+//! | `checkpoint`, `kill`, `again` | waits for one; aborts the job; goes on from its checkpoint |
+//! | `kills N` | the job goes on in N processes, one after the other, and each gets SIGKILL |
+//! | `changed SQL` | goes on from the checkpoint with other statements |
+//! | `told text`, `drop-slot text` | the status of connectors and slots soon has the text; dropping the slot answers it |
 //! | `ends`, `fails CODE text` | how the job ends, or is refused |
 //! | `server VERB` | of `postgres.sh` |
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tiderace_engine::Pipeline;
+use tiderace_engine::connect::SourceRef;
 use tiderace_engine::error::Diagnostics;
 
 use crate::server::{Server, connectors, until};
+
+/// The variable with the job of a child process, and the line by which it says that it may be killed.
+const CHILD: &str = "TIDERACE_CHILD_JOB";
 
 #[derive(Default)]
 struct Job {
@@ -25,6 +35,7 @@ struct Job {
     cores: usize,
     checkpoints: Option<PathBuf>,
     run: Option<Result<Pipeline, Diagnostics>>,
+    sources: Vec<SourceRef>,
 }
 
 impl Job {
@@ -34,6 +45,26 @@ impl Job {
             builder = builder.checkpoints(folder).checkpoint_interval(Duration::from_millis(60));
         }
         self.run = Some(builder.secret("password", "tiderace").start());
+        if let Some(Ok(pipeline)) = &self.run {
+            self.sources = pipeline.plan().graph.sources().map(|(_, source)| source.clone()).collect();
+        }
+    }
+
+    /// Runs it in a process of its own, which gets SIGKILL some time after so many checkpoints.
+    fn crash(&self, checkpoints: u64, later: Duration) {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", "scenarios::child", "--ignored", "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let order = serde_json::json!([self.sql, self.cores, self.checkpoints, checkpoints]);
+        let mut child = command.env(CHILD, order.to_string()).spawn().unwrap();
+        let has_come = BufReader::new(child.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().ends_with(CHILD));
+        std::thread::sleep(later);
+        child.kill().unwrap();
+        assert_eq!((child.wait().unwrap().signal(), has_come), (Some(9), true));
+    }
+
+    fn told(&self) -> String {
+        let slots: Vec<_> = self.sources.iter().map(|source| source.slot()).collect();
+        format!("{:?} {slots:?}", self.run.as_ref().unwrap().as_ref().unwrap().job().connectors())
     }
 
     fn kill(&mut self) {
@@ -95,19 +126,27 @@ fn run(name: &str) {
             "job" | "plain" => {
                 job.kill();
                 let checkpoints = (step == "job").then(|| server.home.path().join(format!("job-{at}")));
-                job = Job { sql: text, cores: names["CORES"].parse().unwrap(), checkpoints, run: None };
+                job = Job { sql: text, cores: names["CORES"].parse().unwrap(), checkpoints, ..Job::default() };
                 job.start();
             }
             "checkpoint" => job.await_checkpoints(2),
             "kill" => job.kill(),
             "again" => job.start(),
+            "changed" => {
+                job.sql = text;
+                job.start();
+            }
+            "told" => until(&text, || job.told().contains(&text)),
+            "drop-slot" => {
+                let answer = job.sources[0].drop_slot().map_or_else(|error| error.to_string(), Option::unwrap);
+                assert!(answer.contains(&text), "{answer}");
+            }
             "kills" => {
+                job.kill();
                 for round in 1..=word.parse::<u64>().unwrap() {
-                    job.await_checkpoints(round % 4);
-                    std::thread::sleep(Duration::from_millis(round * 37 % 60));
-                    job.kill();
-                    job.start();
+                    job.crash(round % 4, Duration::from_millis(round * 37 % 60));
                 }
+                job.start();
             }
             "ends" => job.end().unwrap(),
             "fails" => {
@@ -118,6 +157,19 @@ fn run(name: &str) {
         }
     }
     job.kill();
+}
+
+#[test]
+#[ignore = "`kills` runs it"]
+fn child() {
+    let Ok(order) = std::env::var(CHILD) else { return };
+    let (sql, cores, checkpoints, count) = serde_json::from_str(&order).unwrap();
+    let mut job = Job { sql, cores, checkpoints, ..Job::default() };
+    job.start();
+    job.await_checkpoints(count);
+    println!("{CHILD}");
+    // Until the parent is gone.
+    drop(std::io::stdin().read_line(&mut String::new()));
 }
 
 #[test]

@@ -1,0 +1,91 @@
+//! A lasting replication slot: how much WAL it retains, and its end.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tiderace_base::error::{Code, Diagnostic};
+use tiderace_connect::connect::Slot;
+
+use super::options::{Settings, Start};
+use super::setup::IN_USE;
+use crate::connection::{Connection, identifier, literal, parsed};
+use crate::fault::{Stop, Talk, pause};
+use crate::server::Server;
+
+/// How often the server is asked how much it retains.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a drop waits for the server, and for the slot's last reader to be gone.
+const DROP_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The comment of a publication that a job has created. Stored in databases.
+pub const CREATED_HERE: &str = "created by Tiderace; dropped with the slot of the same name";
+
+fn name(settings: &Settings) -> String {
+    format!("replication slot '{}' of {}", settings.slot, settings.server)
+}
+
+/// The bytes of WAL that the job's slot retains; `None` until it has taken one.
+#[derive(Debug, Default)]
+pub struct Retained(Mutex<Option<u64>>);
+
+impl Retained {
+    pub fn slot(&self, settings: &Settings) -> Option<Slot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).map(|bytes| Slot::new(name(settings), bytes))
+    }
+
+    pub fn measure(&self, connection: &mut Connection, settings: &Settings) -> Talk<()> {
+        let mut found = connection.rows(&format!(
+            "SELECT greatest(pg_current_wal_lsn() - restart_lsn, 0) FROM pg_replication_slots WHERE slot_name = {}",
+            literal(&settings.slot)
+        ))?;
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = found.pop().map(|[bytes]| parsed(&bytes)).transpose()?;
+        Ok(())
+    }
+
+    /// Measures until `stop`. It needs a thread of its own: WAL piles up just when the capture is held up by a sink.
+    pub fn watch(&self, settings: &Settings, stop: &Stop) {
+        loop {
+            std::thread::park_timeout(MEASURE_INTERVAL);
+            if stop() {
+                return;
+            }
+            if self.slot(settings).is_some() {
+                // The capture reports a server that is away; the last figure stays.
+                let _away = Connection::open(&settings.server, stop).and_then(|mut sql| self.measure(&mut sql, settings));
+            }
+        }
+    }
+}
+
+/// Drops the slot, and its publication if a job has created that. The server refuses while somebody reads the slot.
+pub fn remove(settings: &Settings) -> Talk<String> {
+    let kept = |why: &str, hint: String| Diagnostic::new(Code::DatabaseRefused, format!("{} {why}", name(settings))).hint(hint);
+    let slot = literal(&settings.slot);
+    if settings.start == Start::Committed {
+        let hint = format!("if nobody needs it: SELECT pg_drop_replication_slot({slot})");
+        return Err(kept("was there before the job ('committed-offset')", hint).into());
+    }
+    let began = Instant::now();
+    let stop: Stop = Arc::new(move || began.elapsed() > 2 * DROP_WAIT_MAX);
+    let mut connection = Connection::open(&Server { connect_timeout: DROP_WAIT_MAX, ..settings.server.clone() }, &stop)?;
+    let statement = format!(
+        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+         WHERE slot_name = {slot} AND plugin = 'pgoutput' AND database = current_database()"
+    );
+    let dropped = loop {
+        match connection.rows::<1>(&statement) {
+            Err(fault) if fault.has_state(IN_USE) && began.elapsed() > DROP_WAIT_MAX => {
+                return Err(kept("is being read", "stop the job first; or another job has the same 'slot.name'".into()).into());
+            }
+            Err(fault) if fault.has_state(IN_USE) => connection.until(b'Z').and_then(|()| pause(1, &stop))?,
+            other => break other?,
+        }
+    };
+    let own: u64 = connection.value(&format!(
+        "SELECT count(*) FROM pg_publication WHERE pubname = {slot} AND pg_has_role(pubowner, 'USAGE') \
+           AND obj_description(oid, 'pg_publication') = '{CREATED_HERE}'"
+    ))?;
+    if own > 0 {
+        connection.execute(&format!("DROP PUBLICATION IF EXISTS {}", identifier(&settings.slot)))?;
+    }
+    Ok(format!("{} {}", name(settings), if dropped.is_empty() { "is not there" } else { "is dropped" }))
+}

@@ -1,0 +1,97 @@
+//! Rows that the database refuses. It names no row, so a block is halved under savepoints until one is left.
+
+use tiderace_base::error::{Code, Diagnostic, Result};
+use tiderace_connect::connect::Options;
+use tiderace_connect::connect::table_options::ON_ERROR;
+
+use super::block::{self, Head};
+use crate::connection::{Connection, literal};
+use crate::fault::{Fault, Talk};
+
+pub const DEAD_LETTER_TABLE: &str = "sink.dead-letter-table";
+
+/// What becomes of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusals {
+    Fail,
+    Skip,
+    /// They go to this table of the same database, in the same transaction.
+    Keep(String),
+}
+
+/// Whether an SQLSTATE is about a value or a constraint.
+fn is_of_row(state: &str) -> bool {
+    state.starts_with("22") || state.starts_with("23")
+}
+
+/// Adds the way out to an error that a row has caused.
+pub fn advised(fault: Fault, tell: impl FnOnce(Fault) -> Diagnostic) -> Diagnostic {
+    if !matches!(&fault, Fault::Refused { state, .. } if is_of_row(state)) {
+        return tell(fault);
+    }
+    tell(fault).hint(format!(
+        "mend the table, or keep such rows in the database by '{DEAD_LETTER_TABLE}' = 'refused'; they have left the job, so \
+         dead_letter(…) can't take them"
+    ))
+}
+
+impl Refusals {
+    pub fn read(options: &Options) -> Result<Self> {
+        match (options.text(DEAD_LETTER_TABLE), options.text(ON_ERROR)) {
+            (Some(""), _) => Err(options.invalid(DEAD_LETTER_TABLE, "must name a table")),
+            (Some(table), _) => Ok(Self::Keep(table.to_owned())),
+            (None, Some(word)) if word.trim().eq_ignore_ascii_case("skip") => Ok(Self::Skip),
+            (None, _) => Ok(Self::Fail),
+        }
+    }
+
+    /// The same with its table's name quoted; creates that table if it is missing, and tries the right to write it.
+    pub fn open(&self, connection: &mut Connection) -> Talk<Self> {
+        let Self::Keep(name) = self else { return Ok(self.clone()) };
+        let table: String = connection
+            .value(&format!("SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident({})) part", literal(name)))?;
+        if connection.value::<String>(&format!("SELECT to_regclass({})", literal(&table)))?.is_empty() {
+            connection.execute(&format!(
+                "SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); \
+                 CREATE TABLE IF NOT EXISTS {table} (at timestamptz DEFAULT now(), origin text, code text, message text, raw text)"
+            ))?;
+        }
+        connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) SELECT '', '', '', '' WHERE false"))?;
+        Ok(Self::Keep(table))
+    }
+
+    /// Applies the bytes of a block, inside a transaction; returns how many rows were refused.
+    pub fn apply(&self, connection: &mut Connection, bytes: &[u8]) -> Talk<u64> {
+        let (head, lines) = block::read(bytes)?;
+        if *self == Self::Fail {
+            return block::apply(connection, &head, lines).map(|()| 0);
+        }
+        // At the commit no row could be taken back.
+        connection.execute("SET CONSTRAINTS ALL IMMEDIATE")?;
+        self.sift(connection, &head, lines)
+    }
+
+    fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8]) -> Talk<u64> {
+        connection.execute("SAVEPOINT part")?;
+        let message = match block::apply(connection, head, lines) {
+            Err(Fault::Refused { state, message }) if is_of_row(&state) => format!("{message} (SQLSTATE {state})"),
+            other => return other.and_then(|()| connection.execute("RELEASE part")).map(|()| 0),
+        };
+        connection.until(b'Z')?;
+        connection.execute("ROLLBACK TO part; RELEASE part")?;
+        let each = lines.split_inclusive(|byte| *byte == b'\n');
+        let half: usize = each.clone().take(each.count() / 2).map(<[u8]>::len).sum();
+        if half > 0 {
+            return Ok(self.sift(connection, head, &lines[..half])? + self.sift(connection, head, &lines[half..])?);
+        }
+        if let Self::Keep(table) = self {
+            let line = String::from_utf8_lossy(lines).replace('\0', r"\000");
+            let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
+            let message = if is_deletion { format!("deletion: {message}") } else { message };
+            let code = Code::DatabaseRefused.to_string();
+            let values = [head.target.table.as_str(), code.as_str(), message.as_str(), values].map(literal).join(", ");
+            connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) VALUES ({values})"))?;
+        }
+        Ok(1)
+    }
+}
