@@ -3,6 +3,8 @@
 //! JSON over HTTPS with the job's own CA on both sides ([`ADMIN_PORT`]); probes and metrics go in plain text on [`HEALTH_PORT`], as neither the
 //! kubelet nor Prometheus has a certificate of the job's. Fields are only ever added; a reader ignores those that it doesn't know.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +44,9 @@ pub const TOKEN_HEADER: &str = "tiderace-operator-token";
 
 /// Header of any call with the uid of the job that the caller means; a worker that knows its job's uid answers 409 to another one and does nothing.
 pub const JOB_UID_HEADER: &str = "tiderace-job-uid";
+
+/// Header of the answer of `/readyz` with [`FullStatusReply::notices_version`], so that a cheap poll tells when to ask for the status.
+pub const NOTICES_HEADER: &str = "tiderace-notices-version";
 
 /// The largest body of a request, bytes; a larger one is answered with 413.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -143,14 +148,70 @@ pub struct FullStatusReply {
     /// Since when rows flow, Unix milliseconds: state is loaded and all sources are open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running_since_ms: Option<i64>,
+    /// What the job's conditions should say of its sources and sinks. They change rarely.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<Notice>,
+    /// How often they have changed in this process.
+    #[serde(default)]
+    pub notices_version: u64,
+    /// By sink, the rows that its server hasn't confirmed; without sinks that have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unsent_rows: BTreeMap<String, u64>,
 }
 
 impl FullStatusReply {
     /// A status, with the sources that windows wait for.
     #[must_use]
     pub fn new(status: StatusReply, silent_sources: Vec<SilentSource>) -> Self {
-        Self { status, silent_sources, checkpoints_completed: None, last_checkpoint_ms: None, running_since_ms: None }
+        Self {
+            status,
+            silent_sources,
+            checkpoints_completed: None,
+            last_checkpoint_ms: None,
+            running_since_ms: None,
+            notices: Vec::new(),
+            notices_version: 0,
+            unsent_rows: BTreeMap::new(),
+        }
     }
+}
+
+/// Something that lasts, about one source or sink.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct Notice {
+    /// The type of the job's condition: `WatermarkHeld`, `ConnectorWaiting`, `ReplicationSlot`.
+    pub condition: String,
+    /// For people; without figures that move.
+    pub message: String,
+}
+
+impl Notice {
+    /// A silent partition or file keeps windows open.
+    pub const WATERMARK_HELD: &str = "WatermarkHeld";
+    /// A source or sink waits for its server.
+    pub const CONNECTOR_WAITING: &str = "ConnectorWaiting";
+    /// A server keeps its log for the job.
+    pub const REPLICATION_SLOT: &str = "ReplicationSlot";
+}
+
+/// `POST /v1/slots:drop`: the job is deleted, and its working directory with it.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct DropSlotsRequest {
+    /// Deploy epoch that the caller means; another one is refused with 409.
+    pub epoch: u64,
+}
+
+/// What became of the job's replication slots.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct DropSlotsReply {
+    /// A sentence for each that is gone.
+    pub dropped: Vec<String>,
+    /// Why others stay.
+    pub kept: Vec<String>,
 }
 
 /// A source without rows that windows wait for.

@@ -27,14 +27,16 @@ pub use self::EventRecorder as Teller;
 
 /// Publishes Events.
 pub struct EventRecorder {
-    recorder: Recorder,
+    client: Client,
+    reporter: Reporter,
     buckets: Mutex<HashMap<String, Bucket>>,
 }
 
 struct Bucket {
     tokens: f64,
     at: Instant,
-    last: HashMap<&'static str, (String, Instant)>,
+    /// By reason. A recorder counts an event as a repetition whatever its note says, so each new text gets its own.
+    last: HashMap<&'static str, (String, Instant, Recorder)>,
 }
 
 impl EventRecorder {
@@ -43,15 +45,13 @@ impl EventRecorder {
     pub fn new(client: Client, instance: &str) -> Self {
         let reporter =
             Reporter { controller: "tiderace-operator".to_owned(), instance: Some(instance.chars().take(128).collect()) };
-        Self { recorder: Recorder::new(client, reporter), buckets: Mutex::default() }
+        Self { client, reporter, buckets: Mutex::default() }
     }
 
     /// Tells it, unless the job has told too much or just the same. That it can't be told is logged and no reason to do anything else.
     pub async fn record(&self, job: &Job, event: &Event) {
         tracing::info!(job = %job.name, namespace = %job.namespace, reason = event.reason, message = %event.message, "event");
-        if !self.may_record(&job.uid, event) {
-            return;
-        }
+        let Some(recorder) = self.recorder(&job.uid, event) else { return };
         let mut note = event.message.clone();
         note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
         let published = Published {
@@ -69,7 +69,7 @@ impl EventRecorder {
             uid: Some(job.uid.clone()),
             ..ObjectReference::default()
         };
-        if let Err(error) = self.recorder.publish(&published, &job_reference).await {
+        if let Err(error) = recorder.publish(&published, &job_reference).await {
             tracing::debug!(%error, job = %job.name, namespace = %job.namespace, "an event couldn't be written");
         }
     }
@@ -84,7 +84,8 @@ impl EventRecorder {
         self.buckets.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
 
-    fn may_record(&self, uid: &str, event: &Event) -> bool {
+    /// `None`: it may not be told now.
+    fn recorder(&self, uid: &str, event: &Event) -> Option<Recorder> {
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if buckets.len() >= JOBS_MAX && !buckets.contains_key(uid) {
@@ -93,12 +94,14 @@ impl EventRecorder {
         let bucket = buckets.entry(uid.to_owned()).or_insert_with(|| Bucket { tokens: BURST, at: now, last: HashMap::new() });
         bucket.tokens = (bucket.tokens + now.duration_since(bucket.at).as_secs_f64() * RATE).min(BURST);
         bucket.at = now;
-        let is_same = bucket.last.get(event.reason).is_some_and(|(text, at)| *text == event.message && at.elapsed() < SAME_AGAIN);
-        if is_same || bucket.tokens < 1.0 {
-            return false;
+        let same = bucket.last.get(event.reason).filter(|(text, ..)| *text == event.message);
+        if same.is_some_and(|(_, at, _)| at.elapsed() < SAME_AGAIN) || bucket.tokens < 1.0 {
+            return None;
         }
+        let recorder =
+            same.map_or_else(|| Recorder::new(self.client.clone(), self.reporter.clone()), |(.., recorder)| recorder.clone());
         bucket.tokens -= 1.0;
-        bucket.last.insert(event.reason, (event.message.clone(), now));
-        true
+        bucket.last.insert(event.reason, (event.message.clone(), now, recorder.clone()));
+        Some(recorder)
     }
 }

@@ -95,6 +95,7 @@ impl Context {
         for event in &decision.happenings {
             self.teller.record(job, event).await;
         }
+        self.settle_slots(job, before, scene, decision).await;
         for action in &decision.actions {
             assert!(
                 !action.touches_workers() || decision.status.operation.is_some(),

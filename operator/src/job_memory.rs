@@ -49,6 +49,8 @@ struct Watched {
     shown: Option<Box<Shown>>,
     /// When its rows were last written to the status.
     progress_at: Option<Duration>,
+    /// Of the worker's notices that its conditions have.
+    notices_version: u64,
     /// The ConfigMap that it takes its statements from.
     config_map: Option<String>,
 }
@@ -65,6 +67,7 @@ impl Watched {
             idle: None,
             shown: None,
             progress_at: None,
+            notices_version: 0,
             config_map: None,
         }
     }
@@ -329,6 +332,15 @@ impl Context {
                 job.idle = Some((poll, until));
             }
         });
+    }
+
+    /// The job's conditions have its worker's notices of this version.
+    pub(crate) fn set_notices_version(&self, key: &JobKey, version: u64) {
+        self.watched(key, |job| job.notices_version = version);
+    }
+
+    pub(crate) fn notices_version(&self, key: &JobKey) -> Option<u64> {
+        self.watched(key, |job| job.notices_version)
     }
 
     /// What to poll of a job that is idle.

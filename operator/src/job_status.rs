@@ -4,6 +4,7 @@ use kube::ResourceExt;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 use tiderace_crds::StreamingJobStatus;
+use tiderace_crds::admin::Notice;
 
 use crate::context::{Context, JobKey, Shown};
 use crate::decide::Job;
@@ -12,7 +13,17 @@ use crate::names;
 use crate::names::{FIELD_MANAGER, STATUS_MANAGER};
 
 /// The types of conditions that this operator writes.
-const CONDITIONS: [&str; 6] = ["Ready", "Stalled", "Reconciling", "Running", "PlanValid", "Warning"];
+const CONDITIONS: [&str; 9] = [
+    "Ready",
+    "Stalled",
+    "Reconciling",
+    "Running",
+    "PlanValid",
+    "Warning",
+    Notice::WATERMARK_HELD,
+    Notice::CONNECTOR_WAITING,
+    Notice::REPLICATION_SLOT,
+];
 
 impl Context {
     pub(crate) async fn write_status(

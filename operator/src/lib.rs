@@ -42,6 +42,7 @@ pub mod render;
 mod revisions;
 pub mod run;
 pub mod server_time;
+mod slots;
 pub mod time_limit;
 mod validation;
 pub mod webhook;

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
+use tiderace_crds::admin::{FullStatusReply, WorkerState};
 use tiderace_crds::{DesiredState, StreamingJobStatus};
 
 use crate::apply::label_of;
@@ -61,6 +62,10 @@ pub struct Scene {
     pub claim_labels: Option<Value>,
     /// What hasn't got the job's labels as they are now.
     pub(crate) relabels: Vec<Relabel>,
+    /// All that the worker has said.
+    pub(crate) said: Option<FullStatusReply>,
+    /// By sink, the rows of a worker that is stopping.
+    pub(crate) unsent_rows: BTreeMap<String, u64>,
 }
 
 impl std::fmt::Debug for Scene {
@@ -155,7 +160,8 @@ impl Context {
         let (secrets, foreign_secret, has_orphans) = self.secrets(job, labels, &mut relabels).await?;
         let has_orphans = has_orphans || is_orphaned;
         foreign = both(foreign, foreign_secret);
-        let (worker, asked, checkpoints_completed) = self.ask_worker(job, status, &facts, secrets.0.as_ref()).await;
+        let (worker, asked, said) = self.ask_worker(job, status, &facts, secrets.0.as_ref()).await;
+        let unsent_rows = self.unsent_rows(job, &facts, said.as_ref()).await;
         let check = match &target {
             Target::Revision(revision) if is_wanted && needs_check(status, revision, &image) => {
                 self.check(job, revision, &image, now).await?
@@ -185,7 +191,7 @@ impl Context {
             pods: facts,
             check,
             worker: asked,
-            checkpoints_completed,
+            checkpoints_completed: said.as_ref().and_then(|said| said.checkpoints_completed),
             claims,
             revisions,
             settings_current,
@@ -208,6 +214,8 @@ impl Context {
             set_fields,
             claim_labels,
             relabels,
+            said,
+            unsent_rows,
         })
     }
 
@@ -431,7 +439,7 @@ impl Context {
         status: &StreamingJobStatus,
         pods: &[PodFacts],
         ca: Option<&Contents>,
-    ) -> (Option<worker_client::Target>, Worker, Option<u64>) {
+    ) -> (Option<worker_client::Target>, Worker, Option<FullStatusReply>) {
         let newest = pods.iter().filter(|p| p.is_running).max_by_key(|p| (p.epoch == status.epoch, !p.is_deleting));
         let Some(pod) = newest else { return (None, Worker::None, None) };
         let Some(address) = pod.address.as_deref().and_then(|a| a.parse::<IpAddr>().ok()) else {
@@ -447,8 +455,18 @@ impl Context {
             token: self.leadership.token(),
         };
         match self.workers.full_status(&target).await {
-            Ok(said) => (Some(target), Worker::Status(said.status), said.checkpoints_completed),
+            Ok(said) => (Some(target), Worker::Status(said.status.clone()), Some(said)),
             Err(error) => (Some(target), Worker::Unreachable(error.to_string()), None),
+        }
+    }
+
+    async fn unsent_rows(&self, job: &Job, pods: &[PodFacts], said: Option<&FullStatusReply>) -> BTreeMap<String, u64> {
+        let ending = pods.iter().find(|pod| job.deleted_at.is_some() && pod.is_running && pod.is_deleting);
+        match (said, ending.and_then(|pod| pod.address.as_deref()?.parse::<IpAddr>().ok())) {
+            (Some(said), _) if said.status.state != WorkerState::Running => said.unsent_rows.clone(),
+            // A deletion in the foreground takes the certificates first.
+            (None, Some(address)) => self.workers.unsent_rows(address).await.unwrap_or_default(),
+            _ => BTreeMap::new(),
         }
     }
 

@@ -1,12 +1,14 @@
 //! Calls to workers as passes make them: without their place among others, and ever more rarely to who doesn't answer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::http::Uri;
-use tiderace_crds::admin::{FullStatusReply, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::{
+    DropSlotsReply, DropSlotsRequest, FullStatusReply, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest,
+};
 
 use crate::election::Monotonic;
 use crate::places::Places;
@@ -94,14 +96,26 @@ impl Workers for PatientWorkers {
         self.ask(address, || self.workers.is_running(address))
     }
 
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
+        self.ask(address, || self.workers.notices_version(address))
+    }
+
     fn progress(&self, address: IpAddr) -> Call<'_, Progress> {
         self.ask(address, || self.workers.progress(address))
+    }
+
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
+        self.ask(address, || self.workers.unsent_rows(address))
     }
 
     // Orders and plans are asked for once, by who can do no better than try.
 
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {
         Box::pin(Places::leave(self.workers.stop(target, order)))
+    }
+
+    fn drop_slots<'a>(&'a self, target: &'a Target, order: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
+        Box::pin(Places::leave(self.workers.drop_slots(target, order)))
     }
 
     fn check_plan<'a>(&'a self, target: &'a Target, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply> {

@@ -16,7 +16,7 @@ use tracing::Instrument;
 use tracing::field::Empty;
 
 use crate::context::{Context, HealthPoll, JobKey, Shown};
-use crate::decide::{Action, EARLY, Job, POLL_EARLY_MS, Target, Worker, after, decide, is_true};
+use crate::decide::{Action, EARLY, Job, POLL_EARLY_MS, Target, Worker, after, decide_with, is_true};
 use crate::execute::ExecuteError;
 use crate::job_status::{apply_status, say};
 use crate::names;
@@ -181,8 +181,8 @@ async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
         return None;
     }
     let poll = context.idle(key)?;
-    let is_running = matches!(context.workers.is_running(poll.worker).await, Ok(true));
-    if !is_running || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
+    let version = context.workers.notices_version(poll.worker).await.ok()??;
+    if version != context.notices_version(key)? || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
         return None;
     }
     if let Some(shown) = context.due_progress(key) {
@@ -262,7 +262,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     let config_map = job.spec.sql.config_map_key_ref.as_ref().filter(|_| job.spec.sql.inline.is_none());
     context.follow_config_map(&key, config_map.map(|at| at.name.as_str()));
     let scene = context.observe(&job, &before).instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
-    let mut decision = decide(&job, &before, &scene.observed, context.now());
+    let mut decision = decide_with(&job, &before, &scene.observed, scene.said.as_ref(), &scene.unsent_rows, context.now());
     context.metrics.show(&job, &decision.status);
     tell_span(&job, &before, &decision.status);
     if tells_progress_alone(&before, &decision.status) && !context.may_write_progress(&key) {
@@ -317,6 +317,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     {
         let early_until = deployed.map_or(Timestamp::MIN, |deployed| after(deployed.at.0, EARLY.as_secs()));
         let statements = scene.statements_version.clone();
+        context.set_notices_version(&key, scene.said.as_ref().map_or(0, |said| said.notices_version));
         context.set_idle(&key, changes, HealthPoll { worker: worker.address, early_until, statements, deadline });
         let version = object.resource_version().filter(|_| !is_written);
         context.set_shown(&key, Some(Shown { uid: uid.clone(), version, status: decision.status.clone() }));

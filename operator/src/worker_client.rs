@@ -1,5 +1,6 @@
 //! Calls to a worker's admin API, mTLS with the job's own CA, and to a planner.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +17,8 @@ use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tiderace_crds::admin::{
-    ADMIN_PORT, FullStatusReply, HEALTH_PORT, JOB_UID_HEADER, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest,
-    TOKEN_HEADER,
+    ADMIN_PORT, DropSlotsReply, DropSlotsRequest, FullStatusReply, HEALTH_PORT, JOB_UID_HEADER, NOTICES_HEADER, PlanCheckReply,
+    PlanCheckRequest, StatusReply, StopRequest, TOKEN_HEADER,
 };
 use tiderace_crds::{Lag, Rows};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -30,6 +31,8 @@ use crate::certificates::ClientIdentity;
 const CALL_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long planning may take.
 const PLAN_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long dropping slots may take.
+const DROP_TIME_MAX: Duration = Duration::from_secs(20);
 /// The most that is read of an answer to a poll.
 const POLL_BYTES_MAX: u64 = 4096;
 /// The largest answer that is read.
@@ -86,12 +89,24 @@ pub trait Workers: Send + Sync {
     }
     /// Whether `/readyz` of a pod says that rows flow; cheap, as it is plain HTTP.
     fn is_running(&self, address: IpAddr) -> Call<'_, bool>;
+    /// The same, with the version of the worker's notices if rows flow.
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
+        Box::pin(async move { self.is_running(address).await.map(|runs| runs.then_some(0)) })
+    }
     /// Rows and lag as `/metrics` of a pod has them; plain HTTP, too.
     fn progress(&self, address: IpAddr) -> Call<'_, Progress> {
         Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its progress"))) })
     }
+    /// By sink, the rows that `/metrics` has as not sent.
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
+        Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its sinks"))) })
+    }
     /// `POST /v1/stop`.
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()>;
+    /// `POST /v1/slots:drop`.
+    fn drop_slots<'a>(&'a self, target: &'a Target, _order: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
+        Box::pin(async move { Err(CallError::Unreachable(format!("{} isn't asked to drop slots", target.address))) })
+    }
     /// `POST /v1/plan:check` of a worker.
     fn check_plan<'a>(&'a self, target: &'a Target, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply>;
     /// `POST /v1/plan:check` of a planner, in plain HTTP.
@@ -112,6 +127,10 @@ impl Workers for Network {
     }
 
     fn is_running(&self, address: IpAddr) -> Call<'_, bool> {
+        Box::pin(async move { self.notices_version(address).await.map(|version| version.is_some()) })
+    }
+
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
         Box::pin(within(CALL_TIME_MAX, poll(SocketAddr::new(address, HEALTH_PORT))))
     }
 
@@ -123,8 +142,16 @@ impl Workers for Network {
         })
     }
 
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
+        Box::pin(async move { plain(address, "/metrics").await.map(|page| unsent_of(&String::from_utf8_lossy(&page))) })
+    }
+
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {
         Box::pin(async move { within(CALL_TIME_MAX, over_tls(target, Method::POST, "/v1/stop", Some(order))).await.map(drop) })
+    }
+
+    fn drop_slots<'a>(&'a self, target: &'a Target, order: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
+        Box::pin(async move { answer(DROP_TIME_MAX, over_tls(target, Method::POST, "/v1/slots:drop", Some(order))).await })
     }
 
     fn check_plan<'a>(&'a self, target: &'a Target, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply> {
@@ -144,8 +171,8 @@ impl Workers for Network {
     }
 }
 
-/// Whether `/readyz` answers that the job runs; anything else is looked at by a whole pass. Written by hand, as it is what the operator does most.
-async fn poll(address: SocketAddr) -> Result<bool, CallError> {
+/// The version of the notices, if `/readyz` answers that the job runs; anything else is looked at by a whole pass. Written by hand, as it is what the operator does most.
+async fn poll(address: SocketAddr) -> Result<Option<u64>, CallError> {
     let lost = |error: std::io::Error| CallError::Unreachable(format!("{address}: {error}"));
     let mut stream = TcpStream::connect(address).await.map_err(lost)?;
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -154,7 +181,8 @@ async fn poll(address: SocketAddr) -> Result<bool, CallError> {
     stream.take(POLL_BYTES_MAX).read_to_end(&mut answer).await.map_err(lost)?;
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-    Ok(head.split(' ').nth(1) == Some("200") && body.starts_with("Running"))
+    let version = head.lines().find_map(|line| line.strip_prefix(NOTICES_HEADER)?.strip_prefix(':')?.trim().parse::<u64>().ok());
+    Ok((head.split(' ').nth(1) == Some("200") && body.starts_with("Running")).then_some(version.unwrap_or(0)))
 }
 
 /// Asks a pod's plain port.
@@ -194,6 +222,13 @@ fn progress_of(page: &str) -> Option<Progress> {
         }
     }
     has_source.then_some(progress)
+}
+
+fn unsent_of(page: &str) -> BTreeMap<String, u64> {
+    let sinks = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("tiderace_connector_behind_records{kind=\"sink\",node=\"")?.rsplit_once("\"} "));
+    sinks.filter_map(|(sink, rows)| Some((sink.to_owned(), rows.parse::<u64>().ok().filter(|rows| *rows > 0)?))).collect()
 }
 
 async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
@@ -309,10 +344,11 @@ mod tests {
     #[tokio::test]
     async fn a_poll_hears_whether_the_job_runs() -> std::io::Result<()> {
         for (answer, runs) in [
-            ("HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\nRunning\n", true),
-            ("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nFinished\n", false),
-            ("HTTP/1.1 503 Service Unavailable\r\n\r\nRunning\n", false),
-            ("", false),
+            ("HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\nRunning\n", Some(0)),
+            ("HTTP/1.1 200 OK\r\ntiderace-notices-version: 7\r\n\r\nRunning\n", Some(7)),
+            ("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nFinished\n", None),
+            ("HTTP/1.1 503 Service Unavailable\r\n\r\nRunning\n", None),
+            ("", None),
         ] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
             let address = listener.local_addr()?;
@@ -328,6 +364,13 @@ mod tests {
             assert_eq!(heard.ok(), Some(runs), "{answer}");
         }
         Ok(())
+    }
+
+    #[test]
+    fn unsent_rows_are_read_from_a_page_of_metrics() {
+        let lines = [("sink", "a", 7), ("sink", "b", 0), ("source", "c", 9)]
+            .map(|(kind, node, rows)| format!("tiderace_connector_behind_records{{kind=\"{kind}\",node=\"{node}\"}} {rows}\n"));
+        assert_eq!(unsent_of(&lines.concat()), BTreeMap::from([("a".to_owned(), 7)]));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
@@ -13,7 +13,9 @@ use crate::exit::Exit;
 use crate::job_file::{JobFile, SourceText};
 use crate::planning::{self, Demand, Given};
 use crate::report::{self, Located, Style};
-use crate::{error_pages, inspect, job_test, listing, machine, plan_check, plan_picture, query, run, serve, termination, top};
+use crate::{
+    error_pages, inspect, job_test, listing, machine, plan_check, plan_picture, query, run, serve, slots, termination, top,
+};
 
 /// Runs the command that the process's arguments name.
 #[must_use]
@@ -22,15 +24,21 @@ pub fn main_with_arguments() -> Exit {
     if std::env::args_os().len() == 1 && is_terminal() {
         return query::shell(&Console::new(LogFormat::Text));
     }
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
+    let ran = Cli::command().try_get_matches().and_then(|matches| match matches.subcommand_matches(slots::COMMAND) {
+        Some(own) => {
+            let console = Console::new(own.get_one::<LogFormat>("log").copied().unwrap_or(LogFormat::Text));
+            JobArgs::from_arg_matches(own).map(|job| slots::run(&console, &job).err().unwrap_or(Exit::Success))
+        }
+        None => Cli::from_arg_matches(&matches).map(|cli| Console::new(cli.log).run(cli.command)),
+    });
+    match ran {
+        Ok(exit) => exit,
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Success };
             // If neither stream can be written, nothing can be reported.
-            return if error.print().is_ok() { exit } else { Exit::Failed };
+            if error.print().is_ok() { exit } else { Exit::Failed }
         }
-    };
-    Console::new(cli.log).run(cli.command)
+    }
 }
 
 /// Where a command writes.

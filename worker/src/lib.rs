@@ -33,6 +33,7 @@ pub mod result_table;
 mod run;
 mod secret_files;
 pub mod serve;
+mod slots;
 pub mod summary;
 mod termination;
 pub mod text_table;

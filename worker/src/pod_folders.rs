@@ -1,6 +1,6 @@
 //! Which folders of a worker's pod outlive it, by the manifest.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use tiderace_crds::StreamingJobSpec;
 use tiderace_crds::admin::WORK_DIRECTORY;
@@ -35,6 +35,14 @@ impl PodFolders {
         Self { mounts, has_storage }
     }
 
+    /// Whether a folder, named from the working directory, may lie on a lasting volume of the job's own template.
+    pub fn may_outlive_job(&self, folder: &Path) -> bool {
+        let folder = Path::new(WORK_DIRECTORY).join(folder);
+        let goes_up = folder.components().any(|part| part == Component::ParentDir);
+        // The first is the job's own volume.
+        self.mounts.iter().skip(1).any(|(path, lasts)| *lasts && (goes_up || folder.starts_with(path)))
+    }
+
     /// What a user should know of a table that is written to `folder`.
     pub fn warning(&self, table: &str, folder: &Path) -> Option<Diagnostic> {
         // The innermost mount counts, and of two at one place the job's own.
@@ -51,5 +59,18 @@ impl PodFolders {
         } else {
             format!("give the job a volume (spec.storage) and write below {WORK_DIRECTORY}, or mount one by spec.template")
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_volumes_of_the_template_outlive_a_job() {
+        let mounts = [(WORK_DIRECTORY, true), ("/tmp", false), ("/data", true)].map(|(path, lasts)| (PathBuf::from(path), lasts));
+        let folders = PodFolders { mounts: mounts.into(), has_storage: true };
+        let outlive = ["checkpoints", "/tmp/c", "/data/c", "../../../data"].map(|path| folders.may_outlive_job(Path::new(path)));
+        assert_eq!(outlive, [false, false, true, true]);
     }
 }

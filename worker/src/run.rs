@@ -22,6 +22,7 @@ use crate::planning::{self, Demand, Given};
 use crate::progress::{self, Live, Meter, Observation, Silences, SinkObservation, SourceObservation};
 use crate::report::Located;
 use crate::result_table::ResultTable;
+use crate::slots::Slots;
 use crate::summary::{Ending, Summary};
 use crate::top::{self, Sample, Socket};
 
@@ -131,6 +132,10 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         }
     }
     let (summary, left_out, outcome) = drive(console, &file, arguments, &demand, &plan, checkpoints);
+    for (_, slot) in Slots::of(&plan.graph).taken() {
+        let name = given.secrets.redact(&slot.name);
+        console.info(&format!("{name} stays, and WAL piles up until the job goes on; if it never will: tiderace drop-slots"));
+    }
     let exit = match outcome {
         Outcome::Drained => show_results(console, &plan, &queries),
         Outcome::Aborted(signal) => Exit::Interrupted(signal),

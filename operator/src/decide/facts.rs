@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use tiderace_crds::JobSpec;
 use tiderace_crds::admin::{PlanCheckReply, StatusReply};
+use tiderace_crds::{JobSpec, Retention};
 
 /// The job as its manifest says.
 #[derive(Clone, Debug)]
@@ -224,4 +224,15 @@ pub struct Observed {
     pub namespace_is_terminating: bool,
     /// How often the leader's lease has changed hands.
     pub token: u64,
+}
+
+impl Observed {
+    /// Whether the worker's volume outlives a deletion of the job.
+    pub(crate) fn keeps_volume(&self, job: &Job) -> bool {
+        match &job.spec.storage {
+            Some(storage) => storage.retention == Retention::Retain || self.claims.iter().any(|claim| !claim.is_made_here),
+            // What runs may be of an earlier manifest.
+            None => self.set.as_ref().is_some_and(|set| set.claim_size.is_some()),
+        }
+    }
 }

@@ -11,6 +11,7 @@
 
 mod action;
 mod conditions;
+mod connectors;
 mod facts;
 mod finish;
 mod rollback;
@@ -20,9 +21,11 @@ mod verdict;
 mod volumes;
 mod wording;
 
+use std::collections::BTreeMap;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::{FullStatusReply, WorkerState};
 use tiderace_crds::{
     DesiredState, FAILURES_MAX, Lag, Operation, OperationKind, Outcome, OutcomeKind, Restarts, Rows, Step, StreamingJobStatus,
 };
@@ -68,7 +71,21 @@ const STOPPED: &str = "it had stopped, and nobody had asked it to";
 /// Decides. Pure: the same facts give the same decision.
 #[must_use]
 pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: Timestamp) -> Decision {
+    decide_with(job, status, observed, None, &BTreeMap::new(), now)
+}
+
+/// The same with all that the worker has said.
+pub(crate) fn decide_with(
+    job: &Job,
+    status: &StreamingJobStatus,
+    observed: &Observed,
+    said: Option<&FullStatusReply>,
+    unsent_rows: &BTreeMap<String, u64>,
+    now: Timestamp,
+) -> Decision {
     let mut pass = Pass {
+        said,
+        unsent_rows,
         job,
         observed,
         now,
@@ -93,6 +110,8 @@ pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: 
 struct Pass<'a> {
     job: &'a Job,
     observed: &'a Observed,
+    said: Option<&'a FullStatusReply>,
+    unsent_rows: &'a BTreeMap<String, u64>,
     now: Timestamp,
     /// The status as it was read.
     before: &'a StreamingJobStatus,

@@ -15,6 +15,7 @@ impl Pass<'_> {
     pub(super) fn drain(&mut self, operation: &Operation, verdict: &Verdict) {
         let limit = SignedDuration::from_secs(DRAIN_SECONDS);
         if self.is_drained(operation, limit) {
+            self.tell_unsent(self.job.spec.storage.is_some());
             self.step(Step::Stopping);
             let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());
             return self.stop(&operation, verdict);
@@ -97,6 +98,7 @@ impl Pass<'_> {
         // Where no operator was there to see the deletion, the worker's time begins when one is.
         let deadline = after(deleted_at.max(operation.started_at.0), i64::from(timeout));
         let last = after(deadline, DELETION_GRACE_SECONDS);
+        self.give_up_sinks(&operation, deadline);
         if operation.step == Step::Draining {
             let is_overdue = self.now >= deadline;
             if !is_overdue

@@ -143,6 +143,7 @@ impl Pass<'_> {
             let message = warnings.iter().map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
             wanted.push(Wanted { kind: "Warning", status: "True", reason: first.reason, message });
         }
+        wanted.extend(self.notices());
         self.status.phase = Some(phase);
         self.status.conditions = transition(&self.before.conditions, wanted, self.job.generation, self.now);
     }

@@ -54,6 +54,7 @@ pub struct Change {
 }
 
 pub struct State {
+    pub events: Vec<Value>,
     pub objects: BTreeMap<Key, Value>,
     pub calls: usize,
     pub fault: Fault,
@@ -120,6 +121,7 @@ impl ApiServer {
     /// By a clock in Unix milliseconds, which the test moves.
     pub fn new(clock: &Arc<AtomicU64>) -> Self {
         let state = State {
+            events: Vec::new(),
             objects: BTreeMap::new(),
             calls: 0,
             fault: Fault::None,
@@ -321,6 +323,7 @@ impl State {
                 if let Err(refused) = self.admit(&key(&name), &object) {
                     return refused;
                 }
+                self.events.extend(place.plural.starts_with("events").then(|| object.clone()));
                 if query.contains("dryRun=All") || place.plural.starts_with("events") {
                     return (201, object);
                 }

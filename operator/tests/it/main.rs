@@ -5,6 +5,7 @@ mod admission;
 mod api_server;
 mod certificates;
 mod changes;
+mod connectors;
 mod controllers;
 mod deletion;
 mod election;

@@ -15,7 +15,10 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use serde_json::{Value, json};
-use tiderace_crds::admin::{PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest, WorkerState};
+use tiderace_crds::admin::{
+    DropSlotsReply, DropSlotsRequest, FullStatusReply, Notice, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest,
+    WorkerState,
+};
 use tiderace_crds::{Manifest, Rows};
 use tiderace_operator::certificates::Contents;
 use tiderace_operator::worker_client::{self, Call, CallError, Progress, Target};
@@ -91,6 +94,12 @@ pub struct Workers {
     pub silence: Duration,
     /// Calls that were made to workers.
     pub calls: usize,
+    /// What they say of their connectors, and the version of that.
+    pub notices: (Vec<Notice>, u64),
+    /// Rows that their sink has while they drain.
+    pub unsent_rows: Option<u64>,
+    /// Whether one was told to drop its slots.
+    pub has_dropped_slots: bool,
     handshakes: HashMap<String, Result<(), String>>,
 }
 
@@ -427,6 +436,36 @@ impl worker_client::Workers for ApiServer {
             state.workers.go_on(&uid, now);
             Ok(state.workers.processes[&uid].state == WorkerState::Running)
         })
+    }
+
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
+        let version = self.state().workers.notices.1;
+        Box::pin(async move { self.is_running(address).await.map(|runs| runs.then_some(version)) })
+    }
+
+    fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
+        self.call(target.address, |state| {
+            let mut reply = FullStatusReply::new(state.status_of(target)?, Vec::new());
+            (reply.notices, reply.notices_version) = state.workers.notices.clone();
+            let drains = state.workers.processes.values().any(|p| p.drains_since.is_some() && p.state != WorkerState::Stopped);
+            if let Some(rows) = state.workers.unsent_rows.filter(|_| drains) {
+                reply.status.state = WorkerState::Draining;
+                reply.unsent_rows.insert("out".to_owned(), rows);
+            }
+            Ok(reply)
+        })
+    }
+
+    fn drop_slots<'a>(&'a self, target: &'a Target, _: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
+        self.call(target.address, |state| {
+            state.reach(target)?;
+            state.workers.has_dropped_slots = true;
+            Ok(serde_json::from_value(json!({"dropped": ["slot 's' is dropped"], "kept": []})).unwrap())
+        })
+    }
+
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
+        self.call(address, |state| Ok(state.workers.unsent_rows.iter().map(|rows| ("out".to_owned(), *rows)).collect()))
     }
 
     fn progress(&self, address: IpAddr) -> Call<'_, Progress> {

@@ -11,7 +11,7 @@ use axum::middleware;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use tiderace_crds::admin::{PlanCheckRequest, REQUEST_BYTES_MAX, StopRequest, VersionReply, WorkerState};
+use tiderace_crds::admin::{DropSlotsRequest, PlanCheckRequest, REQUEST_BYTES_MAX, StopRequest, VersionReply, WorkerState};
 use tiderace_engine::error::Code;
 use tokio::sync::Semaphore;
 
@@ -55,6 +55,7 @@ pub(crate) fn routes(host: Option<Arc<Host>>, time_max: Duration) -> Router {
         .route("/openapi.json", get(|| async { ([("content-type", "application/json")], super::openapi::document_text()) }));
     if host.is_some() {
         router = router.route("/v1/status", get(status)).route("/v1/stop", post(stop)).route("/v1/exceptions", get(exceptions));
+        router = router.route("/v1/slots:drop", post(drop_slots));
     }
     let mut router = router.with_state(admin).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX));
     if let Some(host) = host {
@@ -131,6 +132,24 @@ async fn stop(
         host.stop(Some(&order.operation_id), order.mode);
     }
     Ok(answer::json(StatusCode::ACCEPTED, &host.status()))
+}
+
+async fn drop_slots(
+    State(admin): State<Admin>,
+    caller: Option<Extension<Caller>>,
+    RawQuery(query): RawQuery,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Refusal> {
+    if !caller.is_some_and(|Extension(caller)| caller.is_operator) {
+        return Err(Refusal::not_the_operator());
+    }
+    let order: DropSlotsRequest = answer::order(query.as_deref(), body)?;
+    let epoch = host(&admin)?.epoch();
+    let host = admin.host.filter(|_| order.epoch == epoch).ok_or_else(|| Refusal::epoch(order.epoch, epoch))?;
+    let reply = tokio::task::spawn_blocking(move || host.drop_slots()).await;
+    let reply =
+        reply.map_err(|_| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, Code::Internal, "dropping slots panicked", ""))?;
+    Ok(answer::json(StatusCode::OK, &reply))
 }
 
 async fn plan_check(State(admin): State<Admin>, body: Result<Bytes, BytesRejection>) -> Result<Response, Refusal> {

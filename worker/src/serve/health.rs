@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::{NOTICES_HEADER, WorkerState};
 
 use super::host::Host;
 use super::metrics::{self, Facts};
@@ -65,7 +65,7 @@ async fn readyz(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let state = host.state();
     let is_ready = matches!(state, WorkerState::Running | WorkerState::Finished | WorkerState::Stopped);
-    verdict(is_ready, &format!("{state:?}"))
+    ([(NOTICES_HEADER, host.notices_version().to_string())], verdict(is_ready, &format!("{state:?}"))).into_response()
 }
 
 /// Whether planning is over. Loading much state may take longer than the kubelet waits for a start; from then on `/livez` checks that it

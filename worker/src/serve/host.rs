@@ -1,20 +1,24 @@
 //! A job inside its pod: its state, how to stop it, and how it ended.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tiderace_crds::admin::{ExceptionsReply, FullStatusReply, Problem, StatusReply, StopMode, WorkerState};
-use tiderace_engine::connect::Secrets;
+use tiderace_crds::admin::{
+    DropSlotsReply, ExceptionsReply, FullStatusReply, Notice, Problem, StatusReply, StopMode, WorkerState,
+};
+use tiderace_engine::connect::{Secrets, Slot};
 use tiderace_engine::error::Code;
 use tiderace_engine::operators::{PORT_LATE, PORT_REJECTED};
 use tiderace_engine::runtime::graph::Graph;
-use tiderace_engine::runtime::{Job, JobProgress, QueueUse, SilentSource};
+use tiderace_engine::runtime::{Job, JobProgress, NodeKind, QueueUse, SilentSource};
 use tokio::sync::watch;
 use tracing::field::Empty;
 
 use super::exceptions::{Exceptions, Refused};
 use super::fence::{Fence, Stale};
+use super::notices::Notices;
+use crate::slots::Slots;
 
 /// How often a job is looked at.
 const LOOK: Duration = Duration::from_millis(100);
@@ -22,6 +26,8 @@ const LOOK: Duration = Duration::from_millis(100);
 const OPENING_PATIENCE: Duration = Duration::from_secs(1);
 /// How often rows refused at one node for one cause are logged at most.
 const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long slots wait for their cancelled job to end.
+const CANCEL_PATIENCE: Duration = Duration::from_secs(8);
 
 /// The plan of a job.
 #[derive(Clone, Debug)]
@@ -70,6 +76,7 @@ pub(crate) struct Moment {
     pub progress: Option<JobProgress>,
     pub silent: Vec<SilentSource>,
     pub connectors: Vec<crate::connectors::Told>,
+    pub slots: Vec<(String, Slot)>,
     pub queues: Vec<QueueUse>,
     pub exceptions_total: u64,
 }
@@ -112,6 +119,12 @@ struct Facts {
     running_since_ms: Option<i64>,
     /// How many checkpoints were completed, and the time of the last one; none where the job keeps none.
     checkpoints: Option<(u64, Option<i64>)>,
+    notices: Notices,
+    /// By sink; it outlasts the job.
+    unsent_rows: BTreeMap<String, u64>,
+    slots: Slots,
+    /// Whether the checkpoints, which need the slots, may outlive the working directory.
+    keeps_slots: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -273,6 +286,52 @@ impl Host {
         false
     }
 
+    /// The slots of a job with checkpoints, and whether these may outlive the working directory.
+    pub fn set_slots(&self, slots: Slots, are_kept: bool) {
+        let mut facts = lock(&self.facts);
+        (facts.slots, facts.keeps_slots) = (slots, are_kept);
+    }
+
+    /// Ends the job and drops its slots; blocks.
+    pub fn drop_slots(&self) -> DropSlotsReply {
+        let mut reply = DropSlotsReply::default();
+        if lock(&self.facts).keeps_slots {
+            reply.kept.push("the checkpoints are on a volume of spec.template, which stays".to_owned());
+            return reply;
+        }
+        let began = Instant::now();
+        while matches!(self.state(), WorkerState::Starting | WorkerState::Running | WorkerState::Draining) {
+            if began.elapsed() > CANCEL_PATIENCE {
+                reply.kept.push("the job doesn't end".to_owned());
+                return reply;
+            }
+            self.stop(Some("drop-slots"), StopMode::Cancel);
+            std::thread::sleep(LOOK);
+        }
+        let slots = lock(&self.facts).slots.clone();
+        for answer in slots.drop_all() {
+            match answer {
+                Ok(text) => reply.dropped.push(self.redact(&text)),
+                Err(error) => reply.kept.push(self.redact(&error.message)),
+            }
+        }
+        reply
+    }
+
+    /// How often the notices have changed.
+    pub fn notices_version(&self) -> u64 {
+        lock(&self.facts).notices.version
+    }
+
+    fn note_connectors(&self, job: &Job, elapsed: Duration) {
+        let (connectors, silent) = (job.connectors(), job.silent_sources());
+        let mut facts = lock(&self.facts);
+        let slots = facts.slots.taken();
+        facts.notices.observe(elapsed, &silent, &connectors, &slots);
+        let sinks = connectors.into_iter().filter(|(kind, ..)| *kind == NodeKind::Sink);
+        facts.unsent_rows = sinks.filter_map(|(_, name, status)| Some((name, status.behind.filter(|rows| *rows > 0)?))).collect();
+    }
+
     fn running(&self) -> Option<Arc<Job>> {
         lock(&self.running).clone()
     }
@@ -327,6 +386,7 @@ impl Host {
         while !job.is_settled() {
             warn(waits.news(&job.connectors()));
             let progress = job.progress();
+            self.note_connectors(&job, progress.elapsed);
             if self.state() == WorkerState::Starting {
                 self.note_opening(job.opening_steps());
                 let open_for = job.is_open().then(|| opened.get_or_insert_with(Instant::now).elapsed());
@@ -340,6 +400,7 @@ impl Host {
             std::thread::sleep(LOOK);
         }
         warn(crate::connectors::at_end(&job.connectors()));
+        self.note_connectors(&job, job.progress().elapsed);
         let outcome = job.wait();
         let progress = job.progress();
         self.observe(&progress, &mut logged);
@@ -418,9 +479,9 @@ impl Host {
 
     /// Where the job is now.
     pub fn moment(&self) -> Moment {
-        let (planned, last) = {
+        let (planned, last, slots) = {
             let facts = lock(&self.facts);
-            (facts.planned.clone(), facts.last.clone())
+            (facts.planned.clone(), facts.last.clone(), facts.slots.taken())
         };
         let running = self.running();
         let progress = last.or_else(|| running.as_ref().map(|job| job.progress()));
@@ -430,6 +491,7 @@ impl Host {
             progress,
             silent: running.as_ref().map(|job| job.silent_sources()).unwrap_or_default(),
             connectors: running.as_ref().map(|job| job.connectors()).unwrap_or_default(),
+            slots,
             queues: running.as_ref().map(|job| job.queues()).unwrap_or_default(),
             exceptions_total: lock(&self.exceptions).total(),
         }
@@ -468,6 +530,10 @@ impl Host {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
         let mut reply = FullStatusReply::new(self.status(), silent.iter().map(crate::progress::silent_reply).collect());
         let facts = lock(&self.facts);
+        let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };
+        reply.notices = facts.notices.told.iter().map(redacted).collect();
+        reply.notices_version = facts.notices.version;
+        reply.unsent_rows.clone_from(&facts.unsent_rows);
         reply.running_since_ms = facts.running_since_ms;
         reply.checkpoints_completed = facts.checkpoints.map(|(count, _)| count);
         reply.last_checkpoint_ms = facts.checkpoints.and_then(|(_, time_us)| time_us).map(|us| us / 1000);

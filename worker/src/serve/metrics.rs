@@ -67,7 +67,8 @@ metrics! {
     HELD = Gauge "tiderace_watermark_held_seconds" ["source", "split"] "For how long the partition or file that holds a source's watermark has been without rows. Absent when none does.";
     BEHIND = Gauge "tiderace_connector_behind_records" ["node", "kind"] "Records that a source has yet to read, or a sink to send. Absent where the connector doesn't know.";
     WAITING = Gauge "tiderace_connector_waiting" ["node", "kind"] "1 while a source or sink waits for a server that is away; the log names it.";
-    PASSED_OVER = Counter "tiderace_connector_passed_over_total" ["node", "cause"] "Records that became no rows: tombstones, and those that were gone before they were read.";
+    PASSED_OVER = Counter "tiderace_connector_passed_over_total" ["node", "cause"] "Records that became no rows: tombstones, and those that were gone before they were read; and rows that a sink's server refused.";
+    RETAINED = Gauge "tiderace_slot_retained_bytes" ["source"] "WAL that the server keeps for a source's replication slot, measured every 30 s. Absent without a lasting slot.";
     NODE_ROWS_IN = Counter "tiderace_node_rows_in_total" ["node", "kind"] "Rows that came into a node of the plan.";
     NODE_ROWS_OUT = Counter "tiderace_node_rows_out_total" ["node", "kind"] "Rows that went out of a node of the plan on its main output.";
     NODE_STATE = Gauge "tiderace_node_state_bytes" ["node", "kind"] "State that a node keeps; for a sink, what it holds back for the running epoch.";
@@ -223,6 +224,9 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
         for (cause, count) in &status.counts {
             page.set(PASSED_OVER, &[name, cause], *count as f64)?;
         }
+    }
+    for (source, slot) in &moment.slots {
+        page.set(RETAINED, &[source], slot.retained_bytes as f64)?;
     }
     for (core, queue) in moment.queues.iter().enumerate() {
         page.set(QUEUE, &[&core.to_string()], queue.used_bytes as f64)?;

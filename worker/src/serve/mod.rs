@@ -20,6 +20,7 @@ mod host;
 mod listener;
 mod log;
 mod metrics;
+mod notices;
 mod openapi;
 mod owner;
 mod start;
@@ -51,6 +52,7 @@ use crate::command::ServeArgs;
 use crate::exit::Exit;
 use crate::job_file::JobFile;
 use crate::planning::{self, Demand, Given};
+use crate::slots::Slots;
 use crate::{machine, plan_check, secret_files, termination};
 
 use self::health::Health;
@@ -409,6 +411,9 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
             tracing::error!("the job's end can't be written to {folder}: {error}; a restart would run it again");
         }
     };
+    if let Some(directory) = &plan.settings.checkpoint_directory {
+        host.set_slots(Slots::of(&plan.graph), file.folders.as_ref().is_none_or(|folders| folders.may_outlive_job(directory)));
+    }
     host.run(planned, || Job::start(plan.graph.clone(), options), write_end);
     // The lock is held as long as the process lives: the next one must not start while sinks of this one may still write.
     std::mem::forget(work);

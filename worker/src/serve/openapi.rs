@@ -7,8 +7,8 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 use tiderace_crds::admin::{
-    EPOCH_HEADER, ErrorReply, ExceptionsReply, FullStatusReply, JOB_UID_HEADER, PlanCheckReply, PlanCheckRequest, StatusReply,
-    StopRequest, TOKEN_HEADER, VersionReply,
+    DropSlotsReply, DropSlotsRequest, EPOCH_HEADER, ErrorReply, ExceptionsReply, FullStatusReply, JOB_UID_HEADER, PlanCheckReply,
+    PlanCheckRequest, StatusReply, StopRequest, TOKEN_HEADER, VersionReply,
 };
 
 /// One call.
@@ -93,6 +93,18 @@ const CALLS: &[Call] = &[
             (403, "The caller's certificate is not the operator's: it has another DNS name than `tiderace-operator`."),
             EPOCH_OR_STALE,
         ],
+        planner: false,
+    },
+    Call {
+        method: "post",
+        path: "/v1/slots:drop",
+        doc: "For a job that is deleted with its working directory: cancels it if it still runs, and drops its replication slots. \
+              They stay if its checkpoints are on another volume.",
+        query: &[],
+        request: Some(schema::<DropSlotsRequest>),
+        success: 200,
+        reply: schema::<DropSlotsReply>,
+        refusals: &[(400, "The order is not as described."), (403, "The caller is not the operator."), EPOCH_OR_STALE],
         planner: false,
     },
     Call {

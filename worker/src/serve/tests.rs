@@ -299,7 +299,7 @@ async fn an_order_is_the_operators_and_known_as_a_whole_or_nothing_is_done() {
     let worker = Worker::with_defaults().await;
     let order = json!({"operationId": "a", "epoch": 3, "mode": "Drain"});
     let other = worker.authority.client(Some(&worker.authority.issue_for("orders-1", ExtendedKeyUsagePurpose::ClientAuth)));
-    for (method, path, wanted) in [("GET", "/v1/status", 200), ("POST", "/v1/stop", 403)] {
+    for (method, path, wanted) in [("GET", "/v1/status", 200), ("POST", "/v1/stop", 403), ("POST", "/v1/slots:drop", 403)] {
         let stream = connect(worker.admin, &other).await.unwrap();
         let (status, text) = http(stream, method, path, "", order.to_string().as_bytes()).await;
         assert_eq!(status, wanted, "{text}");

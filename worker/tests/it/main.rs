@@ -80,6 +80,17 @@ fn the_example_counts_every_bid_of_the_golden_events() {
 }
 
 #[test]
+fn slots_are_not_dropped_while_checkpoints_need_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = format!("SET 'checkpoint.directory' = '{}'; SELECT 1", folder.path().display());
+    let out = tiderace_with(&["drop-slots", "-"], &sql);
+    assert_eq!((out.exit, out.notes.trim()), (0, "no source of the job has a slot"));
+    std::fs::write(folder.path().join("job.json"), "{}").unwrap();
+    let out = tiderace_with(&["--log", "json", "drop-slots", "-"], &sql);
+    assert!(out.exit == 1 && out.notes.starts_with('{') && out.notes.contains("need the slots"), "{}", out.notes);
+}
+
+#[test]
 fn the_same_rows_come_out_on_any_number_of_cores() {
     let one = tiderace(&["run", EXAMPLE, "-D", EVENTS, "--cores", "1"]);
     let all = tiderace(&["run", EXAMPLE, "-D", EVENTS]);

@@ -1,0 +1,70 @@
+//! What the worker says of its sources and sinks, as conditions and events.
+
+use jiff::Timestamp;
+use tiderace_crds::admin::{Notice, StopMode, WorkerState};
+use tiderace_crds::{Operation, Step};
+
+use super::conditions::{Wanted, find};
+use super::{Action, Event, Pass, Worker, after};
+
+/// A worker whose pod is being deleted ends at the deadline by itself, so it is asked this many seconds before.
+const LAST_ASKED_SECONDS: i64 = 3;
+
+impl Pass<'_> {
+    /// Conditions that are there only while they are True.
+    pub(super) fn notices(&self) -> impl Iterator<Item = Wanted> {
+        let runs = self.said.is_some_and(|said| said.status.state == WorkerState::Running);
+        let is_unknown = matches!(self.observed.worker, Worker::Unreachable(_));
+        let kinds = [
+            (Notice::WATERMARK_HELD, "SilentSplit", is_unknown),
+            (Notice::CONNECTOR_WAITING, "ServerAway", is_unknown),
+            // A slot outlives its worker, and only the status remembers it for the deletion.
+            (Notice::REPLICATION_SLOT, if runs || is_unknown { "InUse" } else { "NotRead" }, !runs),
+        ];
+        kinds.into_iter().filter_map(move |(kind, reason, stays)| {
+            let notices = self.said.iter().flat_map(|said| &said.notices).filter(|notice| notice.condition == kind);
+            let mut message = notices.map(|notice| notice.message.as_str()).collect::<Vec<_>>().join("; ");
+            if message.is_empty() {
+                message.clone_from(&find(&self.before.conditions, kind).filter(|_| stays)?.message);
+            }
+            Some(Wanted { kind, status: "True", reason, message })
+        })
+    }
+
+    /// Tells of rows that a worker which was asked to stop still has, if it has any.
+    pub(super) fn tell_unsent(&mut self, volume_stays: bool) -> Option<String> {
+        if self.unsent_rows.is_empty() {
+            return None;
+        }
+        let rows: Vec<_> = self.unsent_rows.iter().map(|(sink, rows)| format!("{rows} rows of sink `{sink}`")).collect();
+        let fate = match self.said {
+            Some(said) if said.checkpoints_completed.is_none() => "the job keeps no checkpoints",
+            _ if volume_stays => "they follow if the job goes on from a checkpoint",
+            _ => "the job's volume is not kept",
+        };
+        let message = format!("{} are not known to be sent; {fate}", rows.join(", "));
+        self.happenings.push(Event { is_warning: true, reason: "RowsNotSent", message: message.clone() });
+        Some(message)
+    }
+
+    /// Gives up on sinks when a deletion's time is over, and tells once what they still have.
+    pub(super) fn give_up_sinks(&mut self, operation: &Operation, deadline: Timestamp) {
+        if operation.last_error.is_some() || self.unsent_rows.is_empty() {
+            return;
+        }
+        let by_order = operation.step == Step::Draining && self.observed.pods.iter().all(|pod| !pod.is_deleting);
+        let due = if by_order { deadline } else { after(deadline, -LAST_ASKED_SECONDS) };
+        if self.now < due && self.said.is_none_or(|said| said.status.state != WorkerState::Failed) {
+            return self.look_again_at(due);
+        }
+        let told = self.tell_unsent(self.observed.keeps_volume(self.job));
+        if told.is_some() && by_order {
+            // SIGTERM would wait as long again.
+            let operation_id = format!("{}-cancel", operation.id);
+            self.actions.push(Action::StopWorker { operation_id, epoch: operation.from_epoch, mode: StopMode::Cancel });
+        }
+        if let Some(operation) = &mut self.status.operation {
+            operation.last_error = told;
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The replication slots of a job's sources, and `tiderace drop-slots`.
+
+use clap::Args;
+use tiderace_engine::connect::{Slot, SourceRef};
+use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_engine::runtime::graph::Graph;
+
+use crate::app::Console;
+use crate::command::JobArgs;
+use crate::exit::Exit;
+use crate::planning::{self, Given};
+use crate::report::Located;
+
+pub(crate) const COMMAND: &str = "drop-slots";
+
+/// The sources that may have a slot, by name.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Slots(Vec<(String, SourceRef)>);
+
+impl Slots {
+    pub fn of(graph: &Graph) -> Self {
+        // A slot moves with checkpoints. Other sources are freed with their job.
+        let followers = graph.sources().filter(|(_, source)| source.follows_checkpoints());
+        Self(followers.map(|(name, source)| (name.to_owned(), source.clone())).collect())
+    }
+
+    /// Those that the run has taken, by source.
+    pub fn taken(&self) -> Vec<(String, Slot)> {
+        self.0.iter().filter_map(|(name, source)| Some((name.clone(), source.slot()?))).collect()
+    }
+
+    /// Tries each, whatever became of the others.
+    pub fn drop_all(&self) -> Vec<Result<String, Diagnostic>> {
+        self.0.iter().filter_map(|(_, source)| source.drop_slot().transpose()).collect()
+    }
+}
+
+/// It is no variant of `Command`, which programs may match exhaustively.
+pub(crate) fn command() -> clap::Command {
+    JobArgs::augment_args(clap::Command::new(COMMAND))
+        .about("Drop the PostgreSQL replication slots of a job that is gone for good")
+        .after_help("The server then frees the WAL that it kept, and the job can't go on from any of its checkpoints.")
+}
+
+pub(crate) fn run(console: &Console, arguments: &JobArgs) -> Result<(), Exit> {
+    let file = console.read(arguments)?;
+    let given = Given::by(arguments).map_err(|error| console.refuse_alone(error))?;
+    let plan =
+        planning::plan(&file, &given, 1, false).map_err(|errors| console.refuse(&Located::in_sql(&errors, &file), &errors))?;
+    if let Some(directory) = &plan.settings.checkpoint_directory
+        && std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+    {
+        let error = Diagnostic::new(Code::InvalidConfig, format!("the checkpoints in {} need the slots", directory.display()));
+        return Err(console.refuse_alone(error.hint("if the job is never to go on from them, move that directory away first")));
+    }
+    let answers = Slots::of(&plan.graph).drop_all();
+    if answers.is_empty() {
+        console.info("no source of the job has a slot");
+    }
+    let mut outcome = Ok(());
+    for answer in answers {
+        match answer {
+            Ok(text) => console.info(&given.secrets.redact(&text)),
+            Err(error) => outcome = Err(console.refuse_alone(given.secrets.redact_diagnostic(error))),
+        }
+    }
+    outcome
+}
