@@ -55,7 +55,7 @@ e2e: ## The tests on a real Kubernetes, which runs on this machine: root and Go 
 	e2e/run $(E2E)
 
 DEMO_PROFILE ?= release
-demo-k8s: setup ## A Kubernetes on this machine with the operator and an example job in it: root and Go
+demo-k8s: setup ## A Kubernetes on this machine with the operator, a broker and two example jobs: root and Go
 	cargo build --profile $(DEMO_PROFILE) --workspace --bins --locked
 	@examples/kubernetes/demo up $(CARGO_TARGET_DIR)/$(DEMO_PROFILE:dev=debug)
 

@@ -12,6 +12,7 @@
 #
 #   TIDERACE_KAFKA_PORT       plaintext listener (29092)
 #   TIDERACE_KAFKA_SASL_PORT  SASL_PLAINTEXT listener with PLAIN, SCRAM-SHA-256/512 and unsigned OAUTHBEARER (29093)
+#   TIDERACE_KAFKA_SASL_PROTOCOL  SASL_SSL puts TLS on that listener
 #   TIDERACE_KAFKA_CTRL_PORT  controller listener (29094)
 #   TIDERACE_KAFKA_SSL_PORT   SSL listener (29095); needs a client certificate
 #   TIDERACE_KAFKA_JOIN       the TIDERACE_E2E_HOME of a running broker: this one becomes node 2 of
@@ -80,7 +81,7 @@ controller.quorum.voters=1@$E2E_HOST:$CTRL_PORT
 controller.listener.names=CONTROLLER
 listeners=PLAINTEXT://$E2E_HOST:$PORT,SASL_PLAINTEXT://$E2E_HOST:$SASL_PORT,SSL://$E2E_HOST:$SSL_PORT,CONTROLLER://$E2E_HOST:$CTRL_PORT
 advertised.listeners=PLAINTEXT://$E2E_HOST:$PORT,SASL_PLAINTEXT://$E2E_HOST:$SASL_PORT,SSL://$E2E_HOST:$SSL_PORT
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:${TIDERACE_KAFKA_SASL_PROTOCOL:-SASL_PLAINTEXT},SSL:SSL,CONTROLLER:PLAINTEXT
 ssl.keystore.type=PEM
 ssl.keystore.location=$STATE/tls/server.pem
 ssl.truststore.type=PEM
@@ -139,7 +140,7 @@ _tls() {
     openssl req -x509 -newkey rsa:2048 -nodes -days 30 -subj '/CN=tiderace test CA' -keyout "$d/ca.key" -out "$d/ca.crt"
     for who in server client; do
       openssl req -newkey rsa:2048 -nodes -subj "/CN=$who" -keyout "$d/$who.key" -out "$d/$who.csr"
-      san="subjectAltName=IP:$E2E_HOST,DNS:localhost"
+      san="subjectAltName=IP:$E2E_HOST,DNS:localhost,DNS:kafka"
       openssl x509 -req -in "$d/$who.csr" -CA "$d/ca.crt" -CAkey "$d/ca.key" -CAcreateserial -days 30 \
         -extfile <(echo "$san") -out "$d/$who.crt"
     done

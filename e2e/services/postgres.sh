@@ -71,6 +71,7 @@ ssl_ca_file = 'ca.crt'
 EOF
     _certificates
     # The files that initdb makes already let 127.0.0.1 in, for replication too.
+    [ "$E2E_HOST" = 127.0.0.1 ] || echo 'host all all all scram-sha-256' >>"$DATA/pg_hba.conf"
     "${AS[@]}" touch "$DATA/.complete"
   fi
   _await_children

@@ -4,6 +4,7 @@ use crate::runner::Scenario;
 
 mod changes;
 mod chaos;
+mod connectors;
 mod faults;
 mod helm;
 mod kept;
@@ -77,6 +78,7 @@ pub const ALL: &[Scenario] = &[
     shared!(storage::volume_outlives_the_job),
     shared!(rules::api_server_refuses_what_the_rules_refuse),
     alone!(life::ready_and_suspended_in_time),
+    alone!(connectors::topics_outboxes_and_slots),
     alone!(neighbours::monitoring_objects),
     alone!(neighbours::webhook_by_cert_manager),
     alone!(tracing::spans_reach_a_collector),

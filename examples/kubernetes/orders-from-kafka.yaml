@@ -9,6 +9,7 @@ spec:
     size: 1Gi
   config:
     checkpoint.directory: checkpoints
+    checkpoint.interval: 2 s # totals appear with each checkpoint
   sql:
     secrets:
       - {name: password, secret: kafka, key: password}
