@@ -212,7 +212,7 @@ fn drive(
     let job = pipeline.job();
     let mut screen = Screen::new(console, &plan.graph, &totals.observe(&job.progress(), &job.connectors()));
     let (mut is_stopping, mut silences) = (false, Silences::default());
-    // A job runs without it, too; `tiderace top` says what is wrong with the folder.
+    // The job runs even if the socket can't be opened; `tiderace top` then reports the problem with its folder.
     let socket = Socket::open().ok();
     let mut sampled = (Instant::now(), Sample::of(&file.name, job));
     let mut waits = Waits::default();
@@ -274,7 +274,7 @@ fn drive(
         }
         Err(error) => {
             let end = job.progress();
-            // Whoever runs a job by hand may see its rows.
+            // In a local run, the error may quote the refused record.
             let error = job.refused_record().map_or(error.clone(), |record| record.told_with(error));
             (summary(file, demand, &end, Ending::Failed), LeftOut::of(&end), Outcome::Failed(error))
         }
@@ -293,7 +293,7 @@ fn checkpoints(arguments: &RunArgs, plan: &JobPlan, file: &JobFile, given: &Give
     })
 }
 
-/// The command line wins over SET and `config`, those over the manifest's resources, those over half of what there is.
+/// Precedence: the command line, then SET and `config`, then the manifest's resources, then half of the available memory.
 fn memory_bytes(arguments: &RunArgs, plan: &JobPlan, file: &JobFile) -> usize {
     let to_usize = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let asked = arguments.memory.as_ref().map(|m| to_usize(m.bytes()));
@@ -318,7 +318,7 @@ impl Totals {
         let sources = graph.nodes.iter().filter_map(|node| match &node.role {
             Role::Source(spec) => {
                 let rows = spec.source.rows_hint();
-                // This may list files: not if nobody needs the number, nor where more files will come.
+                // This may list files, so skip it if the total isn't needed or more files will come.
                 let bytes = if rows.is_none() && spec.source.is_bounded() { spec.source.bytes_hint() } else { None };
                 Some(SourceTotal { name: node.name.clone(), rows, bytes })
             }

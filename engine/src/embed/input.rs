@@ -19,7 +19,7 @@ use crate::batch::{DeltaBatch, Weights, values_bytes};
 use crate::connect::EventTime;
 use crate::error::{Code, Diagnostic, Result};
 
-/// How soon somebody who waits looks again although nobody has told him anything.
+/// How long a waiting thread sleeps before it checks again without being notified.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Feeds a table of a running [`Pipeline`](super::Pipeline); clones feed the same one. Rows are taken in the order in which they are pushed.
@@ -51,7 +51,7 @@ pub(super) struct Feed {
     pub(super) life: Arc<Life>,
 }
 
-/// Something that comes once, for threads that wait for it.
+/// A one-time event that threads can wait for.
 #[derive(Debug, Default)]
 pub(super) struct End {
     has_come: Mutex<bool>,
@@ -71,7 +71,7 @@ impl End {
     }
 }
 
-/// One thing that the program says.
+/// A message from the program to the source.
 #[derive(Debug)]
 pub(super) enum Fed {
     Rows(DeltaBatch, Option<Value>),
@@ -85,7 +85,7 @@ pub(super) struct Start {
     pub(super) at: Option<Value>,
 }
 
-/// Rows with what the program wants to know again after a restart.
+/// Rows, optionally with the input position to resume from after a restart.
 #[derive(Clone, Debug)]
 pub struct InputBatch {
     rows: RecordBatch,
@@ -211,7 +211,7 @@ impl Input {
         let mut fed = Some(fed);
         poll_fn(|cx| {
             let Some(next) = fed.take() else { return Poll::Ready(Ok(())) };
-            // Before the offer: room that comes behind it is news.
+            // Register the waker first, so that space freed right after the offer wakes this task.
             self.feed.queue.look().remember(cx);
             match self.feed.offer(next, bytes, self.feed.bytes_max) {
                 Ok(Offered::Taken) => Poll::Ready(Ok(())),
@@ -251,8 +251,8 @@ impl Input {
         self.say(EventTime::Reached(time_us))
     }
 
-    /// No rows come for now, and nobody shall wait for this table's event time. The next row ends that. (When all other tables of a query are closed,
-    /// that is the end of its event time: rows that come after all are late.)
+    /// Marks the input idle until its next row, so that it doesn't hold back the watermark. (If all other tables of a query are closed,
+    /// this ends the query's event time: any further rows are late.)
     ///
     /// # Errors
     /// As [`advance_watermark`](Self::advance_watermark).
@@ -266,7 +266,7 @@ impl Input {
             return Err(Diagnostic::new(Code::NoTimeAttribute, message)
                 .hint("declare one: WATERMARK FOR column AS column - INTERVAL '5' SECOND"));
         }
-        // It takes no room worth a wait.
+        // Time messages are tiny, so they bypass the queue's limit.
         self.feed.offer(Fed::Time(time), 0, usize::MAX).map(drop)
     }
 
@@ -287,7 +287,7 @@ impl Input {
     /// ```
     ///
     /// # Errors
-    /// When the position is not what `P` can be read from.
+    /// When the stored position can't be deserialized as `P`.
     pub fn resumed_from<P: DeserializeOwned>(&self) -> Result<Option<P>> {
         let start = self.feed.start.get().cloned().unwrap_or_default();
         read_position(&self.feed.table, start)

@@ -70,7 +70,7 @@ impl LogCore {
         Ok(self.writer.tail())
     }
 
-    /// The position to wait for.
+    /// Sets a named iterator. The change is durable once the returned position is.
     pub(crate) fn set_iterator(&mut self, name: &str, position: Lsn) -> Result<Lsn, LogError> {
         if position > self.writer.tail() {
             return Err(LogError::BeyondEnd { lsn: position, end: self.writer.tail() });
@@ -79,7 +79,7 @@ impl LogCore {
         self.change_state(state)
     }
 
-    /// The position to wait for.
+    /// Removes a named iterator. The change is durable once the returned position is.
     pub(crate) fn remove_iterator(&mut self, name: &str) -> Result<Lsn, LogError> {
         self.writer.check()?;
         let mut state = self.state.clone();
@@ -89,7 +89,7 @@ impl LogCore {
         self.change_state(state)
     }
 
-    /// The position to wait for until the truncation is durable; files go afterwards.
+    /// Truncates the log before `lsn`. Segment files are removed once the returned position is durable.
     pub(crate) fn truncate_before(&mut self, lsn: Lsn) -> Result<Lsn, LogError> {
         self.writer.check()?;
         if lsn > self.writer.durable() {
@@ -118,7 +118,7 @@ impl LogCore {
         }
     }
 
-    /// Memory to be filled again.
+    /// Returns a buffer to the writer for reuse.
     pub(crate) fn give_back(&mut self, memory: Vec<u8>) {
         self.writer.give_back(memory);
     }

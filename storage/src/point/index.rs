@@ -88,7 +88,7 @@ fn set_link(bucket: &mut Bucket, link: u64) {
     set_entry(bucket, SLOTS, link);
 }
 
-/// Puts an entry where none is; whether there was room.
+/// Puts an entry into an empty slot; returns whether there was one.
 fn put_into(bucket: &mut Bucket, entry: u64) -> bool {
     match (0..SLOTS).find(|slot| is_empty(bucket, *slot)) {
         Some(slot) => set_word(bucket, slot, entry),
@@ -231,7 +231,7 @@ pub(super) struct Index {
     count: usize,
     first_bits: u32,
     tag_mask: u64,
-    /// Its upper bits.
+    /// The upper bits of `tag_mask`.
     upper_mask: u16,
     len: usize,
 }
@@ -324,7 +324,7 @@ impl Index {
         Some(Self::first_of(bucket, mask) >> (NOT_ENTRY_BITS + TAG_LOW_BITS))
     }
 
-    /// The same for a batch; 0 for none. Prefetches the overflow bucket.
+    /// For batched lookups: the first matching address in the hash's bucket, or 0. On a miss, prefetches the overflow bucket.
     #[inline(always)]
     pub(super) fn candidate(&self, hash: u64) -> u64 {
         if self.buckets.len == 0 {

@@ -16,9 +16,9 @@ const COPY_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepairPolicy {
-    /// Everything before the first damage. Positions behind it are used again.
+    /// Everything before the first damage. Positions after it are reused.
     Truncate,
-    /// All whole groups, also behind the damage. Positions stay.
+    /// All intact groups, including those after the damage. Positions don't change.
     Skip,
 }
 
@@ -44,7 +44,7 @@ pub struct Finding {
 pub struct RepairReport {
     /// The policy.
     pub policy: RepairPolicy,
-    /// Damaged places, in order. None means that the log is whole and nothing was changed.
+    /// Damaged places, in order. Empty if the log is intact; then nothing was changed.
     pub findings: Vec<Finding>,
     /// Records that are kept, including the log's own.
     pub records_kept: u64,

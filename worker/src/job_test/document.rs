@@ -1,4 +1,4 @@
-//! A YAML text as a tree in which all that stands there knows its place, and scalars keep the text that they were written with: `1.10` stays `1.10`.
+//! A YAML document as a tree. Each node has its source span, and scalars keep their original text: `1.10` stays `1.10`.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -6,14 +6,14 @@ use std::ops::Range;
 use granit_parser::{Event, Parser, ScalarStyle, Span as Source, StructureStyle};
 use tiderace_engine::error::{Code, Diagnostic, Span};
 
-/// The most nodes of a document, those that aliases repeat counted each time.
+/// Limit on the nodes of a document; a node counts again for each alias that repeats it.
 const NODES_MAX: usize = 2_000_000;
 
-/// What stands at a place.
+/// A value and its source span.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub value: Value,
-    /// In bytes, without what is blank around it.
+    /// Byte range, without surrounding whitespace.
     pub place: Range<usize>,
     /// Whether it stands inside of brackets.
     pub is_in_flow: bool,
@@ -60,7 +60,7 @@ impl Node {
         }
     }
 
-    /// Nothing, or a NULL: without quotes.
+    /// Whether the value is empty or an unquoted NULL.
     pub fn is_null(&self) -> bool {
         matches!(&self.value, Value::Scalar { text, is_plain: true } if is_null_word(text))
     }
@@ -112,7 +112,7 @@ struct Reader<'t> {
     events: Parser<'t, granit_parser::StrInput<'t>>,
     anchors: HashMap<usize, Node>,
     nodes: usize,
-    /// In how many brackets the next node stands.
+    /// Bracket depth of the next node.
     flow_depth: usize,
 }
 
@@ -213,7 +213,7 @@ impl<'t> Reader<'t> {
         place.start..place.start + text.trim_end().len()
     }
 
-    /// The place of a collection: to its bracket, or to the end of the last that stands in it.
+    /// The span of a collection: up to its closing bracket, or to the end of its last item.
     fn around(&self, start: Range<usize>, last: Option<usize>, end: &Source, is_flow: bool) -> Range<usize> {
         let end = if is_flow { end.byte_range().map(|end| end.end) } else { last };
         start.start..end.unwrap_or(start.end).max(start.start)
@@ -228,7 +228,7 @@ fn count(node: &Node) -> usize {
     }
 }
 
-/// `<<: *base` puts in what the map doesn't say itself.
+/// `<<: *base` adds the keys that the map lacks.
 fn merged(entries: Vec<Entry>) -> Result<Vec<Entry>, Diagnostic> {
     let (merges, mut own): (Vec<Entry>, Vec<Entry>) = entries.into_iter().partition(|entry| entry.key == "<<");
     for merge in merges {
@@ -240,7 +240,7 @@ fn merged(entries: Vec<Entry>) -> Result<Vec<Entry>, Diagnostic> {
             let Value::Map(entries) = map.value else { return Err(invalid("`<<` takes a map", &map.place)) };
             for entry in entries {
                 if !own.iter().any(|one| one.key == entry.key) {
-                    // A place of its own: what is said of it is said here.
+                    // Errors about a merged key point at the `<<`.
                     own.push(Entry { key_place: merge.key_place.clone(), ..entry });
                 }
             }

@@ -8,7 +8,7 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 /// How the names of test files end.
 const ENDS: [&str; 2] = [".test.yaml", ".test.yml"];
 
-/// The name of `path` without the end of a test file's; `None`: it is none.
+/// The name of `path` without its test-file suffix; `None` if it isn't a test file.
 fn stem(path: &Path) -> Option<&str> {
     let name = path.file_name()?.to_str()?;
     ENDS.iter().find_map(|end| name.strip_suffix(end)).filter(|stem| !stem.is_empty())

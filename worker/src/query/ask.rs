@@ -19,29 +19,29 @@ use crate::job_file::SourceText;
 use crate::machine;
 use crate::report::Located;
 
-/// What questions may hold in memory when nothing else is known.
+/// The memory limit of queries when the available memory is unknown.
 const MEMORY_BYTES: u64 = 1 << 30;
 
-/// Whoever asks, with what was defined so far.
+/// Runs queries, and keeps the tables and views defined so far.
 pub struct Asker<'c> {
     console: &'c Console,
     pub session: BatchSession,
     interrupt: Interrupt,
     /// In which form answers are written.
     pub format: AnswerFormat,
-    /// What a table may take.
+    /// Size limits of a printed table.
     pub screen: Screen,
-    /// Whether it is told how long an answer took.
+    /// Whether to print how long each query took.
     pub tells_time: bool,
 }
 
-/// What became of questions.
+/// The outcome of running the statements.
 pub enum Asked {
     /// All were answered.
     Answered,
-    /// Nobody reads on.
+    /// The reader closed the output.
     Unread,
-    /// One was not; it was told why.
+    /// A statement failed; its error has been printed.
     Refused(Exit),
 }
 

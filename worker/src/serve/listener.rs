@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::tls::{self, Certificates};
 
-/// What a peer may take.
+/// Limits on connections and their duration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// Connections at the same time; see [`Connections`] for who gives way to more.
@@ -32,7 +32,7 @@ pub(crate) struct Limits {
     pub head: Duration,
     /// A connection is closed after its current request when it is so old.
     pub connection: Duration,
-    /// What the current request of such a connection, or of a process that ends, may still take.
+    /// Grace period for the current request when its connection expires or the process shuts down.
     pub last_request: Duration,
 }
 
@@ -50,7 +50,7 @@ impl Default for Limits {
 
 /// How long no connection is taken after the system refused one (no file handles).
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
-/// How often the end of the process looks whether all have gone.
+/// How often shutdown checks whether all connections have closed.
 const LEAVING: Duration = Duration::from_millis(5);
 
 /// Listens on `port` of `address`, or of all addresses.
