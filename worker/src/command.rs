@@ -171,7 +171,7 @@ Examples:
   tiderace query \"SELECT * FROM 'logs/*.json'\" -o logs.parquet
   cat orders.csv | tiderace query \"SELECT sum(amount) FROM '-'\"
 
-A file, folder or glob stands in single quotes. Its format and columns are found from it. All of batch SQL is at hand, and values are
+A file, folder or glob stands in single quotes. Its format and columns are found from it. Joins, ORDER BY and OVER work, and values are
 those of a job. Without an argument, tiderace on a terminal is a shell for such questions.";
 
 const SCHEMA_HELP: &str = "\

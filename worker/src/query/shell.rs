@@ -24,8 +24,10 @@ const PROMPT: &str = "tiderace> ";
 const HELP: &str = "\
 Ask files a question, and end it with a semicolon:
   SELECT * FROM 'data/orders.csv' LIMIT 10;
-  SELECT c.name, sum(o.amount) FROM 'orders.csv' o JOIN 'customers.parquet' c USING (id) GROUP BY c.name;
+  SELECT c.name, sum(o.amount) FROM 'orders.csv' o
+    JOIN 'customers.parquet' c USING (id) GROUP BY c.name;
   DESCRIBE 'events.jsonl.gz';
+  SUMMARIZE 'events.jsonl.gz';
   CREATE VIEW big AS SELECT * FROM 'orders/*.json' WHERE amount > 100;
 
   .format table|csv|json   how answers are written
@@ -34,7 +36,8 @@ Ask files a question, and end it with a semicolon:
   .tables                  what was defined
   .help, .quit             also: help, exit, Ctrl-D
 
-Tab completes names of files, columns and functions. Ctrl-C ends a question. Long answers go to $PAGER.
+Tab completes names of files, columns and functions.
+Ctrl-C ends a question. Long answers go to $PAGER.
 ";
 
 /// Reads statements from the terminal, until the end.
@@ -107,7 +110,7 @@ fn ask(console: &Console, asker: &mut Asker<'_>, source: &SourceText) {
         }
         Asked::Refused(Exit::Interrupted(_)) => {
             drop(target);
-            console.info("given up");
+            console.info("cancelled");
         }
         Asked::Unread | Asked::Refused(_) => {}
     }
@@ -138,10 +141,11 @@ fn command(console: &Console, asker: &mut Asker<'_>, line: &str) -> bool {
                 console.refuse_alone(Diagnostic::new(Code::FileUnreadable, format!("'{file}' can't be read: {error}")));
             }
         },
-        ("format", "table") => asker.format = AnswerFormat::Table,
-        ("format", "csv") => asker.format = AnswerFormat::Csv,
-        ("format", "json") => asker.format = AnswerFormat::Json,
-        _ => drop(console.rows(&format!("there is no command .{line}\n{HELP}"))),
+        ("format" | "mode", "table") => asker.format = AnswerFormat::Table,
+        ("format" | "mode", "csv") => asker.format = AnswerFormat::Csv,
+        ("format" | "mode", "json") => asker.format = AnswerFormat::Json,
+        ("format" | "mode", _) => drop(console.rows("the formats are table, csv and json\n")),
+        _ => drop(console.rows(&format!("there is no command .{line}; .help lists them\n"))),
     }
     true
 }

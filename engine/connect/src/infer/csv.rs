@@ -14,6 +14,8 @@ const JUDGED_RECORDS_MAX: usize = 500;
 const HEADER_RECORDS_MAX: usize = 30;
 /// The most columns that are told apart.
 const COLUMNS_MAX: usize = 10_000;
+/// The most columns of which a note is made.
+const NOTES_MAX: usize = 5;
 
 /// What was found in a file.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub struct Found {
     pub options: Vec<(String, String)>,
     /// Whether columns are found by the names that the file gives them.
     pub has_names: bool,
+    /// Why columns that look like numbers or times are texts.
+    pub notes: Vec<String>,
 }
 
 /// The cells of a record, trimmed.
@@ -158,7 +162,12 @@ pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Opt
     if !is_named_csv && matches!(&columns[..], [Column { kind: Kind::Text | Kind::Unknown, .. }]) {
         return Ok(None);
     }
-    Ok(Some(Found { columns, options, has_names }))
+    let notes = columns.iter().zip(&below).filter_map(|(Column { name, .. }, texts)| {
+        let (path, odd) = (path.display(), texts.odd_one(nulls)?);
+        Some(format!("'{path}': `{name}` is read as text because of the cell {odd:?}; TRY_CAST makes NULL of such cells"))
+    });
+    let notes = notes.take(NOTES_MAX).collect();
+    Ok(Some(Found { columns, options, has_names, notes }))
 }
 
 /// Where the line stands that names the columns, if any does: the first of the fullest lines. Titles above it have fewer cells.

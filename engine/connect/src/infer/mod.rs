@@ -63,6 +63,7 @@ struct Look {
     has_names: bool,
     /// Columns that no table can have.
     left_out: Vec<String>,
+    notes: Vec<String>,
 }
 
 /// Finds the table in the files that `path` means: a file, a folder or a glob.
@@ -122,6 +123,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
         columns: look.columns.into_iter().chain(partitions.into_iter().map(|(column, _)| column)).collect(),
         options: look.options,
         left_out: look.left_out,
+        notes: look.notes,
         files: files.len(),
         files_seen: chosen.len(),
     })
@@ -141,7 +143,7 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
     let mut content = match content::open(path, given)? {
         Opened::Parquet => {
             let (columns, left_out) = parquet::look(path)?;
-            return Ok(Look { format: "parquet", columns, options: Vec::new(), has_names: true, left_out });
+            return Ok(Look { format: "parquet", columns, options: Vec::new(), has_names: true, left_out, notes: Vec::new() });
         }
         Opened::Text(content) => content,
     };
@@ -167,7 +169,14 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
         None => "",
     };
     if text.trim().is_empty() {
-        return Ok(Look { format: "csv", columns: Vec::new(), options, has_names: false, left_out: Vec::new() });
+        return Ok(Look {
+            format: "csv",
+            columns: Vec::new(),
+            options,
+            has_names: false,
+            left_out: Vec::new(),
+            notes: Vec::new(),
+        });
     }
     let sample = Sample { path, content: &mut content, text, bytes };
     if format == "json" {
@@ -176,17 +185,24 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
             let message = format!("file '{}' has no JSON object at its start, whose fields would be columns", path.display());
             return Err(Diagnostic::new(Code::NoColumns, message));
         }
-        return Ok(Look { format, columns, options, has_names: true, left_out: Vec::new() });
+        return Ok(Look { format, columns, options, has_names: true, left_out: Vec::new(), notes: Vec::new() });
     }
     let found = if format == "raw" { None } else { csv::look(sample, given, is_named_csv || format == "csv")? };
     Ok(match found {
         Some(found) => {
             options.extend(found.options);
-            Look { format: "csv", columns: found.columns, options, has_names: found.has_names, left_out: Vec::new() }
+            Look {
+                format: "csv",
+                columns: found.columns,
+                options,
+                has_names: found.has_names,
+                notes: found.notes,
+                left_out: Vec::new(),
+            }
         }
         None => {
             let columns = vec![Column { name: "line".to_owned(), kind: Kind::Text }];
-            Look { format: "raw", columns, options, has_names: false, left_out: Vec::new() }
+            Look { format: "raw", columns, options, has_names: false, left_out: Vec::new(), notes: Vec::new() }
         }
     })
 }
@@ -216,6 +232,9 @@ fn both(mut one: Look, two: Look) -> Look {
         if key == "encoding" && one.options.iter().all(|(known, _)| *known != key) {
             one.options.push((key, value));
         }
+    }
+    if one.notes.is_empty() {
+        one.notes = two.notes;
     }
     one.left_out.extend(two.left_out.into_iter().filter(|name| !one.left_out.contains(name)).collect::<Vec<_>>());
     one

@@ -15,6 +15,7 @@ pub struct FoundTable {
     pub(super) partitioned_by: Vec<String>,
     pub(super) options: Vec<(String, String)>,
     pub(super) left_out: Vec<String>,
+    pub(super) notes: Vec<String>,
     pub(super) files: usize,
     pub(super) files_seen: usize,
 }
@@ -76,7 +77,7 @@ impl FoundTable {
     /// What people should know about it.
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes = self.notes.clone();
         if let Some((_, charset)) = self.options.iter().find(|(key, _)| key == "encoding") {
             notes.push(format!("'{}' is no UTF-8, and is read as {charset}", self.path));
         }

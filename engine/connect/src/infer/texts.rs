@@ -69,11 +69,24 @@ pub struct Texts {
     /// The most digits before and behind the point.
     whole_digits: usize,
     fraction_digits: usize,
+    /// How many are numbers, times or booleans, how many are not, and the first of the latter.
+    typed: usize,
+    untyped: usize,
+    first_untyped: Option<String>,
 }
 
 impl Default for Texts {
     fn default() -> Self {
-        Self { common: Readings::ALL, has_any: false, words: NullWords::default(), whole_digits: 0, fraction_digits: 0 }
+        Self {
+            common: Readings::ALL,
+            has_any: false,
+            words: NullWords::default(),
+            whole_digits: 0,
+            fraction_digits: 0,
+            typed: 0,
+            untyped: 0,
+            first_untyped: None,
+        }
     }
 }
 
@@ -91,12 +104,26 @@ impl Texts {
             return;
         }
         self.has_any = true;
-        if self.common != 0 {
+        // Once it is plainly a column of texts, no cell is parsed.
+        if self.untyped <= self.typed + 100 {
             let (readings, whole, fraction) = readings(text);
+            // A postal code with a leading zero is no mistake.
+            if readings != 0 {
+                self.typed += 1;
+            } else if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+                self.untyped += 1;
+                self.first_untyped.get_or_insert_with(|| text.chars().take(40).collect());
+            }
             self.common &= readings;
             self.whole_digits = self.whole_digits.max(whole);
             self.fraction_digits = self.fraction_digits.max(fraction);
         }
+    }
+
+    /// The first of the few cells that make a column of numbers or times one of texts, where `nulls` are NULL.
+    pub fn odd_one(&self, nulls: NullWords) -> Option<&str> {
+        let word = NULL_WORDS.get((self.words.0 & !nulls.0).trailing_zeros() as usize).copied();
+        self.first_untyped.as_deref().or(word).filter(|_| self.typed >= 2 * self.untyped.max(1))
     }
 
     /// One text alone.
@@ -350,6 +377,17 @@ mod tests {
             (&["", " "], Kind::Unknown),
         ] {
             assert_eq!(kind(texts), wanted, "{texts:?}");
+        }
+    }
+
+    #[test]
+    fn the_cell_that_spoils_a_column_is_known() {
+        for (cells, wanted) in
+            [(["tbd", "1", "2"], Some("tbd")), (["1", "2", "NA"], Some("NA")), (["a", "b", "2"], None), (["01", "2", "3"], None)]
+        {
+            let mut texts = Texts::default();
+            cells.iter().for_each(|cell| texts.add(cell));
+            assert_eq!(texts.odd_one(NullWords::default()), wanted);
         }
     }
 

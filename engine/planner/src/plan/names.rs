@@ -130,7 +130,7 @@ fn same(a: &[String], b: &[String]) -> bool {
     a.len() == b.len() && a != b && a.iter().zip(b).all(|(x, y)| x.eq_ignore_ascii_case(y))
 }
 
-fn schema_error(error: &DataFusionError) -> Option<&SchemaError> {
+pub(super) fn schema_error(error: &DataFusionError) -> Option<&SchemaError> {
     match error {
         DataFusionError::SchemaError(inner, _) => Some(inner),
         DataFusionError::Diagnostic(_, inner) | DataFusionError::Context(_, inner) => schema_error(inner),

@@ -68,11 +68,12 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
             "strftime" => Some("date_format"),
             "strptime" => Some("to_timestamp"),
             "date_diff" | "datediff" => Some("timestampdiff"),
-            "arg_max" | "max_by" => Some("first_value(x ORDER BY y DESC NULLS LAST)"),
-            "arg_min" | "min_by" => Some("first_value(x ORDER BY y)"),
+            "typeof" => Some("DESCRIBE"),
+            "quantile" | "quantile_disc" => Some("quantile_cont"),
+            "json_extract" | "json_extract_string" => Some("json_value"),
             _ => None,
         };
-        return Some(match known_as.or_else(|| between(text, "Did you mean '", "'")) {
+        return Some(match known_as.or_else(|| crate::sql::closest_name(name, between(text, "Did you mean '", "'"))) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
             None => error.hint(LIST),
         });

@@ -31,6 +31,7 @@ mod parser;
 pub(crate) mod query;
 mod rewrite;
 mod row_values;
+pub(crate) mod shorthand;
 mod spelling;
 pub(crate) mod state_ttl;
 mod statement;
@@ -56,6 +57,7 @@ pub use dialect::TideraceDialect;
 pub use keyword::closest as closest_name;
 pub use number::{write_out_numbers, write_out_numbers_of};
 pub use parser::Partial;
+pub(crate) use parser::{expression_at, parse_questions};
 pub use tokens::{span_of, span_of_node};
 
 use crate::error::Diagnostics;

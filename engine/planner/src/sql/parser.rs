@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::{Token, TokenWithSpan};
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
 use super::ast::{Insert, Script, Statement, StatementKind};
 use super::dialect::{TideraceDialect, is_end};
@@ -65,15 +65,37 @@ pub struct Partial {
 
 /// See [`super::parse_partial`].
 pub(super) fn parse_what_can_be(source: &str, variables: &BTreeMap<String, String>) -> Partial {
-    parse_up_to(source, variables, SHALLOW_MAX)
+    parse_up_to(source, variables, SHALLOW_MAX, |tokens| tokens)
 }
 
 /// See [`super::parse_nested`].
 pub(super) fn parse_nested(source: &str, variables: &BTreeMap<String, String>) -> Partial {
-    parse_up_to(source, variables, NESTING_MAX)
+    parse_up_to(source, variables, NESTING_MAX, |tokens| tokens)
 }
 
-fn parse_up_to(source: &str, variables: &BTreeMap<String, String>, nesting: usize) -> Partial {
+/// As [`super::parse`], with the [short forms](super::shorthand) of questions about files.
+pub(crate) fn parse_questions(source: &str) -> Result<Script, Diagnostics> {
+    let parsed = parse_up_to(source, &BTreeMap::new(), SHALLOW_MAX, super::shorthand::write_out);
+    if parsed.errors.is_empty() { Ok(parsed.script) } else { Err(Diagnostics(parsed.errors)) }
+}
+
+/// An expression of ours that stands in for the user's text at `place`.
+pub(crate) fn expression_at(text: &str, place: sqlparser::tokenizer::Span) -> Result<sqlparser::ast::Expr> {
+    let internal = |error: ParserError| Diagnostic::new(Code::Internal, format!("{error}: {text}"));
+    let tokens = Tokenizer::new(&TideraceDialect, text).tokenize().map_err(|error| internal(error.into()))?;
+    let tokens = tokens.into_iter().map(|token| TokenWithSpan::new(token, place)).collect();
+    let mut expr = Parser::new(&TideraceDialect).with_tokens_with_locations(tokens).parse_expr().map_err(internal)?;
+    let mut errors = Vec::new();
+    rewrite::node(&mut expr, &mut errors);
+    errors.into_iter().next().map_or(Ok(expr), Err)
+}
+
+fn parse_up_to(
+    source: &str,
+    variables: &BTreeMap<String, String>,
+    nesting: usize,
+    prepare: fn(Vec<TokenWithSpan>) -> Vec<TokenWithSpan>,
+) -> Partial {
     let (substituted, mut errors) = text::substitute(source, variables);
     if substituted.text.len() > SCRIPT_BYTES_MAX {
         let message = format!("the job's text is {} bytes long, more than {SCRIPT_BYTES_MAX}", substituted.text.len());
@@ -85,7 +107,7 @@ fn parse_up_to(source: &str, variables: &BTreeMap<String, String>, nesting: usiz
     let is_whole = errors.iter().all(|error| error.code == Code::UnknownHint);
     let mut script = Loop { statements: Vec::new(), errors, broken: Vec::new(), set: None, nesting };
     for part in parts {
-        script.take(part);
+        script.take(StatementTokens { tokens: prepare(part.tokens), span: part.span });
     }
     script.finish(is_whole)
 }

@@ -51,7 +51,7 @@ pub(super) fn query(query: &mut Query, errors: &mut Vec<Diagnostic>) {
     node(query, errors);
 }
 
-fn node(node: &mut (impl Visit + VisitMut), errors: &mut Vec<Diagnostic>) {
+pub(super) fn node(node: &mut (impl Visit + VisitMut), errors: &mut Vec<Diagnostic>) {
     let mut rewriter = Rewriter { errors };
     let flow = walk::tree_mut(node, &mut rewriter);
     debug_assert!(flow.is_continue(), "the rewriter never stops early");

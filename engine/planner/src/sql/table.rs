@@ -64,7 +64,7 @@ pub(super) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
         } else if take_word(parser, "AS") {
             return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} AS SELECT can't be run yet"))
                 .at(start)
-                .hint("create the table with its columns, then INSERT INTO it; or CREATE SINK … AS SELECT")
+                .hint("to name a query, write CREATE VIEW; to store its rows, CREATE SINK … AS SELECT or INSERT INTO")
                 .into());
         } else if take_word(parser, "LIKE") {
             return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} LIKE can't be run yet"))

@@ -178,6 +178,9 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 angle_depth = 1;
                 skip_to = position + 2;
             }
+        } else if is_word(token, "USER") && *previous == Token::Period && *at(position + 1) == Token::Period {
+            // `e.user.name`: a column, not PostgreSQL's function.
+            replaced.push((index, vec![word(&token.to_string(), Keyword::NoKeyword)]));
         } else if angle_depth > 0 && is_word(token, "NOT") && is_word(at(position + 1), "NULL") {
             let options = [word("OPTIONS", Keyword::OPTIONS), Token::LParen, word("not_null", Keyword::NoKeyword), Token::Eq];
             replaced.push((index, options.into_iter().chain([word("true", Keyword::TRUE), Token::RParen]).collect()));

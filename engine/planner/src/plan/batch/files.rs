@@ -1,18 +1,20 @@
 //! What FROM may name: a file, a folder or a glob in quotes, a table, a view; and how each is read.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
-use datafusion::common::DataFusionError;
 use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DataFusionError, SchemaError};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use datafusion::prelude::SessionContext;
 use sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, ObjectNamePart, Query, Statement, TableAlias,
-    TableFactor, TableFunctionArgs, UnaryOperator, Value,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, ObjectNamePart, Query, SetExpr, Statement, TableAlias,
+    TableAliasColumnDef, TableFactor, TableFunctionArgs, UnaryOperator, Value,
 };
 
 use super::answer::told;
@@ -20,18 +22,20 @@ use super::reading::Reading;
 use super::relations::{self, alias, aliased, derived, query_of};
 use super::state::{logical, runtime, session_state};
 use super::table::{Found, Table};
-use super::{Answer, BatchSession};
+use super::{Answer, BatchSession, select_list, summary, synonyms};
 use crate::catalog::{Catalog, ColumnSource, TableDef};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::{self, Given, literal, quoted};
 use crate::plan::diagnose::diagnose;
 use crate::plan::field_names::{name_expressions, name_fields};
-use crate::plan::names::with_spelling;
+use crate::plan::names::{schema_error, with_spelling};
 use crate::sql::types::{sql_name, time_digits};
-use crate::sql::{self, StatementKind, names};
+use crate::sql::{self, StatementKind, names, shorthand};
 
 /// The most views that may stand in each other.
 const VIEWS_DEEP_MAX: usize = 64;
+/// The most paths in `read_csv([…])`: each has reading threads of its own.
+const LISTED_MAX: usize = 100;
 
 /// The tables of one query, under names that no user gives.
 struct Read<'s> {
@@ -66,8 +70,7 @@ impl BatchSession {
 
     fn start(&self, query: &Query, span: Span, reading: &Arc<Reading>, notes: Vec<String>) -> Result<Answer> {
         let (runtime, context, statement, found) = self.prepare(query, reading)?;
-        let mut statement = statement;
-        let plan = with_spelling(&mut statement, |statement| logical(&runtime, &context, statement));
+        let plan = planned(&runtime, &context, statement);
         let plan = plan.map_err(|error| diagnose(&error, span))?;
         let stream = runtime.block_on(async {
             let plan = interruptible(context.state().create_physical_plan(&plan).await?)?;
@@ -80,8 +83,8 @@ impl BatchSession {
 
     /// The columns of a query's answer.
     pub(super) fn schema(&self, query: &Query, span: Span, reading: &Arc<Reading>) -> Result<SchemaRef> {
-        let (runtime, context, mut statement, _) = self.prepare(query, reading)?;
-        let plan = with_spelling(&mut statement, |statement| logical(&runtime, &context, statement));
+        let (runtime, context, statement, _) = self.prepare(query, reading)?;
+        let plan = planned(&runtime, &context, statement);
         let plan = plan.map_err(|error| diagnose(&error, span))?;
         Ok(Arc::new(plan.schema().as_arrow().clone()))
     }
@@ -92,11 +95,16 @@ impl BatchSession {
         reading: &Arc<Reading>,
     ) -> Result<(tokio::runtime::Runtime, SessionContext, Statement, Vec<String>)> {
         let mut query = Box::new(query.clone());
+        select_list::order_by_all(&mut query, |query| {
+            let schema = self.schema(query, place_of(query), &Arc::default())?;
+            Ok(schema.fields().iter().map(|field| field.name().clone()).collect())
+        })?;
         let mut read = Read { session: self, reading, tables: Vec::new(), notes: Vec::new(), depth: 0 };
         read.resolve(&mut query)?;
         sql::write_out_numbers_of(&mut query);
         name_fields(&mut query);
         name_expressions(&mut query);
+        synonyms::write_out(&mut query)?;
         let internal = |error| Diagnostic::new(Code::Internal, format!("a question can't be asked: {error}"));
         let state = session_state(self.settings.zone, Some(self.environment.clone())).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
@@ -141,8 +149,15 @@ impl Read<'_> {
         let TableFactor::Table { name, alias: given, args, .. } = factor else { return Ok(()) };
         let span = names::span(name);
         if let Some(args) = args {
-            let Some((path, options)) = read_function(name, args).map_err(|error| error.at(span))? else { return Ok(()) };
-            *factor = self.file(&path, &options, given.take()).map_err(|error| error.at(span))?;
+            let function = names::last(name).to_owned();
+            if let [FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Subquery(query)))] = args.args.as_slice()
+                && [shorthand::DESCRIBE, shorthand::SUMMARIZE].contains(&function.as_str())
+            {
+                *factor = derived(self.about(query, &function)?, given.take().unwrap_or_else(|| alias(&function)));
+                return Ok(());
+            }
+            let Some((paths, options)) = read_function(name, args).map_err(|error| error.at(span))? else { return Ok(()) };
+            *factor = self.files(&paths, &options, given.take()).map_err(|error| error.at(span))?;
             return Ok(());
         }
         let Some(ident) = names::last_ident(name).cloned() else { return Ok(()) };
@@ -165,6 +180,33 @@ impl Read<'_> {
             return Ok(());
         }
         Err(self.unknown(&path).at(span))
+    }
+
+    /// The query that describes or summarizes `query`.
+    fn about(&mut self, query: &Query, function: &str) -> Result<Box<Query>> {
+        let schema = self.session.schema(query, place_of(query), &Arc::default())?;
+        if function == shorthand::DESCRIBE {
+            return query_of(&summary::columns(&schema));
+        }
+        let mut input = derived(Box::new(query.clone()), alias(summary::INPUT));
+        if let TableFactor::Derived { alias: Some(alias), .. } = &mut input {
+            alias.columns = schema.fields().iter().map(|field| TableAliasColumnDef::from_name(field.name())).collect();
+        }
+        let mut figures = query_of(&summary::figures(&schema))?;
+        if let SetExpr::Select(select) = figures.body.as_mut() {
+            select.from[0].relation = input;
+        }
+        Ok(figures)
+    }
+
+    /// The rows of several paths, their columns put together by name.
+    fn files(&mut self, paths: &[String], given: &Given, own: Option<TableAlias>) -> Result<TableFactor> {
+        if let [path] = paths {
+            return self.file(path, given, own);
+        }
+        let each = paths.iter().map(|path| Ok(format!("SELECT * FROM {}", self.file(path, given, None)?)));
+        let all = each.collect::<Result<Vec<_>>>()?.join(" UNION ALL BY NAME ");
+        Ok(derived(query_of(&all)?, own.unwrap_or_else(|| alias("files"))))
     }
 
     /// There is no relation of that name, but perhaps a file.
@@ -234,6 +276,35 @@ impl Read<'_> {
         match found.query(&key) {
             Some(query) => Ok(derived(query_of(&query)?, own)),
             None => Ok(aliased(&key, own)),
+        }
+    }
+}
+
+fn place_of(query: &Query) -> Span {
+    sql::span_of_node(query).unwrap_or(Span { start: 0, end: 0 })
+}
+
+/// The plan of a statement whose names may differ in case, or be aliases of its select list.
+fn planned(
+    runtime: &tokio::runtime::Runtime,
+    context: &SessionContext,
+    mut statement: Statement,
+) -> Result<LogicalPlan, DataFusionError> {
+    let mut replaced = BTreeSet::new();
+    loop {
+        let mut missing = None;
+        let plan = with_spelling(&mut statement, |statement| {
+            let plan = logical(runtime, context, statement);
+            missing = match plan.as_ref().err().and_then(schema_error) {
+                Some(SchemaError::FieldNotFound { field, .. }) if field.relation.is_none() => Some(field.name.clone()),
+                _ => None,
+            };
+            plan
+        });
+        let missing = missing.filter(|name| replaced.insert(name.clone()));
+        match missing.and_then(|name| select_list::with_alias_replaced(&statement, &name)) {
+            Some(changed) => statement = changed,
+            None => return plan,
         }
     }
 }
@@ -316,8 +387,8 @@ fn with_near_name(error: Diagnostic, path: &str) -> Diagnostic {
     }
 }
 
-/// What `read_csv('a.csv', header = false)` and its like say: the path and the options. `None`: it is another function.
-fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(String, Given)>> {
+/// What `read_csv('a.csv', header = false)` and its like say: the paths and the options. `None`: it is another function.
+fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(Vec<String>, Given)>> {
     let function = names::last(name).to_ascii_lowercase();
     let format = match function.as_str() {
         "read_csv" | "read_csv_auto" => Some("csv"),
@@ -338,10 +409,23 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (None, value),
             other => return Err(wrong(format!("{other} is no argument"))),
         };
+        if let (None, None, Expr::Array(list)) = (&key, &path, value) {
+            path = list
+                .elem
+                .iter()
+                .map(constant)
+                .collect::<Option<Vec<_>>>()
+                .filter(|paths| (1..=LISTED_MAX).contains(&paths.len()));
+            if path.is_none() {
+                return Err(wrong(format!("a list holds 1 to {LISTED_MAX} paths in quotes"))
+                    .hint("a glob or a folder may have more files"));
+            }
+            continue;
+        }
         let Some(text) = constant(value) else { return Err(wrong(format!("{value} is no constant"))) };
         given = match key.as_deref() {
             None if path.is_none() => {
-                path = Some(text);
+                path = Some(vec![text]);
                 given
             }
             Some("header") => given.with("csv.header", &text),

@@ -11,9 +11,13 @@
 mod answer;
 mod files;
 mod merge;
+mod present;
 mod reading;
 mod relations;
+mod select_list;
 mod state;
+mod summary;
+mod synonyms;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +97,7 @@ impl BatchSession {
 
     /// The statements of a text.
     pub fn parse(&self, text: &str) -> Result<Vec<Statement>, Diagnostics> {
-        sql::parse(text, &BTreeMap::new()).map(|script| script.statements)
+        sql::parse_questions(text).map(|script| script.statements)
     }
 
     /// Tables and views, by name.

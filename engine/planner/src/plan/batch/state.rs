@@ -36,6 +36,7 @@ pub(in crate::plan) fn session_state(zone: Zone, environment: Option<Arc<Runtime
         .with_optimizer_rules(unnest_keys::guarded(Optimizer::new().rules))
         .with_analyzer_rules(analyzer_rules())
         .with_analyzer_rule(Arc::new(TimeRules { zone }))
+        .with_analyzer_rule(Arc::new(super::present::Present))
         .with_analyzer_rule(Arc::new(BatchJoins))
         .with_analyzer_rule(Arc::new(CheckedExpressions));
     if let Some(environment) = environment {

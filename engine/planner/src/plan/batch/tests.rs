@@ -200,3 +200,70 @@ fn counts_nulls_and_small_numbers_are_not_lost() {
         assert_eq!(ask_in(&mut session(), &format!("{tables} {sql}")), Ok(wanted.to_owned()), "{sql}");
     }
 }
+
+const ORDERS: &str =
+    "id,city,amount,ts\n1,Oslo,2.5,2024-01-31 23:00:05\n2,Rome,,2024-02-01 01:00:00\n3,Oslo,4,2024-02-29 12:00:00\n";
+
+/// In `cases`, `#` stands for the file of [`ORDERS`].
+fn assert_answers(cases: &[(&str, &str)]) {
+    let dir = folder(&[("o.csv", ORDERS), ("more.csv", "city,id\nBern,9\n"), ("e.json", r#"{"user": {"name": "a"}}"#)]);
+    let answers = cases.iter().map(|(sql, wanted)| {
+        let answer = ask(dir.path(), &sql.replace('#', "'@/o.csv'")).unwrap_or_else(|error| error.message);
+        (sql, *wanted, answer.trim_end().to_owned())
+    });
+    let wrong: Vec<_> = answers.filter(|(_, wanted, answer)| wanted != answer).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_present_is_the_time_of_the_question() {
+    assert_answers(&[
+        ("SELECT count(*) FROM # WHERE ts < now() - INTERVAL '7' DAY AND ts < current_date", "3"),
+        ("SELECT now() = (SELECT current_timestamp), CAST(localtimestamp AS TIME(3)) = current_time", "true|true"),
+        (
+            "SET 'table.local-time-zone' = 'Asia/Tokyo'; SELECT hour(localtimestamp) = hour(now()), year(today()) > 2024",
+            "true|true",
+        ),
+        ("SELECT current_watermark(ts) FROM #", "only a job has a watermark"),
+    ]);
+}
+
+#[test]
+fn short_forms_mean_their_long_ones() {
+    assert_answers(&[
+        ("FROM '@/more.csv'", "Bern|9"),
+        ("FROM (FROM # WHERE id > 1) SELECT city, id * 2 ORDER BY ALL DESC", "Rome|4\nOslo|6"),
+        ("WITH x AS (FROM # SELECT id) FROM x SELECT max(id) UNION FROM x SELECT min(id) ORDER BY ALL", "1\n3"),
+        ("SELECT * EXCEPT (ts, amount) FROM # WHERE (id IS DISTINCT FROM 1) AND EXTRACT(DAY FROM ts) = 1", "2|Rome"),
+        ("SELECT count(*) FILTER (id > 1), FROM # ANTI JOIN '@/more.csv' USING (id)", "2"),
+        ("SELECT id + 1 AS a, a * 2 AS b FROM # WHERE b > 6", "4|8"),
+        ("SELECT id * 10 AS id FROM # WHERE id = 2", "20"),
+        ("SELECT a + 1 AS a FROM # WHERE a = 2", "there is no column `a`"),
+        ("SELECT random() AS a FROM # WHERE a < 0.5", "there is no column `a`"),
+        ("SELECT sum(id), count(ts) FROM read_csv([#, '@/more.csv'])", "15|3"),
+        ("SELECT e.user.name FROM '@/e.json' e", "a"),
+        ("DESCRIBE SELECT id, upper(city) FROM #", "id|BIGINT\nupper(city)|STRING"),
+        ("SUMMARIZE '@/more.csv'", "city|STRING|1|0|1|Bern|Bern||\nid|BIGINT|1|0|1|9|9|9.0|"),
+        ("SUMMARIZE SELECT id + 1, nullif(city, 'Rome') c FROM #", "id + 1|BIGINT|3|0|3|2|4|3.0|1.0\nc|STRING|2|1|1|Oslo|Oslo||"),
+    ]);
+}
+
+#[test]
+fn functions_go_by_the_names_that_duckdb_has() {
+    assert_answers(&[
+        ("SELECT arg_max(id, amount), min_by(id, amount) FILTER (WHERE id > 1), count_if(id > 1) FROM #", "3|3|2"),
+        ("SELECT first(id), last(id), string_agg(id) FROM #", "1|3|1,2,3"),
+        ("SELECT list(DISTINCT city ORDER BY city) FROM #", "[Oslo, Rome]"),
+        ("SELECT count_if(city = 'Oslo') OVER (ORDER BY id) FROM #", "1\n1\n2"),
+        ("SELECT strftime(ts, '%Y-%m'), count(*) FROM # GROUP BY ALL ORDER BY ALL", "2024-01|1\n2024-02|2"),
+        ("SELECT strftime(strptime('03/02/2024', '%d/%m/%Y'), '%-d of %B')", "3 of February"),
+        ("SELECT strftime(ts, '%Q') FROM #", "the time format has the unknown field %Q"),
+        ("SELECT date_diff('day', DATE '2024-01-31', ts), date_diff('months', DATE '2024-01-31', ts) FROM #", "0|0\n1|1\n29|1"),
+        (
+            "SELECT last_day(ts), dayname(ts), date(time_bucket(INTERVAL '7' DAY, ts)) FROM # WHERE id = 2",
+            "2024-02-29|Thursday|2024-01-29",
+        ),
+        ("SELECT date(time_bucket(INTERVAL '3' MONTH, max(ts))), epoch(epoch_ms(1500)) FROM #", "2024-01-01|1.5"),
+        (r#"SELECT json_extract_string('{"a": {"b": "x"}}', '$.a.b'), string_split('a,b', ',')[2]"#, "x|b"),
+    ]);
+}

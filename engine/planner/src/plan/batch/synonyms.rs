@@ -1,0 +1,166 @@
+//! Functions that people know from DuckDB's shell, written with ours. None of their names has another meaning here.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Spanned, Value};
+
+use crate::error::{Code, Diagnostic, Result};
+use crate::infer::literal;
+use crate::sql::{self, names, walk};
+
+/// The longest call, once written out: an argument that stands twice doubles with each level.
+const CALL_BYTES_MAX: usize = 64 << 10;
+
+/// What `name` with so many arguments stands for. The call's FILTER, OVER, DISTINCT and ORDER BY go to its outermost function.
+fn aggregate(name: &str, arguments: usize) -> Option<&'static str> {
+    Some(match (name, arguments) {
+        ("arg_max" | "argmax" | "max_by", 2) => "first_value($1 ORDER BY $2 DESC) FILTER (WHERE $2 IS NOT NULL)",
+        ("arg_min" | "argmin" | "min_by", 2) => "first_value($1 ORDER BY $2) FILTER (WHERE $2 IS NOT NULL)",
+        ("first", 1) => "first_value($1)",
+        ("last", 1) => "last_value($1)",
+        ("list", 1) => "array_agg($1)",
+        ("count_if" | "countif", 1) => "count(CASE WHEN $1 THEN 1 END)",
+        ("string_agg" | "group_concat", 1) => "string_agg(CAST($1 AS STRING), ',')",
+        ("group_concat", 2) => "string_agg(CAST($1 AS STRING), $2)",
+        ("approx_count_distinct", 1) => "approx_distinct($1)",
+        _ => return None,
+    })
+}
+
+fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
+    let text = |expr: &Expr| {
+        text_of(expr).ok_or_else(|| Diagnostic::new(Code::InvalidArgument, format!("{name} takes a text in quotes, not {expr}")))
+    };
+    let fixed = match (name, arguments) {
+        ("strftime", [_, format]) => return Ok(Some(format!("date_format($1, {})", pattern(&text(format)?)?))),
+        ("strptime", [_, format]) => return Ok(Some(format!("to_timestamp($1, {})", pattern(&text(format)?)?))),
+        ("try_strptime", [_, format]) => return Ok(Some(format!("try_to_timestamp($1, {})", pattern(&text(format)?)?))),
+        ("json_extract_string", [_, path]) if text(path)?.starts_with('$') => JSON_AT_PATH,
+        ("json_extract_string", [_, key]) if !text(key)?.starts_with('/') => "json_as_text($1, $2)",
+        // Boundaries that are crossed; but weeks are counted as seven days.
+        ("date_diff" | "datediff", [unit, _, _]) => {
+            let unit = literal(text(unit)?.to_ascii_lowercase().trim_end_matches('s'));
+            let cut = if unit == "'week'" { "'day'" } else { &unit };
+            let time = |at| format!("date_trunc({cut}, CAST(${at} AS TIMESTAMP))");
+            return Ok(Some(format!("timestampdiff({unit}, {}, {})", time(2), time(3))));
+        }
+        // Months count from a first of January, all else from a Monday.
+        ("time_bucket", [width, _]) if ["mon", "year"].iter().any(|unit| width.to_string().to_lowercase().contains(unit)) => {
+            "date_bin($1, CAST($2 AS TIMESTAMP), TIMESTAMP '2000-01-01 00:00:00')"
+        }
+        ("time_bucket", [_, _]) => "date_bin($1, CAST($2 AS TIMESTAMP), TIMESTAMP '2000-01-03 00:00:00')",
+        ("date", [_]) => "CAST($1 AS DATE)",
+        ("epoch", [_]) => "EXTRACT(EPOCH FROM $1)",
+        // The sum refuses a time, for which DuckDB's goes the other way.
+        ("epoch_ms", [_]) => "to_timestamp_millis($1 + 0)",
+        ("dayname", [_]) => "date_format($1, 'EEEE')",
+        ("monthname", [_]) => "date_format($1, 'MMMM')",
+        ("last_day", [_]) => "CAST(date_trunc('month', CAST($1 AS TIMESTAMP)) + INTERVAL '1' MONTH - INTERVAL '1' DAY AS DATE)",
+        ("string_split" | "str_split", [_, _]) => "string_to_array($1, $2)",
+        ("regexp_matches", [_, _]) => "regexp_like($1, $2)",
+        _ => return Ok(None),
+    };
+    Ok(Some(fixed.to_owned()))
+}
+
+const JSON_AT_PATH: &str = "coalesce(json_value($1, $2), json_query($1, $2))";
+
+/// Replaces each such call in `query`.
+pub(super) fn write_out(query: &mut Query) -> Result<()> {
+    let flow = walk::expressions_mut(query, |expr| {
+        match written_out(expr) {
+            Ok(Some(ours)) => *expr = ours,
+            Ok(None) => {}
+            Err(error) => return ControlFlow::Break(error.at(sql::span_of_node(expr))),
+        }
+        ControlFlow::Continue(())
+    });
+    flow.break_value().map_or(Ok(()), Err)
+}
+
+fn written_out(expr: &Expr) -> Result<Option<Expr>> {
+    let Expr::Function(call @ Function { args: FunctionArguments::List(list), .. }) = expr else { return Ok(None) };
+    let plain = list.args.iter().map(|argument| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)) => Some(argument),
+        _ => None,
+    });
+    let Some(arguments) = plain.collect::<Option<Vec<_>>>() else { return Ok(None) };
+    if !call.within_group.is_empty() || call.null_treatment.is_some() {
+        return Ok(None);
+    }
+    let name = names::last(&call.name).to_ascii_lowercase();
+    let Some(template) = aggregate(&name, arguments.len()) else {
+        if call.over.is_some() || call.filter.is_some() || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
+            return Ok(None);
+        }
+        return scalar(&name, &arguments)?.map(|template| filled(&template, &arguments, expr)).transpose();
+    };
+    let mut ours = filled(template, &arguments, expr)?;
+    if let Expr::Function(Function { args: FunctionArguments::List(own), filter, over, .. }) = &mut ours {
+        if !own.clauses.is_empty() && (call.over.is_some() || !list.clauses.is_empty()) {
+            return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} takes neither OVER nor ORDER BY"))
+                .hint("write first_value(x) OVER (ORDER BY y)"));
+        }
+        own.clauses.extend(list.clauses.iter().cloned());
+        own.duplicate_treatment = list.duplicate_treatment;
+        over.clone_from(&call.over);
+        let both = |left, right| Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right });
+        *filter = filter.take().into_iter().chain(call.filter.clone()).reduce(both);
+    }
+    Ok(Some(ours))
+}
+
+/// `template` with `arguments` for `$1`, `$2`, …, at the place of `call`.
+fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
+    if call.to_string().len() > CALL_BYTES_MAX {
+        return Err(Diagnostic::new(Code::QueryTooLarge, format!("written out, this call has more than {CALL_BYTES_MAX} bytes"))
+            .hint("compute its arguments in a subquery"));
+    }
+    let mut ours = sql::expression_at(template, call.span())?;
+    let _: ControlFlow<()> = walk::expressions_mut(&mut ours, |part| {
+        if let Expr::Value(value) = part
+            && let Value::Placeholder(name) = &value.value
+            && let Ok(number) = name[1..].parse::<usize>()
+        {
+            *part = arguments[number - 1].clone();
+        }
+        ControlFlow::Continue(())
+    });
+    Ok(ours)
+}
+
+fn text_of(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Value(value) => value.value.clone().into_string(),
+        _ => None,
+    }
+}
+
+/// A format of C's `strftime` as a pattern of `date_format`, in quotes.
+fn pattern(format: &str) -> Result<String> {
+    let (mut pattern, mut rest) = (String::new(), format);
+    while !rest.is_empty() {
+        let (text, after) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
+        let needs_quotes = text.chars().any(|ch| !" -/:.,".contains(ch));
+        pattern += &if needs_quotes { literal(text) } else { text.to_owned() };
+        if after.is_empty() {
+            break;
+        }
+        let Some((field, ours)) = FIELDS.iter().find(|(field, _)| after.starts_with(field)) else {
+            let known: Vec<&str> = FIELDS.iter().map(|(field, _)| *field).collect();
+            let field: String = after.chars().take(2).collect();
+            return Err(Diagnostic::new(Code::InvalidArgument, format!("the time format has the unknown field {field}"))
+                .hint(format!("the fields are {}", known.join(" "))));
+        };
+        pattern += ours;
+        rest = &after[field.len()..];
+    }
+    Ok(literal(&pattern))
+}
+
+#[rustfmt::skip]
+const FIELDS: &[(&str, &str)] = &[
+    ("%Y", "yyyy"), ("%y", "yy"), ("%m", "MM"), ("%-m", "M"), ("%b", "MMM"), ("%B", "MMMM"), ("%d", "dd"), ("%-d", "d"),
+    ("%a", "EEE"), ("%A", "EEEE"), ("%j", "DDD"), ("%H", "HH"), ("%-H", "H"), ("%I", "hh"), ("%-I", "h"), ("%p", "a"),
+    ("%M", "mm"), ("%S", "ss"), ("%g", "SSS"), ("%f", "SSSSSS"), ("%F", "yyyy-MM-dd"), ("%T", "HH:mm:ss"),
+];

@@ -1,0 +1,121 @@
+//! Short forms that people know from DuckDB's shell, written out token by token. Only questions about files have them.
+
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::keyword::is_word;
+
+/// `DESCRIBE query` becomes a call of the table function of this name.
+pub(crate) const DESCRIBE: &str = "describe_query";
+/// The same for `SUMMARIZE`.
+pub(crate) const SUMMARIZE: &str = "summarize_query";
+
+const SET_OPERATORS: &[&str] = &["UNION", "INTERSECT", "EXCEPT"];
+const CLAUSES_AFTER_FROM: &[&str] = &["WHERE", "GROUP", "HAVING", "WINDOW", "QUALIFY", "ORDER", "LIMIT", "OFFSET", "FETCH"];
+
+/// One statement without its short forms. Added tokens have the place of the token that they explain.
+pub(super) fn write_out(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    // Hints are comments, and have to stay.
+    tokens.retain(|token| !matches!(&token.token, Token::Whitespace(space) if !space.to_string().starts_with("/*+")));
+    select_first(missing_words(about_query(tokens)))
+}
+
+fn is_any(token: &Token, words: &[&str]) -> bool {
+    words.iter().any(|word| is_word(token, word))
+}
+
+fn added<const N: usize>(tokens: [Token; N], at: &TokenWithSpan) -> [TokenWithSpan; N] {
+    tokens.map(|token| TokenWithSpan::new(token, at.span))
+}
+
+/// `DESCRIBE query`, `SUMMARIZE query` and `SUMMARIZE table`.
+fn about_query(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let [first, second, rest @ ..] = tokens.as_slice() else { return tokens };
+    let is_query = second.token == Token::LParen || is_any(&second.token, &["SELECT", "WITH", "FROM"]);
+    let is_call = rest.first().is_some_and(|third| third.token == Token::LParen);
+    let function = match &first.token {
+        word if is_word(word, "SUMMARIZE") => SUMMARIZE,
+        word if is_any(word, &["DESCRIBE", "DESC"]) && (is_query || is_call) => DESCRIBE,
+        _ => return tokens,
+    };
+    let from = || Token::make_keyword("FROM");
+    let mut call = added([from(), Token::make_keyword(function), Token::LParen, Token::LParen], first).to_vec();
+    if !is_query {
+        call.extend(added([from()], first));
+    }
+    call.extend_from_slice(&tokens[1..]);
+    call.extend(added([Token::RParen, Token::RParen], rest.last().unwrap_or(second)));
+    call
+}
+
+/// `a, FROM`, `ANTI JOIN` without LEFT, `FILTER (…)` without WHERE.
+fn missing_words(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let mut out = Vec::with_capacity(tokens.len());
+    for (at, token) in tokens.iter().enumerate() {
+        let near = |by| at.checked_add_signed(by).and_then(|at| tokens.get(at)).map_or(&Token::EOF, |token| &token.token);
+        if *near(0) == Token::Comma && is_word(near(1), "FROM") {
+            continue;
+        }
+        if is_any(near(0), &["ANTI", "SEMI"]) && is_word(near(1), "JOIN") && !is_any(near(-1), &["LEFT", "RIGHT", "AS"]) {
+            out.extend(added([Token::make_keyword("LEFT")], token));
+        }
+        out.push(token.clone());
+        if *near(-2) == Token::RParen && is_word(near(-1), "FILTER") && *near(0) == Token::LParen && !is_word(near(1), "WHERE") {
+            out.extend(added([Token::make_keyword("WHERE")], token));
+        }
+    }
+    out
+}
+
+/// `FROM t` is `SELECT * FROM t`, and `FROM t SELECT a` is `SELECT a FROM t`.
+fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    /// What is known inside one pair of parentheses; numbers are places in `out`.
+    #[derive(Default)]
+    struct Level {
+        begun: bool,
+        from: Option<usize>,
+        select: Option<usize>,
+    }
+    fn settle(level: &mut Level, out: &mut Vec<TokenWithSpan>) {
+        match (level.from.take(), level.select.take()) {
+            (Some(from), Some(select)) => out[from..].rotate_left(select - from),
+            (Some(from), None) => {
+                let all = added([Token::make_keyword("SELECT"), Token::Mul], &out[from]);
+                out.splice(from..from, all);
+            }
+            (None, _) => {}
+        }
+    }
+    let (mut out, mut level, mut outer) = (Vec::<TokenWithSpan>::new(), Level::default(), Vec::new());
+    for token in tokens {
+        let previous = out.last().map_or(&Token::EOF, |token| &token.token);
+        match &token.token {
+            // Deeper queries are refused by the parser; moving their tokens would take quadratic time.
+            Token::LParen => {
+                let begun = is_any(previous, &["TRIM", "EXTRACT", "SUBSTRING", "OVERLAY"]) || outer.len() > 50;
+                outer.push(std::mem::replace(&mut level, Level { begun, ..Level::default() }));
+            }
+            Token::RParen => {
+                settle(&mut level, &mut out);
+                level = outer.pop().unwrap_or_default();
+            }
+            _ if *previous == Token::Period => {}
+            word if is_word(word, "SELECT") => (level.begun, level.select) = (true, Some(out.len())),
+            word if is_word(word, "FROM") && !level.begun => {
+                let is_first = matches!(previous, Token::EOF | Token::LParen) || is_any(previous, &["AS", "ALL"]);
+                let follows_with = outer.is_empty() && *previous == Token::RParen && is_word(&out[0].token, "WITH");
+                if is_first || follows_with || is_any(previous, SET_OPERATORS) {
+                    (level.begun, level.from) = (true, Some(out.len()));
+                }
+            }
+            word if is_any(word, CLAUSES_AFTER_FROM) => settle(&mut level, &mut out),
+            word if is_any(word, SET_OPERATORS) && *previous != Token::Mul && !is_word(previous, "AS") => {
+                settle(&mut level, &mut out);
+                level.begun = false;
+            }
+            _ => {}
+        }
+        out.push(token);
+    }
+    settle(&mut level, &mut out);
+    out
+}
