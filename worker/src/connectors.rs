@@ -51,9 +51,11 @@ pub(crate) fn at_end(now: &[Told]) -> Vec<String> {
             lines.push(format!("sink `{name}`: {rows} rows are not known to be sent"));
         }
         let counts = status.counts.iter().filter(|(_, count)| *count > 0);
-        lines.extend(
-            counts.map(|(cause, count)| format!("{} `{name}`: {count} records became no rows ({cause})", kind_name(*kind))),
-        );
+        let fate = if *kind == NodeKind::Sink { "were dropped" } else { "became no rows" };
+        lines.extend(counts.map(|(cause, count)| {
+            let hint = if *cause == "tombstone" { "; if they are to delete their keys, that is 'upsert-kafka'" } else { "" };
+            format!("{} `{name}`: {count} records {fate} ({cause}){hint}", kind_name(*kind))
+        }));
     }
     lines
 }

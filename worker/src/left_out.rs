@@ -1,6 +1,7 @@
 //! The warning at the end of a job that left out more rows than it kept: its result is hardly what was meant.
 
 use serde_json::json;
+use tiderace_engine::connect::Rejected;
 use tiderace_engine::error::Code;
 use tiderace_engine::operators::LastRejected;
 use tiderace_engine::runtime::{JobProgress, NodeProgress};
@@ -39,9 +40,14 @@ impl OfNode {
     /// `bids.csv, line 7: field 'price': …`
     fn example(&self, code: Code) -> Option<String> {
         let one = self.examples.iter().find(|one| one.code == code)?;
-        let line = one.position.map(|line| format!(", line {line}")).unwrap_or_default();
+        let line = one.position.map(|line| format!(", {} {line}", unit(&one.origin))).unwrap_or_default();
         Some(format!("{}{line}: {}", one.origin, one.message))
     }
+}
+
+/// What the positions of bad records count in `origin`.
+pub(crate) fn unit(origin: &str) -> &'static str {
+    if origin.starts_with(Rejected::PARTITION) { "offset" } else { "line" }
 }
 
 impl LeftOut {
