@@ -15,6 +15,7 @@ const SUMMARY: &str = "\
 - [Tutorial](guide/tutorial.md)
 - [Time and lateness](guide/time.md)
 - [State that is larger than memory](guide/state.md)
+- [Time to live](guide/ttl.md)
 - [Checkpoints: going on after a crash](guide/checkpoints.md)
 - [SQL](guide/sql.md)
   - [Joins and subqueries](guide/joins.md)
