@@ -8,10 +8,11 @@ use std::fmt::Write as _;
 use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
 use tiderace_crds::admin::WorkerState;
 use tiderace_engine::error::Code;
-use tiderace_engine::runtime::{JobProgress, NodeKind};
+use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
 
 use super::host::{Host, Kept, Moment, Planned, watermark_us};
 use super::tls::CertificateCounts;
+use crate::connectors::Told;
 use crate::machine;
 
 /// Whether a value only grows.
@@ -193,6 +194,23 @@ const STATES: [WorkerState; 6] = [
     WorkerState::Failed,
 ];
 
+fn connectors(page: &Page, silent: &[SilentSource], told: &[Told]) -> prometheus::Result<()> {
+    for silent in silent {
+        page.set(HELD, &[&silent.source, silent.split.as_deref().unwrap_or_default()], silent.time.as_secs_f64())?;
+    }
+    for (kind, name, status) in told {
+        let labels = [name.as_str(), crate::connectors::kind_name(*kind)];
+        page.set(WAITING, &labels, f64::from(status.waits_for.is_some()))?;
+        if let Some(behind) = status.behind {
+            page.set(BEHIND, &labels, behind as f64)?;
+        }
+        for (cause, count) in &status.counts {
+            page.set(PASSED_OVER, &[name, cause], *count as f64)?;
+        }
+    }
+    Ok(())
+}
+
 fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
     let moment: Moment = host.moment();
     for state in STATES {
@@ -212,19 +230,7 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
             page.set(SILENT, &[&source.name], silent.map_or(0.0, |silent| silent.time.as_secs_f64()))?;
         }
     }
-    for silent in &moment.silent {
-        page.set(HELD, &[&silent.source, silent.split.as_deref().unwrap_or_default()], silent.time.as_secs_f64())?;
-    }
-    for (kind, name, status) in &moment.connectors {
-        let labels = [name.as_str(), crate::connectors::kind_name(*kind)];
-        page.set(WAITING, &labels, f64::from(status.waits_for.is_some()))?;
-        if let Some(behind) = status.behind {
-            page.set(BEHIND, &labels, behind as f64)?;
-        }
-        for (cause, count) in &status.counts {
-            page.set(PASSED_OVER, &[name, cause], *count as f64)?;
-        }
-    }
+    connectors(page, &moment.silent, &moment.connectors)?;
     for (source, slot) in &moment.slots {
         page.set(RETAINED, &[source], slot.retained_bytes as f64)?;
     }
@@ -342,6 +348,26 @@ mod tests {
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), METRICS.len());
+    }
+
+    #[test]
+    fn connectors_tell_their_lag_their_waits_and_the_partition_that_holds_the_watermark() {
+        use tiderace_engine::connect::ConnectorStatus;
+        let (core, time) = (tiderace_engine::ids::CoreId(0), std::time::Duration::from_secs(12));
+        let silent = SilentSource::new("t", Some("orders/7".to_owned()), core, time, tiderace_engine::operators::Watermark::MIN);
+        let source = ConnectorStatus { behind: Some(41), waits_for: None, counts: vec![("tombstone", 3)] };
+        let sink = ConnectorStatus { waits_for: Some("a broker".to_owned()), ..ConnectorStatus::default() };
+        let page = Page::new().unwrap();
+        connectors(&page, &[silent], &[(NodeKind::Source, "t".to_owned(), source), (NodeKind::Sink, "o".to_owned(), sink)])
+            .unwrap();
+        let wanted = [
+            r#"tiderace_connector_behind_records{kind="source",node="t"} 41"#,
+            r#"tiderace_connector_passed_over_total{cause="tombstone",node="t"} 3"#,
+            r#"tiderace_connector_waiting{kind="sink",node="o"} 1"#,
+            r#"tiderace_connector_waiting{kind="source",node="t"} 0"#,
+            r#"tiderace_watermark_held_seconds{source="t",split="orders/7"} 12"#,
+        ];
+        assert_eq!(page.text().unwrap().lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>(), wanted);
     }
 
     #[test]
