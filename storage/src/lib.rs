@@ -16,6 +16,8 @@ mod directory_kind;
 mod durable_names;
 mod framed_file;
 pub mod inspect;
+#[doc(hidden)]
+pub mod key_order;
 mod kv;
 mod log;
 mod memory;

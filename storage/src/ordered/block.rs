@@ -244,7 +244,7 @@ impl Block {
     /// Compares the block's first key with `key`. The block isn't empty.
     #[inline(always)]
     pub(super) fn first_cmp(&self, key: &[u8], prefix: u64) -> Ordering {
-        self.fence.cmp(&prefix).then_with(|| self.first_key().cmp(key))
+        self.fence.cmp(&prefix).then_with(|| crate::key_order::compare(self.first_key(), key))
     }
 
     /// The first key. Empty for a block that couldn't be read and was never evicted.

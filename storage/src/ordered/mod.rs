@@ -16,7 +16,7 @@ mod snapshot;
 use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering as Atomic};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering as Atomic};
 
 use crate::memory::Account;
 use crate::page_store::StoreHandle;
@@ -82,6 +82,8 @@ pub struct OrderedTable {
     /// Positions of the two hands of the eviction.
     evict_hand: (usize, usize),
     write_hand: (usize, usize),
+    /// Chunk and block of the last search, 32 bits each. Only a guess for the next one, so nothing keeps it up to date.
+    last_found: AtomicU64,
 }
 
 /// An entry's place: chunk, block, slot. One behind a block's last slot is the next block's first; the end is (number of chunks, 0, 0).
@@ -112,6 +114,7 @@ impl OrderedTable {
             memory,
             evict_hand: (0, 0),
             write_hand: (0, 0),
+            last_found: AtomicU64::new(0),
         };
         table.settle();
         table
@@ -127,8 +130,17 @@ impl OrderedTable {
     fn block_of(&self, key: &[u8]) -> (usize, usize) {
         let prefix = key_prefix(key);
         let begins_at_or_below = |block: &Arc<Block>| block.first_cmp(key, prefix) != Ordering::Greater;
+        let last = self.last_found.load(Atomic::Relaxed);
+        let (chunk, block) = ((last >> 32) as usize, last as u32 as usize);
+        let at = |chunk: usize, block: usize| self.chunks.get(chunk)?.list.get(block);
+        if at(chunk, block).is_some_and(begins_at_or_below)
+            && !at(chunk, block + 1).or_else(|| at(chunk + 1, 0)).is_some_and(begins_at_or_below)
+        {
+            return (chunk, block);
+        }
         let chunk = self.chunks.partition_point(|blocks| begins_at_or_below(&blocks.list[0])).saturating_sub(1);
         let block = self.chunks[chunk].list.partition_point(begins_at_or_below).saturating_sub(1);
+        self.last_found.store(((chunk as u64) << 32) | block as u64, Atomic::Relaxed);
         (chunk, block)
     }
 

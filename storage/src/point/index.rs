@@ -90,11 +90,17 @@ fn set_link(bucket: &mut Bucket, link: u64) {
 
 /// Puts an entry into an empty slot; returns whether there was one.
 fn put_into(bucket: &mut Bucket, entry: u64) -> bool {
-    match (0..SLOTS).find(|slot| is_empty(bucket, *slot)) {
-        Some(slot) => set_word(bucket, slot, entry),
-        None => return false,
+    // Empty slots have the tag 0, as few others do.
+    let mut maybe = Index::matches(bucket, 0);
+    while maybe != 0 {
+        let slot = maybe.trailing_zeros() as usize / 2;
+        if is_empty(bucket, slot) {
+            set_word(bucket, slot, entry);
+            return true;
+        }
+        maybe &= maybe - 1;
     }
-    true
+    false
 }
 
 /// Buckets by number, in segments: the first small, each next as large as all before, up to `2^segment_bits`.
@@ -480,13 +486,18 @@ impl Index {
         if self.buckets.len == 0 {
             return false;
         }
-        let mut wanted = self.tagged(hash) | address;
+        let (mut wanted, upper) = (self.tagged(hash) | address, self.upper(hash));
         let mut bucket = self.buckets.get_mut(self.bucket_of(hash));
         loop {
-            if let Some(slot) = (0..SLOTS).find(|slot| word(bucket, *slot) == wanted) {
-                f(&mut wanted);
-                set_word(bucket, slot, wanted);
-                return true;
+            let mut maybe = Self::matches(bucket, upper);
+            while maybe != 0 {
+                let slot = maybe.trailing_zeros() as usize / 2;
+                if word(bucket, slot) == wanted {
+                    f(&mut wanted);
+                    set_word(bucket, slot, wanted);
+                    return true;
+                }
+                maybe &= maybe - 1;
             }
             match link(bucket) {
                 0 => return false,

@@ -19,6 +19,7 @@ use super::TableLayout;
 use super::capture::Track;
 use super::cold::{Cold, growth};
 use super::index::ADDRESS_BITS;
+use crate::key_order::equal;
 use crate::raw::Buffer;
 
 /// Bytes before the value.
@@ -46,6 +47,22 @@ const EXACT_UNITS: usize = 64;
 const LISTS: usize = EXACT_UNITS + 32;
 /// Links have 32 bits, so only space at lower addresses is listed (32 GiB of one table); compaction frees the rest.
 const LINK_LIMIT: u64 = u32::MAX as u64;
+/// Where the halves of the word of links lie.
+const NEXT_AT: usize = if cfg!(target_endian = "little") { 8 } else { 12 };
+const PREVIOUS_AT: usize = 20 - NEXT_AT;
+const LINE_BYTES: usize = 64;
+/// How much of a record is prefetched, and how far ahead of a walk over a page.
+const PREFETCHED_BYTES: usize = 1024;
+
+/// Prefetches the lines of `len` bytes, or of their beginning.
+#[inline(always)]
+fn prefetch_span(buffer: &Buffer, from: usize, len: usize) {
+    let (mut line, end) = (from & !(LINE_BYTES - 1), from + len.min(PREFETCHED_BYTES));
+    while line < end {
+        buffer.prefetch(line);
+        line += LINE_BYTES;
+    }
+}
 
 #[inline(always)]
 pub(super) fn pad(bytes: usize) -> usize {
@@ -90,6 +107,7 @@ impl Lengths {
     }
 
     /// The lengths at an offset of a page's bytes; `None` behind the last.
+    #[inline]
     pub(super) fn at(page: &[u8], offset: usize) -> Option<Self> {
         let word = page.get(offset..offset + 8)?;
         Some(Self(u64::from_ne_bytes(word.try_into().ok()?)))
@@ -367,11 +385,7 @@ impl Log {
             return None;
         }
         let (value, behind) = rest.split_at_checked(pad(lengths.value()))?;
-        let is_key = match <[u8; 8]>::try_from(key) {
-            Ok(eight) => behind.first_chunk::<8>() == Some(&eight),
-            Err(_) => behind.get(..key.len()) == Some(key),
-        };
-        if is_key { value.get(..lengths.value()) } else { None }
+        if equal(behind.get(..key.len())?, key) { value.get(..lengths.value()) } else { None }
     }
 
     /// The value of the record, if it is this key's and has the usual layout; `None` doesn't mean that it isn't this key's. Few
@@ -459,6 +473,26 @@ impl Log {
         }
     }
 
+    /// Prefetches the value and the key of a record whose header is in the cache.
+    #[inline(always)]
+    pub(super) fn prefetch_whole(&self, address: u64) {
+        let (page, offset) = self.split(address);
+        if let Some(buffer) = self.pages.get(page).and_then(|p| p.buffer.get())
+            && let Some(lengths) = Lengths::at(buffer.bytes(), offset)
+        {
+            prefetch_span(buffer, offset, lengths.size());
+            buffer.prefetch(offset + lengths.size() - 1);
+        }
+    }
+
+    /// Keeps ahead of a walk that passes `size` bytes at `offset`. Each step waits for a header, which the processor can't foresee.
+    #[inline(always)]
+    fn prefetch_walk(&self, page: usize, offset: usize, size: usize) {
+        if let Some(buffer) = self.page(page).buffer.get() {
+            prefetch_span(buffer, offset + size.max(PREFETCHED_BYTES), size);
+        }
+    }
+
     /// Whether a record at this offset of a page has an address; not all do on pages larger than the layout's.
     pub(super) fn has_address_for(&self, offset: usize) -> bool {
         offset / 8 <= self.unit_mask
@@ -466,22 +500,33 @@ impl Log {
 
     /// A new record with a value of zeros.
     pub(super) fn append(&mut self, hash: u64, key: &[u8], value_len: usize, flags: u64) -> u64 {
+        self.append_with(hash, key, value_len, flags, |value| value.fill(0))
+    }
+
+    /// A new record, whose value `write` must set in full.
+    #[inline(always)]
+    pub(super) fn append_with(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        value_len: usize,
+        flags: u64,
+        write: impl FnOnce(&mut [u8]),
+    ) -> u64 {
         let lengths = Lengths::new(key.len(), value_len, flags | self.touch);
         let size = lengths.size();
         let address = self.allocate(size);
         let bytes = &mut self.from_mut(address)[..size];
+        let start = HEADER_BYTES + pad(value_len);
+        // The padding of both, first: without a value its word is the hash's.
+        Self::set_word(bytes, start - 8, 0);
+        Self::set_word(bytes, size - 8, 0);
         Self::set_word(bytes, 0, lengths.0);
         Self::set_word(bytes, 8, hash);
-        let start = HEADER_BYTES + pad(value_len);
+        write(&mut bytes[HEADER_BYTES..HEADER_BYTES + value_len]);
         match <[u8; 8]>::try_from(key) {
-            Ok(eight) => {
-                bytes[HEADER_BYTES..start].fill(0);
-                bytes[start..start + 8].copy_from_slice(&eight);
-            }
-            Err(_) => {
-                bytes[HEADER_BYTES..].fill(0);
-                bytes[start..start + key.len()].copy_from_slice(key);
-            }
+            Ok(eight) => bytes[start..start + 8].copy_from_slice(&eight),
+            Err(_) => bytes[start..start + key.len()].copy_from_slice(key),
         }
         self.live_bytes += size;
         let (page, _) = self.split(address);
@@ -636,6 +681,7 @@ impl Log {
             if page.memory() - page.used >= size {
                 let offset = page.used;
                 page.used += size;
+                self.prefetch_walk(tail, offset, size);
                 return self.address(tail, offset);
             }
         }
@@ -788,11 +834,15 @@ impl Log {
         Self::set_word(bytes, 0, word | LINKED);
         Self::set_word(bytes, 8, head);
         if head != 0 {
-            let bytes = self.from_mut(head);
-            let next = Self::word(bytes, 8) & LINK_LIMIT;
-            Self::set_word(bytes, 8, next | address << 32);
+            self.set_link(head, PREVIOUS_AT, address);
         }
         self.set_head(list, address);
+    }
+
+    /// Reads nothing: neighbours in a list are seldom in the cache, and a store doesn't wait.
+    #[inline(always)]
+    fn set_link(&mut self, address: u64, at: usize, link: u64) {
+        self.from_mut(address)[at..at + 4].copy_from_slice(&(link as u32).to_ne_bytes());
     }
 
     /// Empties all free lists.
@@ -821,16 +871,12 @@ impl Log {
         let (next, previous) = (links & LINK_LIMIT, links >> 32);
         Self::set_word(bytes, 0, lengths.0 & !LINKED);
         if next != 0 {
-            let bytes = self.from_mut(next);
-            let after = Self::word(bytes, 8) & LINK_LIMIT;
-            Self::set_word(bytes, 8, after | previous << 32);
+            self.set_link(next, PREVIOUS_AT, previous);
         }
         if previous == 0 {
             self.set_head(list_of(lengths.size()), next);
         } else {
-            let bytes = self.from_mut(previous);
-            let before = Self::word(bytes, 8) >> 32;
-            Self::set_word(bytes, 8, next | before << 32);
+            self.set_link(previous, NEXT_AT, next);
         }
     }
 
@@ -840,6 +886,11 @@ impl Log {
             return None;
         }
         self.unlink(head);
+        // The next record of this size goes there.
+        let (page, offset) = self.split(self.lists.as_ref().map_or(0, |lists| lists[list_of(size)]));
+        if let Some(buffer) = self.page(page).buffer.get() {
+            prefetch_span(buffer, offset, size);
+        }
         Some(head)
     }
 
@@ -888,6 +939,7 @@ impl Log {
             let from = self.address(victim.page, victim.offset);
             let lengths = self.lengths(from);
             let size = lengths.size();
+            self.prefetch_walk(victim.page, victim.offset, size);
             if !victim.unlinked {
                 if lengths.is(LINKED) {
                     self.unlink(from);
@@ -971,6 +1023,7 @@ impl Log {
                             left -= 1;
                         }
                     }
+                    self.prefetch_walk(page_no, offset, lengths.size());
                     offset += lengths.size();
                 }
             }

@@ -29,6 +29,8 @@ pub(crate) use pending::{Located, PageRead};
 /// How many keys ahead a batch call prefetches buckets, and records.
 const BUCKETS_AHEAD: usize = 24;
 const RECORDS_AHEAD: usize = 12;
+/// The same for [`PointTable::prefetch`], whose callers do more for a key: its bucket, its record's header, the whole record.
+const STAGES_AHEAD: [usize; 3] = [9, 6, 3];
 /// Ring of prefetched addresses; a power of two above `RECORDS_AHEAD`.
 const LIKELY: usize = 16;
 /// Records that a removal may visit to compact. On a page with a third of waste one record is gained in three visits, so eight suffice.
@@ -283,6 +285,26 @@ impl PointTable {
             likely[(i + RECORDS_AHEAD) % LIKELY] = address;
             self.log.prefetch(address);
         }
+        // The key lies behind the value.
+        if self.value_width != 8 {
+            self.log.prefetch_whole(likely[(i + RECORDS_AHEAD / 2) % LIKELY]);
+        }
+    }
+
+    /// For a loop of single calls: brings the records of the next keys into the cache. Call it for each key, with the hashes from that
+    /// key on.
+    #[inline]
+    pub fn prefetch(&self, coming: &[u64]) {
+        let [bucket, header, whole] = STAGES_AHEAD;
+        if let Some(hash) = coming.get(bucket) {
+            self.index.prefetch(*hash);
+        }
+        if let Some(hash) = coming.get(header) {
+            self.log.prefetch(self.index.candidate(*hash));
+        }
+        if let Some(hash) = coming.get(whole) {
+            self.log.prefetch_whole(self.index.candidate(*hash));
+        }
     }
 
     /// Prefetches for the first keys of a batch.
@@ -394,9 +416,20 @@ impl PointTable {
     /// The same for any record.
     #[inline(never)]
     fn put_any(&mut self, hash: u64, key: &[u8], value: &[u8]) -> RecordRef {
-        let found = self.locate(hash, key);
-        let address = self.place_for(hash, key, value.len(), found);
-        self.log.value_mut(address).copy_from_slice(value);
+        assert!(key.len() <= KEY_BYTES_MAX, "a key is shorter than 64 MiB");
+        assert!(value.len() <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
+        let address = match self.locate(hash, key) {
+            Some(at) if self.takes_in_place(at, value.len()) => {
+                self.log.value_mut(at).copy_from_slice(value);
+                at
+            }
+            found => {
+                let flags = LIVE | self.make_way(hash, found);
+                let address = self.log.append_with(hash, key, value.len(), flags, |place| place.copy_from_slice(value));
+                self.index_new(hash, address);
+                address
+            }
+        };
         self.settle();
         RecordRef(address)
     }
@@ -406,19 +439,28 @@ impl PointTable {
     fn place_for(&mut self, hash: u64, key: &[u8], value_len: usize, found: Option<u64>) -> u64 {
         assert!(value_len <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
         match found {
-            Some(at) if self.log.lengths(at).value() == value_len && !self.log.is_sealed(at) => at,
-            _ => self.replace_record(hash, key, value_len, found),
+            Some(at) if self.takes_in_place(at, value_len) => at,
+            _ => {
+                let flags = self.make_way(hash, found);
+                self.add(hash, key, value_len, flags)
+            }
         }
     }
 
-    /// A new record with a value of zeros, in place of the found one, if any.
-    fn replace_record(&mut self, hash: u64, key: &[u8], value_len: usize, found: Option<u64>) -> u64 {
-        let Some(at) = found else { return self.add(hash, key, value_len, 0) };
+    #[inline(always)]
+    fn takes_in_place(&self, at: u64, value_len: usize) -> bool {
+        self.log.lengths(at).value() == value_len && !self.log.is_sealed(at)
+    }
+
+    /// Frees the found record, if any, for a new one of its key; that one's flags.
+    #[inline]
+    fn make_way(&mut self, hash: u64, found: Option<u64>) -> u64 {
+        let Some(at) = found else { return 0 };
         let flags = if self.has_older(at) { HAS_OLDER } else { 0 };
         self.index.remove(hash, at);
         self.log.free(at);
         self.compact();
-        self.add(hash, key, value_len, flags)
+        flags
     }
 
     /// The value of `key`.
