@@ -130,7 +130,7 @@ impl Cells {
     pub fn write_text(&self, row: usize, standard: TimestampStandard, out: &mut String) {
         match &self.kind {
             CellsKind::Bool(array) => out.push_str(if array.value(row) { "true" } else { "false" }),
-            CellsKind::Int(array) => write_infallibly(out, format_args!("{}", array.value(row))),
+            CellsKind::Int(array) => scalar::write_integer(array.value(row), 1, out),
             CellsKind::Uint(array) => write_infallibly(out, format_args!("{}", array.value(row))),
             CellsKind::F32(array) => write_float(array.value(row), array.value(row).is_finite(), out),
             CellsKind::F64(array) => write_float(array.value(row), array.value(row).is_finite(), out),

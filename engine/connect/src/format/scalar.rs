@@ -1,7 +1,5 @@
 //! Texts of single values: numbers, dates, times, base64. Exact in both directions: nothing wraps, no whole number is rounded.
 
-use std::fmt::Write as _;
-
 /// Why a text is no value of a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misfit {
@@ -245,15 +243,46 @@ fn split_zone(text: &str) -> Option<(&str, i64)> {
 /// Appends `yyyy-MM-dd`.
 pub fn write_date(days: i64, out: &mut String) {
     let (year, month, day) = civil_from_days(days);
-    let _infallible = write!(out, "{year:04}-{month:02}-{day:02}");
+    write_integer(year, 4, out);
+    write_two_digits('-', month, out);
+    write_two_digits('-', day, out);
+}
+
+/// Appends a number as `{number:0width$}` does, several times as fast. `width` is at most 20.
+pub(super) fn write_integer(number: i64, width: usize, out: &mut String) {
+    let mut digits = [b'0'; 20];
+    let (mut rest, mut start) = (number.unsigned_abs(), digits.len());
+    while rest > 0 {
+        start -= 1;
+        digits[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+    }
+    if number < 0 {
+        out.push('-');
+    }
+    let least = width.saturating_sub(usize::from(number < 0)).max(1);
+    // The mask tells the compiler that each is one byte of UTF-8.
+    out.extend(digits[start.min(digits.len() - least)..].iter().map(|digit| char::from(digit & 0x7f)));
+}
+
+#[inline]
+fn write_two_digits(before: char, number: i64, out: &mut String) {
+    out.push(before);
+    match u8::try_from(number) {
+        Ok(number @ 0..100) => out.extend([char::from(b'0' + number / 10), char::from(b'0' + number % 10)]),
+        _ => write_integer(number, 2, out),
+    }
 }
 
 /// Appends `HH:mm:ss`, with a fraction as long as it needs to be.
 pub fn write_time(us: i64, out: &mut String) {
     let (seconds, micros) = (us.div_euclid(1_000_000), us.rem_euclid(1_000_000));
-    let _infallible = write!(out, "{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+    write_integer(seconds / 3600, 2, out);
+    write_two_digits(':', seconds / 60 % 60, out);
+    write_two_digits(':', seconds % 60, out);
     if micros != 0 {
-        let _infallible = write!(out, ".{micros:06}");
+        out.push('.');
+        write_integer(micros, 6, out);
         out.truncate(out.trim_end_matches('0').len());
     }
 }
@@ -361,6 +390,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn integers_are_written_as_by_format() {
+        for number in [0, 7, -7, 10, 999, -999, 10_000, i64::MAX, i64::MIN] {
+            for width in [0, 1, 2, 4, 6] {
+                let mut text = String::new();
+                write_integer(number, width, &mut text);
+                assert_eq!(text, format!("{number:0width$}"));
+            }
+        }
+    }
 
     #[test]
     fn hexadecimal_digits_are_bytes() {

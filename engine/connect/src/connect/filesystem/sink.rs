@@ -322,14 +322,18 @@ impl Writer {
         let columns = shared.partition_columns.iter().map(|i| Cells::new(schema.field(*i), changes.rows.column(*i)));
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let mut shares: BTreeMap<Vec<Option<String>>, Vec<u32>> = BTreeMap::new();
-        for row in 0..changes.rows.num_rows() {
+        // Neighbours mostly share their partition, which is named once for each run of them.
+        let runs = arrow::compute::partition(project(&changes.rows, &shared.partition_columns)?.columns());
+        let runs = runs.map_or_else(|_| (0..changes.rows.num_rows()).map(|row| row..row + 1).collect(), |runs| runs.ranges());
+        for run in runs {
+            let row = run.start;
             let value = |cells: &Cells| {
                 let mut text = String::new();
                 cells.write_text(row, TimestampStandard::Sql, &mut text);
                 text
             };
             let values: Vec<_> = columns.iter().map(|cells| (!cells.is_null(row)).then(|| value(cells))).collect();
-            shares.entry(values).or_default().push(row as u32);
+            shares.entry(values).or_default().extend(row as u32..run.end as u32);
         }
         let data = project(&changes.rows, &shared.data_columns)?;
         for (values, rows) in shares {

@@ -32,10 +32,20 @@ impl CsvEncoder {
     }
 }
 
+fn has_special(text: &[u8], options: &CsvOptions) -> bool {
+    let (delimiter, quote) = (options.delimiter, options.quote);
+    let is_special = |b: &u8| (*b == delimiter) | (*b == quote) | (*b == b'\n') | (*b == b'\r');
+    // Blocks without an early end become vector instructions.
+    let in_block = |block: &[u8; 16]| block.iter().fold(false, |any, b| any | is_special(b));
+    match text.last_chunk() {
+        Some(last) => in_block(last) || text.as_chunks().0.iter().any(in_block),
+        None => text.iter().any(is_special),
+    }
+}
+
 fn write_cell(text: &str, must_quote: bool, options: &CsvOptions, out: &mut String) {
-    let is_special = |b: u8| b == options.delimiter || b == options.quote || b == b'\n' || b == b'\r';
     let quote = char::from(options.quote);
-    if !must_quote && !text.bytes().any(is_special) {
+    if !must_quote && !has_special(text.as_bytes(), options) {
         return out.push_str(text);
     }
     out.push(quote);
@@ -72,10 +82,15 @@ impl Encoder for CsvEncoder {
                     line.push_str(null);
                     continue;
                 }
-                cell.clear();
-                column.write_text(row, TimestampStandard::Sql, &mut cell);
+                let start = line.len();
+                column.write_text(row, TimestampStandard::Sql, &mut line);
+                let text = &line[start..];
                 // A string that looks like NULL is quoted.
-                write_cell(&cell, cell == null && column.is_text(), &self.options, &mut line);
+                if (text == null && column.is_text()) || has_special(text.as_bytes(), &self.options) {
+                    text.clone_into(&mut cell);
+                    line.truncate(start);
+                    write_cell(&cell, true, &self.options, &mut line);
+                }
             }
             // A line without anything is no record for those who read it, nor are delimiters alone below the last one.
             if line.bytes().all(|byte| byte == self.options.delimiter) {
