@@ -15,7 +15,7 @@ export RUST_BACKTRACE ?= 0
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: help run test compat mistakes soak miri e2e bench bench-kafka bench-query bench-storage bench-operator demo-k8s demo-k8s-down package doc setup services update
+.PHONY: help run test compat mistakes soak miri e2e bench bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -82,9 +82,12 @@ update: ## Write the generated files anew (definitions, reference pages, deploy/
 
 bench: setup ## Nexmark: events per second and core, CPU per event, memory, digests (BENCH="q0 q17 --cores 1 --rounds 1" narrows it)
 	cargo bench --locked --bench nexmark -- $(BENCH)
-	$(if $(BENCH),,cargo bench --locked --bench replayed)
+	$(if $(BENCH),,cargo bench --locked --bench replayed -- $(if $(PEER),--peer $(abspath $(PEER))))
 	$(if $(BENCH),,cargo bench --locked --bench ycsb -- $(YCSB))
 	$(if $(BENCH),,$(MAKE) --no-print-directory bench-query bench-operator)
+
+bench-flink: setup ## Nexmark beside Flink, which pip fetches: 20 minutes (BENCH="q4 q7" narrows it, PEER=program takes another engine)
+	cargo bench --locked --bench replayed -- $(BENCH) --plain --peer $(abspath $(or $(PEER),engine/benches/flink/rate))
 
 DUCKDB ?= $(CACHE)/duckdb/duckdb_cli/duckdb
 bench-query: setup ## Questions about files beside DuckDB's shell, which pip fetches (DUCKDB=path takes yours)

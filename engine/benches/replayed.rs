@@ -6,11 +6,14 @@
 //! clock starts, and their memory is not counted in the peak. For joins, ranks and sessions ids move on as times do, or a join's result would
 //! grow with the square of the loops. A query that is refused is reported, and the others go on.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain]`
+//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain] [--peer PROGRAM]`
+//!
+//! `PROGRAM QUERY` is run before each query and prints another engine's million events a CPU second, as `benches/flink/rate` does.
 
 mod measure;
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
@@ -44,11 +47,14 @@ fn main() {
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
     let sinks: &[&str] = if args.iter().any(|a| a == "--plain") { &["plain"] } else { &["plain", "digest"] };
-    println!("query sink    cores      events  M ev/s/core   (least)  peak MiB state B/ev  result rows  digest");
+    println!(
+        "query sink    cores      events  M ev/s/core   (least) M ev/CPU s    peer  ratio  peak MiB state B/ev  result rows  digest"
+    );
     let mut has_failed = false;
     'queries: for query in measure::queries(&args) {
         let loops = loops.unwrap_or(if matches!(query.as_str(), "q6" | "q10") { 100 } else { 500 });
         let events = loops * LOOP_EVENTS;
+        let peer = value("--peer").and_then(|program| peer_rate(&program, &query));
         for cores in &cores {
             for sink in sinks {
                 let runs = (0..rounds).map(|_| measure::child(&[&query, &loops.to_string(), &cores.to_string(), sink]));
@@ -61,11 +67,17 @@ fn main() {
                 };
                 let rate = |run: &Figures| events as f64 / run.seconds / *cores as f64 / 1e6;
                 let (most, least) = runs.iter().map(rate).fold((f64::MIN, f64::MAX), |(m, l), r| (m.max(r), l.min(r)));
+                // CPU time comes in steps of 10 ms.
+                let by_cpu = runs.iter().map(|run| events as f64 / run.cpu_seconds.max(0.01) / 1e6).fold(0.0, f64::max);
+                let beside = match peer.filter(|_| *cores == 1 && *sink == "plain") {
+                    Some(peer) => format!("{peer:>7.3} {:>6.1}", by_cpu / peer),
+                    None => format!("{:>7} {:>6}", "-", "-"),
+                };
                 let peak = runs.iter().map(|run| run.peak_bytes.saturating_sub(run.start_bytes)).max().unwrap_or(0) >> 20;
                 let state = runs.iter().map(|run| run.state_bytes).max().unwrap_or(0) as f64 / events as f64;
                 let Some(Figures { rows, digest, .. }) = runs.first() else { continue };
                 println!(
-                    "{query:<5} {sink:<7} {cores:>5} {events:>11} {most:>12.2} {least:>9.2} {peak:>9} {state:>10.1} {rows:>12}  {digest}"
+                    "{query:<5} {sink:<7} {cores:>5} {events:>11} {most:>12.2} {least:>9.2} {by_cpu:>10.2} {beside} {peak:>9} {state:>10.1} {rows:>12}  {digest}"
                 );
             }
         }
@@ -73,6 +85,17 @@ fn main() {
     if has_failed {
         std::process::exit(1);
     }
+}
+
+/// What the peer prints last. A query that it can't run is reported.
+fn peer_rate(program: &str, query: &str) -> Option<f64> {
+    let output = Command::new(program).arg(query).output().unwrap_or_else(|error| panic!("{program}: {error}"));
+    let last_line = |text: &[u8]| String::from_utf8_lossy(text).trim().lines().last().unwrap_or_default().to_owned();
+    let rate = last_line(&output.stdout).parse().ok().filter(|_| output.status.success());
+    if rate.is_none() {
+        println!("{query:<5} the peer has no rate: {}", last_line(&output.stderr));
+    }
+    rate
 }
 
 /// One query in this process.

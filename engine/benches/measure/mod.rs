@@ -11,8 +11,10 @@ use tiderace_engine::runtime::{Job, JobOptions};
 
 /// The bound on state: joins keep every bid.
 const MEMORY_BYTES: usize = 12 << 30;
-/// How often it looks at the size of the state, and whether the job has ended.
+/// How often it looks whether the job has ended.
 const LOOK: Duration = Duration::from_millis(2);
+/// How often at the size of the state, which takes CPU time from the job.
+const LOOK_AT_STATE: Duration = Duration::from_millis(50);
 
 /// One run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -79,8 +81,12 @@ fn measured(sql: &str, options: &PlanOptions, sink: &str) -> Result<Figures, Mis
     let job = Job::start(graph, JobOptions { cores: options.cores, memory_bytes: MEMORY_BYTES, ..JobOptions::default() });
     let mut state_bytes = 0;
     let mut look = || state_bytes = job.progress().cores.iter().map(|core| core.state_bytes).sum::<u64>().max(state_bytes);
+    let mut looked = start;
     while !job.is_finished() {
-        look();
+        if looked.elapsed() >= LOOK_AT_STATE {
+            look();
+            looked = Instant::now();
+        }
         std::thread::sleep(LOOK);
     }
     let report = job.wait().map_err(|error| Missing::Failed(error.to_string()))?;

@@ -1,0 +1,195 @@
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Locale;
+import java.util.Set;
+import java.util.zip.GZIPInputStream;
+import org.apache.flink.api.common.eventtime.WatermarkStrategy;
+import org.apache.flink.api.common.functions.MapFunction;
+import org.apache.flink.api.common.typeinfo.TypeInformation;
+import org.apache.flink.api.connector.source.lib.NumberSequenceSource;
+import org.apache.flink.configuration.ConfigOption;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
+import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
+import org.apache.flink.table.connector.ChangelogMode;
+import org.apache.flink.table.connector.ProviderContext;
+import org.apache.flink.table.connector.source.DataStreamScanProvider;
+import org.apache.flink.table.connector.source.DynamicTableSource;
+import org.apache.flink.table.connector.source.ScanTableSource;
+import org.apache.flink.table.data.GenericRowData;
+import org.apache.flink.table.data.RowData;
+import org.apache.flink.table.data.StringData;
+import org.apache.flink.table.factories.DynamicTableSourceFactory;
+import org.apache.flink.table.types.logical.LogicalType;
+import org.apache.flink.table.types.logical.RowType;
+
+/**
+ * Runs one query of replayed.sql in an embedded Flink, over recorded events that are replayed without end, and prints million events a
+ * CPU second. The clock starts when the JIT compilers have calmed down, and their time is never counted.
+ *
+ * <p>Arguments: SCRIPT EVENTS FOLDER QUERY
+ */
+public final class Replay implements DynamicTableSourceFactory {
+    private static final long LOOP_STEP = 20_000;
+    /** Seconds of CPU. The job is warm when the compilers took less than CALM of a step. */
+    private static final double STEP = 2, WARM_UP_MAX = 24, MEASURED = 8, CALM = 0.15;
+
+    private static Path events;
+    private static String[] moving;
+    private static Object[][] recorded;
+    private static volatile long replayed;
+
+    public static void main(String[] args) throws Exception {
+        String script = Files.readString(Path.of(args[0]));
+        String[] query = section(script, args[3]), head = query[0].split(" ");
+        events = Path.of(args[1]);
+        moving = head[2].split(",");
+        Configuration conf = new Configuration();
+        conf.setString("parallelism.default", "1");
+        conf.setString("pipeline.object-reuse", "true");
+        conf.setString("rest.bind-address", "localhost");
+        conf.setString("rest.bind-port", "0");
+        conf.setString("io.tmp.dirs", args[2]);
+        conf.setString("table.local-time-zone", "UTC");
+        var tables = StreamTableEnvironment.create(StreamExecutionEnvironment.getExecutionEnvironment(conf));
+        String sql = (section(script, head[1])[1] + query[1]).replace("${folder}", args[2]);
+        sql = sql.replace("${source}", "'connector' = 'replay'").replace("${sink}", "'connector' = 'blackhole'");
+        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+            System.err.println(error);
+            Runtime.getRuntime().halt(1);
+        });
+        new Thread(Replay::measure).start();
+        for (String statement : sql.strip().split(";")) tables.executeSql(statement).await();
+    }
+
+    /** A section's first line, and its text. */
+    private static String[] section(String script, String name) {
+        for (String section : script.split("\n--- ")) if (section.split("\\s", 2)[0].equals(name)) return section.split("\n", 2);
+        throw new IllegalArgumentException("no section " + name);
+    }
+
+    private record Sample(long events, double cpu, double compiling) {}
+
+    private static void measure() {
+        try {
+            while (replayed == 0) Thread.sleep(100);
+            Sample first = sampleAt(0), from = first, before;
+            do {
+                before = from;
+                from = sampleAt(before.cpu + STEP);
+            } while (from.compiling - before.compiling > CALM * STEP && from.cpu - first.cpu < WARM_UP_MAX);
+            Sample to = sampleAt(from.cpu + MEASURED);
+            System.err.println("from " + from + " to " + to);
+            double seconds = to.cpu - from.cpu - (to.compiling - from.compiling);
+            System.out.printf(Locale.ROOT, "%.4f%n", (to.events - from.events) / seconds / 1e6);
+            Runtime.getRuntime().halt(0);
+        } catch (IOException | InterruptedException error) {
+            throw new IllegalStateException(error);
+        }
+    }
+
+    /** Waits until the process has used so many seconds. */
+    private static Sample sampleAt(double cpu) throws IOException, InterruptedException {
+        Path process = Path.of("/proc/self/stat");
+        while (seconds(Files.readString(process)) < cpu) Thread.sleep(200);
+        double compiling = 0;
+        try (var threads = Files.newDirectoryStream(Path.of("/proc/self/task"))) {
+            for (Path thread : threads) {
+                try {
+                    String stat = Files.readString(thread.resolve("stat"));
+                    if (stat.contains("CompilerThre")) compiling += seconds(stat);
+                } catch (IOException ended) {
+                    // The compilers' threads never end.
+                }
+            }
+        }
+        return new Sample(replayed, seconds(Files.readString(process)), compiling);
+    }
+
+    private static double seconds(String stat) {
+        String[] fields = stat.substring(stat.lastIndexOf(')') + 2).split(" ");
+        return (Long.parseLong(fields[11]) + Long.parseLong(fields[12])) / 100.0;
+    }
+
+    @Override public String factoryIdentifier() { return "replay"; }
+    @Override public Set<ConfigOption<?>> requiredOptions() { return Set.of(); }
+    @Override public Set<ConfigOption<?>> optionalOptions() { return Set.of(); }
+
+    @Override
+    public DynamicTableSource createDynamicTableSource(Context context) {
+        return new Source((RowType) context.getPhysicalRowDataType().getLogicalType());
+    }
+
+    private record Source(RowType type) implements ScanTableSource {
+        @Override public ChangelogMode getChangelogMode() { return ChangelogMode.insertOnly(); }
+        @Override public DynamicTableSource copy() { return this; }
+        @Override public String asSummaryString() { return "replay"; }
+
+        @Override
+        public ScanRuntimeProvider getScanRuntimeProvider(ScanContext scan) {
+            TypeInformation<RowData> info = scan.createTypeInformation(type);
+            boolean[] moves = new boolean[type.getFieldCount()];
+            for (String name : moving) moves[type.getFieldIndex(name)] = true;
+            if (recorded == null) recorded = load(type);
+            return new DataStreamScanProvider() {
+                @Override public boolean isBounded() { return true; }
+                @Override public DataStream<RowData> produceDataStream(ProviderContext context, StreamExecutionEnvironment env) {
+                    var numbers = env.fromSource(new NumberSequenceSource(0, 1L << 40), WatermarkStrategy.noWatermarks(), "replay");
+                    return numbers.map(new Pick(moves)).returns(info);
+                }
+            };
+        }
+    }
+
+    private record Pick(boolean[] moves) implements MapFunction<Long, RowData> {
+        @Override
+        public RowData map(Long index) {
+            // Where a plan reads the table twice, the reader that is ahead counts.
+            if (index % 1024 == 0 && index > replayed) replayed = index;
+            Object[] row = recorded[(int) (index % recorded.length)];
+            long by = index / recorded.length * LOOP_STEP;
+            GenericRowData out = new GenericRowData(row.length);
+            for (int i = 0; i < row.length; i++) out.setField(i, moves[i] && row[i] != null ? (Object) ((Long) row[i] + by) : row[i]);
+            return out;
+        }
+    }
+
+    private static Object[][] load(RowType type) {
+        ObjectMapper json = new ObjectMapper();
+        List<String> names = type.getFieldNames();
+        List<Object[]> rows = new ArrayList<>();
+        try (var file = new GZIPInputStream(Files.newInputStream(events));
+                var lines = new BufferedReader(new InputStreamReader(file, StandardCharsets.UTF_8))) {
+            for (String line; (line = lines.readLine()) != null; ) {
+                JsonNode node = json.readTree(line);
+                Object[] row = new Object[names.size()];
+                for (int i = 0; i < row.length; i++) row[i] = value(node.get(names.get(i)), type.getTypeAt(i));
+                rows.add(row);
+            }
+        } catch (IOException e) {
+            throw new java.io.UncheckedIOException(e);
+        }
+        return rows.toArray(new Object[0][]);
+    }
+
+    private static Object value(JsonNode node, LogicalType type) {
+        if (node == null || node.isNull()) return null;
+        switch (type.getTypeRoot()) {
+            case INTEGER: return node.intValue();
+            case BIGINT: return node.longValue();
+            case DOUBLE: return node.doubleValue();
+            case BOOLEAN: return node.booleanValue();
+            case VARCHAR: case CHAR: return StringData.fromString(node.asText());
+            default: throw new IllegalArgumentException("replay has no column type " + type);
+        }
+    }
+}
