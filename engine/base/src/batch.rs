@@ -18,6 +18,7 @@ pub enum Weights {
 impl Weights {
     /// The number of rows.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Ones(n) => *n,
@@ -33,6 +34,7 @@ impl Weights {
 
     /// The weight of row `i`. Panics when `i >= len()`.
     #[must_use]
+    #[inline]
     pub fn get(&self, i: usize) -> i64 {
         match self {
             Self::Ones(n) => {

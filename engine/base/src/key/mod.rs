@@ -20,12 +20,15 @@
 
 mod decode;
 mod encode;
+mod groups;
 #[doc(hidden)]
 pub mod ordinal;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, SchemaRef};
+#[doc(hidden)]
+pub use groups::KeyGroups;
 use tiderace_storage::KeyBatch;
 
 use crate::error::{Code, Diagnostic, Result};
@@ -33,6 +36,7 @@ use crate::ids::{CoreId, VnodeId};
 
 /// The vnode of a hash, out of `count`: equal ranges of the hash space, by its top bits.
 #[must_use]
+#[inline]
 pub fn vnode(hash: u64, count: u32) -> VnodeId {
     VnodeId(((u128::from(hash) * u128::from(count)) >> 64) as u16)
 }
@@ -45,6 +49,7 @@ pub fn owner(vnode: VnodeId, count: u32, cores: usize) -> CoreId {
 
 /// The hash of a key's bytes: xxh3-64, seed 0.
 #[must_use]
+#[inline]
 pub fn hash(bytes: &[u8]) -> u64 {
     twox_hash::XxHash3_64::oneshot(bytes)
 }
@@ -63,17 +68,20 @@ pub struct Keys {
 impl Keys {
     /// The keys as state tables take them.
     #[must_use]
+    #[inline]
     pub fn as_batch(&self) -> KeyBatch<'_> {
         KeyBatch { bytes: &self.bytes, offsets: &self.offsets, hashes: &self.hashes }
     }
 
     /// Key `i`. Panics when there are not so many.
     #[must_use]
+    #[inline]
     pub fn key(&self, i: usize) -> &[u8] {
         &self.bytes[self.offsets[i] as usize..self.offsets[i + 1] as usize]
     }
 
     /// Adds a key with its hash.
+    #[inline]
     pub fn push(&mut self, key: &[u8], hash: u64) {
         if self.offsets.is_empty() {
             self.offsets.push(0);

@@ -16,6 +16,7 @@ pub mod chain;
 pub mod emit;
 pub mod expiry;
 mod failures;
+mod group_finder;
 pub mod join;
 pub mod known_rows;
 pub mod late_inserts;

@@ -63,12 +63,14 @@ impl Head {
 
     /// From the first [`Self::BYTES`] bytes.
     #[must_use]
+    #[inline]
     pub fn read(bytes: &[u8]) -> Self {
         let all = bytes.first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes));
         Self { weight: all as i64, chunks: (all >> 64) as u32, fill: (all >> 96) as u32 }
     }
 
     /// Into the first [`Self::BYTES`] bytes.
+    #[inline]
     pub fn write(self, bytes: &mut [u8]) {
         let all = u128::from(self.weight as u64) | (u128::from(self.chunks) << 64) | (u128::from(self.fill) << 96);
         bytes[..Self::BYTES].copy_from_slice(&all.to_le_bytes());
@@ -109,6 +111,7 @@ pub struct Key<'k> {
 impl<'k> Key<'k> {
     /// Key `at` of a batch.
     #[must_use]
+    #[inline]
     pub fn of(keys: &'k Keys, at: usize) -> Self {
         Self { bytes: keys.key(at), hash: keys.hashes[at] }
     }
@@ -144,7 +147,7 @@ impl RowLayout {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn push(self, chunk: &mut Vec<u8>, row: &[u8], counts: Counts) {
         push_varint(chunk, ((row.len() as u64) << 1) | u64::from(counts.weight != 1));
         if counts.weight != 1 {
@@ -219,6 +222,7 @@ impl RowTable {
 
     /// The chunk that is read when `row` is added or looked for.
     #[must_use]
+    #[inline]
     pub fn chunk_for(&self, key: Key<'_>, head: Head, row: &[u8]) -> Option<u32> {
         let last = head.chunks.checked_sub(1)?;
         match self.layout.placement {
@@ -227,6 +231,11 @@ impl RowTable {
             Placement::Hashed => Some(bucket_of(key::hash(row), head.chunks)),
             Placement::Counted => None,
         }
+    }
+
+    /// The hash of the first record that [`append`](Self::append) writes.
+    pub(crate) fn hash_of_tail(&self, key: Key<'_>, head: Head) -> u64 {
+        hash_of_part(key.hash, self.chunk_for(key, head, &[]).unwrap_or(head.chunks).into())
     }
 
     /// Adds rows to a key of an appended table.

@@ -10,34 +10,21 @@
 
 pub(super) const NULL: u8 = 1;
 const SHORT_END: u64 = (1 << 56) - 1;
-const BYTES_MAX: usize = 9;
+pub(super) const BYTES_MAX: usize = 9;
 
-/// The bytes that `number` takes.
-#[inline]
-pub(super) fn length(number: u64) -> usize {
-    if number < SHORT_END { (number + 1).ilog2() as usize / 7 + 1 } else { BYTES_MAX }
-}
-
-/// Writes `number` at `*at` and moves that on. Touches no byte behind it: those may be another row's.
-#[inline]
+/// Writes `number` at `*at` and moves that on. Needs room for [`BYTES_MAX`] bytes, and may change them all.
+#[inline(always)]
 pub(super) fn write(bytes: &mut [u8], at: &mut usize, number: u64) {
-    let length = length(number);
-    let to = &mut bytes[*at..*at + length];
-    *at += length;
-    if length == BYTES_MAX {
+    let to = &mut bytes[*at..][..BYTES_MAX];
+    if number < SHORT_END {
+        // A seventh, for numbers below 64.
+        let more = ((number + 1).ilog2() * 37) >> 8;
+        to[..8].copy_from_slice(&((((number + 1) << 1) | 1) << more).to_le_bytes());
+        *at += more as usize + 1;
+    } else {
         to[0] = 0;
         to[1..].copy_from_slice(&number.to_le_bytes());
-        return;
-    }
-    let word = (((number + 1) << 1) | 1) << (length - 1);
-    // Stores of fixed sizes that overlap, instead of a call of memcpy.
-    if length >= 4 {
-        to[..4].copy_from_slice(&(word as u32).to_le_bytes());
-        to[length - 4..].copy_from_slice(&((word >> (8 * (length - 4))) as u32).to_le_bytes());
-    } else {
-        for i in [0, length / 2, length - 1] {
-            to[i] = (word >> (8 * i)) as u8;
-        }
+        *at += BYTES_MAX;
     }
 }
 

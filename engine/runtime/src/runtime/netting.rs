@@ -11,6 +11,7 @@ use arrow::compute::{SortOptions, interleave_record_batch};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use hashbrown::HashTable;
+use tiderace_storage::key_order;
 
 use crate::batch::DeltaBatch;
 use crate::connect::{ChangelogMode, Changes, Rejected, RowKind};
@@ -55,6 +56,8 @@ pub struct Netting {
     table: HashTable<u32>,
     slots: Vec<Slot>,
     changes: Vec<Change>,
+    /// The keys of the last epoch, until there is room for as many.
+    last_keys: usize,
     /// How many slots are drained.
     drained: usize,
     /// The distinct changes of the keys of one slice that changed more than once, and where each key's end.
@@ -98,6 +101,7 @@ impl Netting {
             table: HashTable::new(),
             slots: Vec::new(),
             changes: Vec::new(),
+            last_keys: 0,
             drained: 0,
             resolved: Vec::new(),
             resolved_ends: Vec::new(),
@@ -122,12 +126,18 @@ impl Netting {
         }
         self.key_codec.encode(&batch.rows, &mut self.keys)?;
         let at = self.batches.len() as u32;
+        // An epoch that begins to be large will be about as large as the last one: growing to that costs as much as filling.
+        if self.slots.len() >= self.last_keys / 16 {
+            let more = std::mem::take(&mut self.last_keys).saturating_sub(self.slots.len());
+            self.table.reserve(more, |slot| self.slots[*slot as usize].hash);
+        }
         for row in 0..batch.num_rows() {
-            let (hash, key) = (self.keys.hashes[row], self.keys.as_batch().key(row));
+            // The top bits of the hashes on one core are alike, and the table takes its tags from there.
+            let (hash, key) = (self.keys.hashes[row].rotate_left(24), self.keys.key(row));
             let (slots, key_bytes) = (&mut self.slots, &mut self.key_bytes);
             let same = |slot: &u32| {
                 let slot = &slots[*slot as usize];
-                slot.hash == hash && &key_bytes[slot.key.clone()] == key
+                slot.hash == hash && key_order::equal(&key_bytes[slot.key.clone()], key)
             };
             let slot = match self.table.find(hash, same) {
                 Some(slot) => *slot as usize,
@@ -179,6 +189,7 @@ impl Netting {
     }
 
     fn clear(&mut self) {
+        self.last_keys = self.slots.len();
         self.batches.clear();
         self.held_bytes = 0;
         // Room for an epoch of usual size is kept, that of a large one is given back.

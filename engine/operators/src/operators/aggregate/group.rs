@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, UInt64Array, make_comparator, new_null_array};
 use arrow::compute::{SortOptions, cast, take};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
-use tiderace_storage::{Entry, RecordRef, Shard, TableId};
+use tiderace_storage::{RecordRef, Shard, TableId};
 
 use super::aggregates::{Aggregates, TableIds};
 use super::call::AggregateCall;
@@ -20,6 +20,7 @@ use crate::format::cells::row_json;
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys, RowCodec};
 use crate::operators::expiry::Forget;
+use crate::operators::group_finder::GroupFinder;
 use crate::operators::touched::Touched;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::state::Tables;
@@ -110,7 +111,7 @@ pub struct GroupAggregate {
     dead: Keys,
     // One batch's scratch.
     keys: Keys,
-    entries: Vec<Entry>,
+    finder: GroupFinder,
     records: Vec<RecordRef>,
 }
 
@@ -148,7 +149,7 @@ impl GroupAggregate {
             emitted: 0,
             dead: Keys::default(),
             keys: Keys::default(),
-            entries: Vec::new(),
+            finder: GroupFinder::default(),
             records: Vec::new(),
         })
     }
@@ -189,10 +190,7 @@ impl GroupAggregate {
     /// Finds or makes the record of each row of the last `keys`.
     fn find_records(&mut self, shard: &mut Shard) {
         let table = shard.point(self.groups, self.aggregates.record_width());
-        self.entries.clear();
-        table.entries(&self.keys.as_batch(), &mut self.entries);
-        self.records.clear();
-        self.records.extend(self.entries.iter().map(|e| e.record));
+        self.finder.find(table, &self.keys.as_batch(), &mut self.records);
     }
 
     /// The global group's record, once a row.

@@ -1,17 +1,15 @@
 //! Reduces the exchange of distinct values: only rows that may bring a new one are sent.
 
-use std::collections::HashMap;
-
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
+use foldhash::HashMap;
 
 use super::aggregates::{Aggregates, TableIds};
 use super::group::GroupPlan;
-use super::phases::BatchGroups;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
-use crate::key::{KeyCodec, Keys};
+use crate::key::{KeyCodec, KeyGroups, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 
 /// Most groups that are known by number; then all numbers are forgotten, and some rows are sent needlessly.
@@ -25,7 +23,7 @@ pub struct LocalDistinct {
     codec: KeyCodec,
     aggregates: Aggregates,
     keys: Keys,
-    groups: BatchGroups,
+    groups: KeyGroups,
     numbers: HashMap<Box<[u8]>, u64>,
     next_number: u64,
     row_numbers: Vec<u64>,
@@ -43,8 +41,8 @@ impl LocalDistinct {
             codec: KeyCodec::new(&plan.input, &plan.keys)?,
             aggregates: Aggregates::new(&plan.calls, &plan.input, true, &mut TableIds::of(node, core))?,
             keys: Keys::default(),
-            groups: BatchGroups::default(),
-            numbers: HashMap::new(),
+            groups: KeyGroups::default(),
+            numbers: HashMap::default(),
             next_number: 1,
             row_numbers: Vec::new(),
         })

@@ -69,6 +69,12 @@ impl I192 {
         let negative = self.high < 0;
         let magnitude = if negative { self.negated() } else { self };
         let divisor = u128::from(count.unsigned_abs());
+        // One division where 128 bits hold the dividend, instead of one a digit.
+        let scaled = 10_u128.checked_pow(digits).and_then(|factor| magnitude.low.checked_mul(factor)?.checked_add(divisor / 2));
+        if let (0, Some(scaled)) = (magnitude.high, scaled) {
+            let result = i128::try_from(scaled / divisor).ok().filter(|r| *r < DECIMAL_END)?;
+            return Some(if negative { -result } else { result });
+        }
         let limbs = [magnitude.high as u64, (magnitude.low >> 64) as u64, magnitude.low as u64];
         let mut remainder = 0_u128;
         let mut quotient = [0_u64; 3];

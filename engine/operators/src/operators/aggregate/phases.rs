@@ -18,7 +18,6 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
-use hashbrown::HashTable;
 
 use super::aggregates::{Aggregates, Scope, TableIds};
 use super::group::GroupPlan;
@@ -26,7 +25,7 @@ use super::local_distinct::LocalDistinct;
 use crate::batch::DeltaBatch;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
-use crate::key::{KeyCodec, Keys};
+use crate::key::{KeyCodec, KeyGroups, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use crate::route::Route;
 use crate::state::Tables;
@@ -77,65 +76,6 @@ impl GroupPlan {
     }
 }
 
-/// The groups of one batch.
-#[derive(Debug, Default)]
-pub(super) struct BatchGroups {
-    index: HashTable<u32>,
-    /// The group of each row.
-    pub(super) places: Vec<u32>,
-    /// The first row of each group.
-    pub(super) firsts: Vec<u32>,
-}
-
-impl BatchGroups {
-    /// The groups of `rows` by the columns of `codec`; `keys` has the key of each group's first row afterwards, at that row or alone.
-    pub(super) fn find_of(&mut self, codec: &mut KeyCodec, rows: &RecordBatch, keys: &mut Keys) -> Result<()> {
-        if codec.encode_once_if_equal(rows, keys)? {
-            self.one(rows.num_rows());
-        } else {
-            self.find(keys);
-        }
-        Ok(())
-    }
-
-    fn find(&mut self, keys: &Keys) {
-        self.index.clear();
-        self.places.clear();
-        self.firsts.clear();
-        for (row, hash) in keys.hashes.iter().enumerate() {
-            let key = keys.key(row);
-            let firsts = &self.firsts;
-            let found = self.index.find(*hash, |group| keys.key(firsts[*group as usize] as usize) == key);
-            let place = match found {
-                Some(group) => *group,
-                None => {
-                    let group = self.firsts.len() as u32;
-                    self.firsts.push(row as u32);
-                    let firsts = &self.firsts;
-                    self.index.insert_unique(*hash, group, |group| keys.hashes[firsts[*group as usize] as usize]);
-                    group
-                }
-            };
-            self.places.push(place);
-        }
-    }
-
-    /// Each row is a group of its own.
-    fn each_row(&mut self, rows: usize) {
-        self.places.clear();
-        self.places.extend(0..rows as u32);
-        self.firsts.clone_from(&self.places);
-    }
-
-    /// All rows are one group.
-    fn one(&mut self, rows: usize) {
-        self.places.clear();
-        self.places.resize(rows, 0);
-        self.firsts.clear();
-        self.firsts.push(0);
-    }
-}
-
 /// Emits the groups of a batch to which something came.
 fn emit_partial(
     aggregates: &Aggregates,
@@ -179,7 +119,7 @@ pub struct LocalAggregate {
     codec: KeyCodec,
     aggregates: Aggregates,
     keys: Keys,
-    groups: BatchGroups,
+    groups: KeyGroups,
     reduction: Reduction,
 }
 
@@ -229,7 +169,7 @@ impl LocalAggregate {
             codec: KeyCodec::new(&plan.input, &plan.keys)?,
             aggregates,
             keys: Keys::default(),
-            groups: BatchGroups::default(),
+            groups: KeyGroups::default(),
             reduction: Reduction::default(),
         })
     }
@@ -273,7 +213,7 @@ pub struct DistinctCount {
     /// Values with a negative weight.
     below_zero: i64,
     keys: Keys,
-    groups: BatchGroups,
+    groups: KeyGroups,
 }
 
 impl DistinctCount {
@@ -297,7 +237,7 @@ impl DistinctCount {
             below_zero: 0,
             tables,
             keys: Keys::default(),
-            groups: BatchGroups::default(),
+            groups: KeyGroups::default(),
         })
     }
 }

@@ -56,14 +56,12 @@ impl RecentValues {
         let mixed = (group.rotate_left(32) ^ value as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let slot = &mut self.slots[(mixed >> (64 - SLOTS.trailing_zeros())) as usize];
         self.rows += 1;
-        if slot.group == group && slot.value == value && slot.seen != 0 {
-            let known = lanes & !slot.seen == 0;
-            slot.seen |= lanes;
-            self.hits += usize::from(known);
-            return known;
-        }
-        *slot = Slot { group, value, seen: lanes };
-        false
+        // Without a branch, so that the cache misses of many rows overlap.
+        let seen = std::hint::select_unpredictable((slot.group == group) & (slot.value == value), slot.seen, 0);
+        let known = lanes & !seen == 0;
+        *slot = Slot { group, value, seen: seen | lanes };
+        self.hits += usize::from(known);
+        known
     }
 }
 

@@ -123,11 +123,16 @@ impl DistinctSet {
         let values = values.as_i64();
         let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
         let Self { recent, active, selected, .. } = self;
-        selected.retain(|row| {
-            let row = *row as usize;
+        let mut kept = 0;
+        for at in 0..selected.len() {
+            let row = selected[at] as usize;
+            selected[kept] = row as u32;
             // NULL has no number; there is one entry for it.
-            nulls.is_some_and(|nulls| nulls.is_null(row)) || !recent.is_known(ids[row], values[row], active[row])
-        });
+            kept += usize::from(
+                nulls.is_some_and(|nulls| nulls.is_null(row)) || !recent.is_known(ids[row], values[row], active[row]),
+            );
+        }
+        selected.truncate(kept);
         Ok(())
     }
 

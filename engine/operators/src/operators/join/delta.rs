@@ -7,7 +7,7 @@ use arrow::buffer::NullBuffer;
 use hashbrown::HashTable;
 
 use crate::batch::Weights;
-use crate::key::{self, Keys};
+use crate::key::{self, KeyGroups, Keys};
 use crate::state::Rows;
 use crate::state::row_table::{Counts, Head};
 
@@ -27,6 +27,8 @@ pub(super) enum Origin {
 pub(super) struct Change {
     /// Its place in the batch.
     pub row: u32,
+    /// The size of its values.
+    pub bytes: u32,
     /// What is added to the row's weight.
     pub weight: i64,
     /// The weight with which the other side sees the change.
@@ -62,9 +64,9 @@ pub(super) struct Delta {
     pub keys: Keys,
     pub groups: Vec<Group>,
     pub changes: Vec<Change>,
-    seen: HashTable<(u64, u32)>,
-    /// Row, group and weight, in the order of the batch.
-    unsorted: Vec<(u32, u32, i64)>,
+    by_key: KeyGroups,
+    /// Changes by the hash of key and row: that hash, their group and their place.
+    seen: HashTable<(u64, u32, u32)>,
 }
 
 impl Delta {
@@ -83,64 +85,42 @@ impl Delta {
 
     /// Fills `keys`, `groups` and `changes` from `row_keys` and `rows`. With `nets`, equal rows become one change.
     pub(super) fn group(&mut self, weights: &Weights, nets: bool) {
-        self.keys.clear();
+        self.by_key.find(&self.row_keys.as_batch());
+        self.by_key.keys(&self.row_keys.as_batch(), &mut self.keys);
+        self.by_key.sort();
         self.groups.clear();
-        self.unsorted.clear();
+        self.changes.clear();
         self.seen.clear();
-        for (row, hash) in self.row_keys.hashes.iter().enumerate() {
-            let key = self.row_keys.key(row);
-            // The top bits are nearly the same for all keys of a core, and the table would take its tags from them.
-            let mixed = hash.rotate_left(24);
-            let group = match self.seen.find(mixed, |(_, group)| self.keys.key(*group as usize) == key) {
-                Some((_, group)) => *group,
-                None => {
-                    let group = self.groups.len() as u32;
-                    self.seen.insert_unique(mixed, (mixed, group), |(hash, _)| *hash);
-                    self.keys.push(key, *hash);
-                    self.groups.push(Group { row: row as u32, ..Group::default() });
-                    group
-                }
-            };
-            self.unsorted.push((row as u32, group, weights.get(row)));
+        for at in 0..self.by_key.firsts.len() {
+            let (start, mut sum) = (self.changes.len(), 0);
+            self.changes.extend(self.by_key.rows(at).iter().map(|&row| {
+                let weight = weights.get(row as usize);
+                sum += weight;
+                Change { row, bytes: self.rows.row(row as usize).len() as u32, weight, effect: weight, stored: Counts::default() }
+            }));
+            if nets && self.changes.len() > start + 1 {
+                self.net(start);
+            }
+            let changes = start..self.changes.len();
+            self.groups.push(Group { row: self.by_key.firsts[at], changes, weight: sum, heads: Default::default() });
         }
-        if nets && self.groups.len() < self.unsorted.len() {
-            self.net();
-        }
-        self.sort();
     }
 
-    fn net(&mut self) {
-        self.seen.clear();
-        for at in 0..self.unsorted.len() {
-            let (row, group, weight) = self.unsorted[at];
-            let bytes = self.rows.row(at);
-            let hash = key::hash(bytes) ^ self.row_keys.hashes[at].rotate_left(24);
-            let is_same = |first: usize| self.unsorted[first].1 == group && self.rows.row(first) == bytes;
-            if let Some(&(_, first)) = self.seen.find(hash, |(_, first)| is_same(*first as usize)) {
-                self.unsorted[first as usize].2 += weight;
-                self.unsorted[at].2 = 0;
+    /// Adds up equal rows among the changes from `start` on, which have one key.
+    fn net(&mut self, start: usize) {
+        for at in start..self.changes.len() {
+            let row = self.changes[at].row as usize;
+            let bytes = self.rows.row(row);
+            let hash = key::hash(bytes) ^ self.row_keys.hashes[row].rotate_left(24);
+            let group = self.groups.len() as u32;
+            let is_same = |first: u32| self.rows.row(self.changes[first as usize].row as usize) == bytes;
+            if let Some(&(.., first)) = self.seen.find(hash, |(_, of, first)| *of == group && is_same(*first)) {
+                self.changes[first as usize].weight += std::mem::take(&mut self.changes[at].weight);
             } else {
-                self.seen.insert_unique(hash, (hash, row), |(hash, _)| *hash);
+                self.seen.insert_unique(hash, (hash, group, at as u32), |(hash, ..)| *hash);
             }
         }
-        self.unsorted.retain(|(_, _, weight)| *weight != 0);
-    }
-
-    /// A counting sort by group.
-    fn sort(&mut self) {
-        for (_, group, _) in &self.unsorted {
-            self.groups[*group as usize].changes.end += 1;
-        }
-        let mut start = 0;
-        for group in &mut self.groups {
-            start += std::mem::replace(&mut group.changes, start..start).end;
-        }
-        self.changes.resize(start, Change::default());
-        for &(row, group, weight) in &self.unsorted {
-            let group = &mut self.groups[group as usize];
-            self.changes[group.changes.end] = Change { row, weight, effect: weight, stored: Counts::default() };
-            group.changes.end += 1;
-            group.weight += weight;
-        }
+        self.changes.extract_if(start.., |change| change.weight == 0).for_each(drop);
+        self.changes[start..].iter_mut().for_each(|change| change.effect = change.weight);
     }
 }

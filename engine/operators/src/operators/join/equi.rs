@@ -179,6 +179,9 @@ impl EquiJoin {
         if !cx.fetch(side.rows.id(), 0, &self.names.as_batch()) {
             return false;
         }
+        if side.appends() {
+            return true;
+        }
         // Only to bring the chunks into the cache: a batched lookup overlaps its misses, the single ones that follow would not.
         self.records.clear();
         side.rows.open(cx.shard).find(&self.names.as_batch(), &mut self.records);

@@ -30,6 +30,7 @@ fn internal(error: impl std::fmt::Display) -> Diagnostic {
 /// The most often that a join emits one row. Far enough below the end of `i64` that weights can be added up.
 const WEIGHT_MAX: u64 = 1 << 48;
 
+#[inline]
 fn product(a: i64, b: i64) -> crate::error::Result<i64> {
     a.checked_mul(b).filter(|weight| weight.unsigned_abs() <= WEIGHT_MAX).ok_or_else(|| {
         Diagnostic::new(Code::Overflow, format!("a join gives one row more than {WEIGHT_MAX} times"))

@@ -163,7 +163,7 @@ impl Probe {
                 visited += 1;
                 let change = &delta.changes[at];
                 if change.effect != 0 {
-                    bytes += partner.bytes as usize + delta.rows.row(change.row as usize).len();
+                    bytes += partner.bytes as usize + change.bytes as usize;
                     self.pairs.push((self.paired.0 as u32, at as u32));
                 }
             }
@@ -172,8 +172,8 @@ impl Probe {
     }
 
     fn with_parts<T>(&self, delta: &Delta, work: impl FnOnce(&Parts<'_>) -> T) -> T {
-        let partners = UInt32Array::from_iter_values(self.pairs.iter().map(|pair| pair.0));
-        let own = UInt32Array::from_iter_values(self.pairs.iter().map(|pair| delta.changes[pair.1 as usize].row));
+        let partners = UInt32Array::from(self.pairs.iter().map(|pair| pair.0).collect::<Vec<_>>());
+        let own = UInt32Array::from(self.pairs.iter().map(|pair| delta.changes[pair.1 as usize].row).collect::<Vec<_>>());
         let mut values = [Some((self.columns.as_slice(), &partners)); 2];
         values[delta.side] = Some((delta.value_columns.as_slice(), &own));
         work(&Parts { keys: (&delta.key_columns, &own), values, marks: &[] })

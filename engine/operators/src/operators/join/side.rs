@@ -3,7 +3,7 @@
 use arrow::array::RecordBatch;
 use tiderace_storage::{Shard, TableId};
 
-use super::delta::{Delta, Origin};
+use super::delta::{Delta, Group, Origin};
 use super::plan::JoinPlan;
 use crate::batch::Weights;
 use crate::error::Result;
@@ -133,17 +133,20 @@ impl Side {
 
     /// Applies the changes to the rows, and to the heads in `delta`.
     pub(super) fn store(&mut self, delta: &mut Delta, cx: &mut OpCx<'_>) {
-        let groups = delta.groups.iter_mut().enumerate().filter(|(_, group)| !group.changes.is_empty());
         if self.appends() {
             let table = self.rows.open(cx.shard);
-            for (at, group) in groups {
+            let first_written =
+                |(at, group): (usize, &Group)| self.rows.hash_of_tail(Key::of(&delta.keys, at), group.heads[delta.side]);
+            let hashes: Vec<u64> = delta.groups.iter().enumerate().map(first_written).collect();
+            for (at, group) in delta.groups.iter_mut().enumerate().filter(|(_, group)| !group.changes.is_empty()) {
+                table.prefetch(&hashes[at..]);
                 let changes = delta.changes[group.changes.clone()].iter();
                 let rows = changes.map(|new| (delta.rows.row(new.row as usize), Counts { weight: new.weight, ..new.stored }));
                 self.rows.append(table, Key::of(&delta.keys, at), &mut group.heads[delta.side], rows);
             }
             return;
         }
-        for (at, group) in groups {
+        for (at, group) in delta.groups.iter_mut().enumerate() {
             let key = Key::of(&delta.keys, at);
             for change in &delta.changes[group.changes.clone()] {
                 let row = delta.rows.row(change.row as usize);

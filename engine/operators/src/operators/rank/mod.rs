@@ -57,6 +57,7 @@ pub(super) fn take_i64(record: &mut &[u8]) -> Result<i64> {
 }
 
 /// Takes a varint from the front of a record.
+#[inline]
 pub(super) fn take_count(record: &mut &[u8]) -> Result<u64> {
     take_varint(record).ok_or_else(damaged)
 }
@@ -69,6 +70,9 @@ pub(super) fn batch_of(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) 
 
 /// The rows at `indices`.
 pub(super) fn take_rows(rows: &RecordBatch, indices: &[u32]) -> Result<RecordBatch> {
+    if indices.iter().copied().eq(0..rows.num_rows() as u32) {
+        return Ok(rows.clone());
+    }
     let columns = take_arrays(rows.columns(), &UInt32Array::from(indices.to_vec()), None).map_err(internal)?;
     batch_of(rows.schema_ref(), columns, indices.len())
 }

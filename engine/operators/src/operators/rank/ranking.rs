@@ -8,6 +8,8 @@
 
 use std::cmp::Ordering;
 
+use tiderace_storage::key_order;
+
 use super::{damaged, take_count};
 use crate::error::{Code, Diagnostic, Result};
 use crate::state::push_varint;
@@ -82,7 +84,8 @@ pub(super) struct Entry {
 pub(super) struct Counter {
     rows: u64,
     rank: u64,
-    last: Option<Entry>,
+    /// Where the last row's order begins and ends.
+    last: Option<(usize, usize)>,
 }
 
 impl Counter {
@@ -140,6 +143,7 @@ impl Ranking {
     }
 
     /// An entry for a row that is not in the record. The caller puts it in its place.
+    #[inline]
     pub(super) fn entry(&mut self, order: &[u8], row: &[u8], count: u64) -> Entry {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(order);
@@ -148,17 +152,20 @@ impl Ranking {
         Entry { at, count, arrived: None, before: Shown::default(), now: Shown::default() }
     }
 
+    #[inline]
     pub(super) fn order(&self, entry: &Entry) -> &[u8] {
         &self.bytes[entry.at[0]..entry.at[1]]
     }
 
+    #[inline]
     pub(super) fn row(&self, entry: &Entry) -> &[u8] {
         &self.bytes[entry.at[1]..entry.at[2]]
     }
 
     /// How an entry sorts against a row that arrived after it.
+    #[inline]
     pub(super) fn compare(&self, entry: &Entry, order: &[u8], row: &[u8], ties: Ties) -> Ordering {
-        self.order(entry).cmp(order).then_with(|| match ties {
+        key_order::compare(self.order(entry), order).then_with(|| match ties {
             Ties::ByRow => self.row(entry).cmp(row),
             Ties::Newest => Ordering::Greater,
             Ties::Oldest => Ordering::Less,
@@ -173,18 +180,19 @@ impl Ranking {
     }
 
     /// Numbers the entry that follows those counted; `false` if it is beyond the last rank.
+    #[inline]
     pub(super) fn rank_next(&mut self, at: usize, counter: &mut Counter) -> bool {
-        let (entry, Ranks { function, from, to, are_shown }) = (self.entries[at], self.ranks);
+        let (entry, Ranks { function, from, to, are_shown }) = (&self.entries[at], self.ranks);
         if entry.count == 0 {
             return true;
         }
         let has_peers = function != RankFunction::RowNumber;
-        let rank =
-            counter.next_rank(function, has_peers && counter.last.is_some_and(|last| self.order(&last) == self.order(&entry)));
+        let rank = counter
+            .next_rank(function, has_peers && counter.last.is_some_and(|(from, to)| &self.bytes[from..to] == self.order(entry)));
         if rank > to {
             return false;
         }
-        *counter = Counter { rows: counter.rows.saturating_add(entry.count), rank, last: Some(entry) };
+        *counter = Counter { rows: counter.rows.saturating_add(entry.count), rank, last: Some((entry.at[0], entry.at[1])) };
         let first = rank.max(from);
         let copies =
             if has_peers { entry.count * u64::from(rank >= from) } else { (counter.rows.min(to) + 1).saturating_sub(first) };
@@ -220,6 +228,7 @@ impl Ranking {
     }
 }
 
+#[inline]
 fn entry_at(record: &[u8], at: usize) -> Result<Entry> {
     let mut rest = &record[at..];
     let (order, row, count) = (take_count(&mut rest)? as usize, take_count(&mut rest)? as usize, take_count(&mut rest)?);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use tiderace_storage::{RecordRef, Shard, TableId};
+use tiderace_storage::{RecordRef, Shard, TableId, key_order};
 
 use super::counted::CountedRows;
 use super::gathered::Gathered;
@@ -101,6 +101,7 @@ struct Changes {
 }
 
 impl Changes {
+    #[inline]
     fn push(&mut self, ranking: &Ranking, entry: &Entry, shown: Shown, sign: i64, ranks: Ranks) {
         let differ = ranks.are_shown && ranks.function == RankFunction::RowNumber;
         let (rows, weight) = if differ { (shown.copies, 1) } else { (shown.copies.min(1), shown.copies as i64) };
@@ -198,12 +199,12 @@ impl TopN {
             };
             let rows = &mut self.sorted;
             rows.clear();
-            rows.extend(
-                partitions.rows(partition).iter().filter(|row| threshold.is_none_or(|last| partitions.order(**row) <= last)),
-            );
+            let reaches = |row: u32, last: &[u8]| key_order::compare(partitions.order(row), last).is_le();
+            rows.extend(partitions.rows(partition).iter().filter(|row| threshold.is_none_or(|last| reaches(**row, last))));
             if self.plan.append_only && rows.len() > wanted && self.plan.ranks.function != RankFunction::DenseRank {
-                let last = partitions.order(*rows.select_nth_unstable_by_key(wanted - 1, |row| partitions.order(*row)).1);
-                rows.retain(|row| partitions.order(*row) <= last);
+                let by_order = |a: &u32, b: &u32| key_order::compare(partitions.order(*a), partitions.order(*b));
+                let last = partitions.order(*rows.select_nth_unstable_by(wanted - 1, by_order).1);
+                rows.retain(|row| reaches(*row, last));
             }
             self.candidates.extend_from_slice(rows);
             self.ends.push(self.candidates.len() as u32);
@@ -214,12 +215,14 @@ impl TopN {
     /// Brings the candidates of a partition into its record.
     fn update(&mut self, partition: usize, chosen: &DeltaBatch, shard: &mut Shard) -> Result<()> {
         let candidates = partition.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[partition];
+        let table = shard.point(self.best, 0);
+        table.prefetch(&self.partitions.keys.hashes[partition..]);
         if candidates.is_empty() {
             return Ok(());
         }
         let (hash, key) = self.partitions.key(partition);
         // Records move when others are written, so only their existence is still known.
-        let record = if self.found[partition].is_some() { shard.point(self.best, 0).get(hash, key) } else { None };
+        let record = if self.found[partition].is_some() { table.get(hash, key) } else { None };
         self.ranking.load(record.unwrap_or_default())?;
         if let (Some(window), None) = (&self.plan.window, self.found[partition]) {
             self.closing.set(shard, window.times(&chosen.rows)?[candidates.start as usize], hash, key, &[]);
@@ -257,7 +260,7 @@ impl TopN {
         let arrival = |at: u32| candidates[at as usize];
         let (order_of, row_of) = (|at: u32| partitions.order(arrival(at)), |at: u32| encoded.row(at as usize));
         let compare = |a: &u32, b: &u32| {
-            order_of(*a).cmp(order_of(*b)).then_with(|| match ties {
+            key_order::compare(order_of(*a), order_of(*b)).then_with(|| match ties {
                 Ties::ByRow => row_of(*a).cmp(row_of(*b)),
                 Ties::Newest => arrival(*b).cmp(&arrival(*a)),
                 Ties::Oldest => arrival(*a).cmp(&arrival(*b)),

@@ -14,12 +14,14 @@ use tiderace_storage::{KeyBatch, RecordRef, Shard, TableId};
 
 use super::input::{Arrival, damaged};
 use crate::error::Result;
-use crate::key::Keys;
+use crate::key::{KeyGroups, Keys};
 use crate::operators::{OpCx, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Rows, hash_of_part, push_varint, take_varint};
 
 /// A chunk takes no further row beyond this size: it is copied for each batch that adds to it.
 const CHUNK_BYTES: usize = 768;
+/// Chunks that a sweep reads before it removes the expired ones, which are then still in the cache.
+const SWEPT_CHUNKS: usize = 512;
 const HEADER_BYTES: usize = 12;
 const NUMBER_BYTES: usize = 4;
 
@@ -36,6 +38,7 @@ pub(super) struct Buckets {
     /// Of the sweep that is under way.
     cursor: Option<u64>,
     found: Vec<Option<RecordRef>>,
+    groups: KeyGroups,
 }
 
 /// Buckets that the rows of a batch concern.
@@ -55,6 +58,7 @@ impl Visits {
         self.next == self.rows.len()
     }
 
+    #[inline]
     fn add(&mut self, keys: &Keys, row: usize, bucket: i64) {
         self.records.bytes.extend_from_slice(keys.key(row));
         self.records.bytes.extend_from_slice(&bucket.to_be_bytes());
@@ -128,6 +132,7 @@ impl Buckets {
             survivors_until_us: i64::MIN,
             cursor: None,
             found: Vec::new(),
+            groups: KeyGroups::default(),
         }
     }
 
@@ -212,16 +217,15 @@ impl Buckets {
         rows: &Rows,
     ) -> Result<Vec<(usize, RowId)>> {
         let (table, records) = (shard.point(self.table, 0), &visits.records);
-        // Brings the index and the chunks into the cache, many at once.
-        self.found.clear();
-        table.find(&visits.remaining(), &mut self.found);
         // Rows of one bucket side by side, so that a hot key's chunk is written once.
-        let mut order: Vec<u64> = records.hashes.iter().zip(0..).map(|(hash, at)| (hash << 32) | at).collect();
-        order.sort_unstable();
-        let visit = |entry: &u64| *entry as u32 as usize;
-        let (mut chunk, mut full_key, mut stored) = (Vec::new(), Vec::new(), Vec::with_capacity(order.len()));
-        for same in order.chunk_by(|a, b| a >> 32 == b >> 32 && records.key(visit(a)) == records.key(visit(b))) {
-            let (key, hash) = (records.key(visit(&same[0])), records.hashes[visit(&same[0])]);
+        let mut groups = std::mem::take(&mut self.groups);
+        groups.find(&records.as_batch());
+        groups.sort();
+        let hashes: Vec<u64> = groups.firsts.iter().map(|first| records.hashes[*first as usize]).collect();
+        let (mut chunk, mut full_key, mut stored) = (Vec::new(), Vec::new(), Vec::with_capacity(visits.rows.len()));
+        for (group, first) in groups.firsts.iter().enumerate() {
+            table.prefetch(&hashes[group..]);
+            let (key, hash) = (records.key(*first as usize), hashes[group]);
             let mut header = Header { newest_us: i64::MIN, before: 0 };
             chunk.clear();
             match table.get(hash, key) {
@@ -231,8 +235,8 @@ impl Buckets {
                 }
                 None => chunk.resize(HEADER_BYTES, 0),
             }
-            for entry in same {
-                let row = visits.rows[visit(entry)] as usize;
+            for visit in groups.rows(group) {
+                let row = visits.rows[*visit as usize] as usize;
                 let (time_us, bytes) = (times[row], rows.row(row));
                 if chunk.len() > HEADER_BYTES && chunk.len() + bytes.len() > CHUNK_BYTES {
                     header.write(&mut chunk);
@@ -251,6 +255,7 @@ impl Buckets {
             header.write(&mut chunk);
             table.put(hash, key, &chunk);
         }
+        self.groups = groups;
         Ok(stored)
     }
 
@@ -275,18 +280,22 @@ impl Buckets {
             (self.oldest_us, self.newest_us) = (i64::MAX, i64::MIN);
         }
         let (mut records, mut expired) = (Vec::new(), Keys::default());
-        self.cursor = table.scan(self.cursor.unwrap_or(0), max, &mut records);
-        for record in records {
-            match Header::of(table.value(record))?.newest_us {
-                newest_us if newest_us <= through_us => expired.push(table.key(record), table.hash(record)),
-                newest_us => self.cover(newest_us),
+        for _ in 0..max.div_ceil(SWEPT_CHUNKS) {
+            self.cursor = table.scan(self.cursor.unwrap_or(0), max.min(SWEPT_CHUNKS), &mut records);
+            expired.clear();
+            for record in records.drain(..) {
+                match Header::of(table.value(record))?.newest_us {
+                    newest_us if newest_us <= through_us => expired.push(table.key(record), table.hash(record)),
+                    newest_us => self.cover(newest_us),
+                }
             }
-        }
-        // For the cache again.
-        self.found.clear();
-        table.find(&expired.as_batch(), &mut self.found);
-        for (at, hash) in expired.hashes.iter().enumerate() {
-            table.remove(*hash, expired.key(at));
+            for (at, hash) in expired.hashes.iter().enumerate() {
+                table.prefetch(&expired.hashes[at..]);
+                table.remove(*hash, expired.key(at));
+            }
+            if self.cursor.is_none() {
+                break;
+            }
         }
         (self.survivors, self.survivors_until_us) = (table.len(), self.newest_us);
         Ok(self.cursor.is_some())

@@ -1,12 +1,13 @@
 //! Aggregation by window and key: plan, operator, and how rows get into panes. [`super::fire`] has the work at marks.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, TimestampMicrosecondArray, UInt32Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use foldhash::HashMap;
-use tiderace_storage::{Entry, KeyBatch, RecordRef, Shard};
+use tiderace_storage::{KeyBatch, RecordRef, Shard};
 
 use super::assign::{WindowTime, epoch_time_out_of_range, internal, refuse, timestamp_type, timestamps, window_fields};
 use super::fire::Firing;
@@ -17,6 +18,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::aggregate::{AggregateCall, Aggregates};
+use crate::operators::group_finder::GroupFinder;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
 use crate::state::Tables;
 
@@ -144,7 +146,7 @@ pub struct WindowAggregate {
     pub(super) dirty: Vec<Window>,
     pub(super) firing: Firing,
     keys: Keys,
-    entries: Vec<Entry>,
+    finder: GroupFinder,
     records: Vec<RecordRef>,
 }
 
@@ -184,7 +186,7 @@ impl WindowAggregate {
             dirty: Vec::new(),
             firing: Firing::default(),
             keys: Keys::default(),
-            entries: Vec::new(),
+            finder: GroupFinder::default(),
             records: Vec::new(),
             plan: plan.clone(),
         })
@@ -217,7 +219,10 @@ impl WindowAggregate {
             WindowSource::Assign { time: WindowTime::Column(column), spec } => {
                 let times = timestamps(&batch.rows, column)?;
                 let mut cursor = WindowCursor::new(spec);
-                for row in 0..rows as u32 {
+                let mut next = 0;
+                while next < rows as u32 {
+                    let row = next;
+                    next += 1;
                     if times.is_null(row as usize) {
                         refuse(&batch.rows, row, Refusal::NullTime, cx.rows)?;
                         continue;
@@ -230,14 +235,17 @@ impl WindowAggregate {
                         }
                         routes.turn_to(cursor.slice(), cursor.windows());
                     }
-                    routes.push(row);
+                    if times.null_count() == 0 {
+                        next += times.values()[next as usize..].iter().take_while(|ts_us| cursor.holds(**ts_us)).count() as u32;
+                    }
+                    routes.push(row..next);
                 }
             }
             WindowSource::Assign { time: WindowTime::Processing, spec } => {
                 let mut cursor = WindowCursor::new(spec);
                 cursor.seek(cx.time_us).map_err(|_| epoch_time_out_of_range(cx.time_us))?;
                 routes.turn_to(cursor.slice(), cursor.windows());
-                (0..rows as u32).for_each(|row| routes.push(row));
+                routes.push(0..rows as u32);
             }
             WindowSource::Attached { window_start, window_end, .. } => {
                 let (starts, ends) = (timestamps(&batch.rows, window_start)?, timestamps(&batch.rows, window_end)?);
@@ -252,7 +260,7 @@ impl WindowAggregate {
                         routes.turn_to(window, &[window]);
                         last = Some(window);
                     }
-                    routes.push(row as u32);
+                    routes.push(row as u32..row as u32 + 1);
                 }
             }
         }
@@ -282,10 +290,7 @@ impl WindowAggregate {
         let pane = self.panes.pane(shard, PaneKind::Pane, target.span, target.keep_until_us);
         let tracked = self.plan.emission == WindowEmission::Changes || pane.fired;
         let table = shard.point(pane.table, width);
-        self.entries.clear();
-        table.entries(keys, &mut self.entries);
-        self.records.clear();
-        self.records.extend(self.entries.iter().map(|e| e.record));
+        self.finder.find(table, keys, &mut self.records);
         self.aggregates.place(table, &self.records);
         if tracked {
             if pane.touched.len() == 0 {
@@ -335,7 +340,7 @@ impl Operator for WindowAggregate {
             return Ok(());
         }
         let (order, ends) = routes.by_target();
-        let batch = if routes.targets.len() == 1 && order.len() == batch.num_rows() {
+        let batch = if order.iter().copied().eq(0..batch.num_rows() as u32) {
             batch
         } else {
             let weights = batch.weights.take(&order);
@@ -438,20 +443,21 @@ impl Routes {
     }
 
     #[inline]
-    fn push(&mut self, row: u32) {
+    fn push(&mut self, rows: Range<u32>) {
         for target in &self.current {
-            self.rows.push(row);
-            self.row_targets.push(*target);
+            self.rows.extend(rows.clone());
+            self.row_targets.resize(self.rows.len(), *target);
         }
         if self.is_late {
-            self.late.push(row);
+            self.late.extend(rows);
         }
     }
 
     /// The rows in order of their targets, and where those of each target end.
     fn by_target(&self) -> (Vec<u32>, Vec<usize>) {
-        if self.targets.len() == 1 {
-            return (self.rows.clone(), vec![self.rows.len()]);
+        if self.row_targets.is_sorted() {
+            let ends = (0..self.targets.len() as u32).map(|target| self.row_targets.partition_point(|of_row| *of_row <= target));
+            return (self.rows.clone(), ends.collect());
         }
         let mut ends = vec![0_usize; self.targets.len()];
         for target in &self.row_targets {

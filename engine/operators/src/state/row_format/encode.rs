@@ -1,4 +1,4 @@
-//! Columns to rows, in two passes: one measures each row, the other writes each column into its places.
+//! Columns to rows, in one pass. Short values are stored as whole words, whose surplus the next value overwrites.
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, GenericByteArray};
 use arrow::buffer::{Buffer, NullBuffer};
@@ -10,8 +10,10 @@ use crate::error::Result;
 use crate::state::Rows;
 use crate::state::varint::{self, zigzag};
 
-/// Rows that are written at once, so that they stay in the first cache from column to column.
-const TILE_ROWS: usize = 128;
+/// The longest text that lies in its view.
+const INLINE_BYTES_MAX: usize = 12;
+/// Room for the surplus of the last value.
+const SPARE_BYTES: usize = 16;
 
 /// A column, reduced to what its bytes depend on.
 struct Column {
@@ -29,72 +31,19 @@ enum Values {
     Views(BinaryViewArray),
 }
 
-/// What is done with each value; `at` is its row's length so far, or its place.
-trait Pass {
-    fn null(&mut self, at: &mut usize);
-    fn number(&mut self, at: &mut usize, number: u64);
-    fn bytes(&mut self, at: &mut usize, bytes: &[u8]);
-}
-
-struct Measure;
-
-impl Pass for Measure {
-    #[inline]
-    fn null(&mut self, at: &mut usize) {
-        *at += 1;
-    }
-
-    #[inline]
-    fn number(&mut self, at: &mut usize, number: u64) {
-        *at += varint::length(number);
-    }
-
-    #[inline]
-    fn bytes(&mut self, at: &mut usize, bytes: &[u8]) {
-        *at += varint::length(bytes.len() as u64) + bytes.len();
-    }
-}
-
-struct Write<'b>(&'b mut [u8]);
-
-impl Pass for Write<'_> {
-    #[inline]
-    fn null(&mut self, at: &mut usize) {
-        self.0[*at] = varint::NULL;
-        *at += 1;
-    }
-
-    #[inline]
-    fn number(&mut self, at: &mut usize, number: u64) {
-        varint::write(self.0, at, number);
-    }
-
-    #[inline]
-    fn bytes(&mut self, at: &mut usize, bytes: &[u8]) {
-        varint::write(self.0, at, bytes.len() as u64);
-        self.0[*at..*at + bytes.len()].copy_from_slice(bytes);
-        *at += bytes.len();
-    }
-}
-
 pub(super) fn rows(arrays: &[ArrayRef], count: usize, out: &mut Rows) -> Result<()> {
     let columns = arrays.iter().map(Column::new).collect::<Result<Vec<_>>>()?;
     out.ends.clear();
     out.ends.resize(count, 0);
-    for column in &columns {
-        column.pass(&mut Measure, 0, &mut out.ends);
-    }
-    // Lengths become starts; writing moves them on to the ends.
-    let mut total = 0;
-    for at in &mut out.ends {
-        total += std::mem::replace(at, total);
-    }
-    out.bytes.resize(total, 0);
-    for (tile, places) in out.ends.chunks_mut(TILE_ROWS).enumerate() {
+    out.bytes.resize(columns.iter().map(|column| column.bytes_max(count)).sum::<usize>() + SPARE_BYTES, 0);
+    let (bytes, mut at) = (out.bytes.as_mut_slice(), 0);
+    for (row, end) in out.ends.iter_mut().enumerate() {
         for column in &columns {
-            column.pass(&mut Write(&mut out.bytes), tile * TILE_ROWS, places);
+            column.write(row, bytes, &mut at);
         }
+        *end = at;
     }
+    out.bytes.truncate(at);
     Ok(())
 }
 
@@ -127,26 +76,59 @@ impl Column {
         Ok(Self { nulls: array.logical_nulls().filter(|nulls| nulls.null_count() > 0), values })
     }
 
-    /// Gives `pass` the values from row `first` on, one for each of `places`.
-    fn pass<P: Pass>(&self, pass: &mut P, first: usize, places: &mut [usize]) {
-        match &self.values {
-            Values::Numbers(numbers) => self.each(pass, first, places, |pass, at, row| pass.number(at, numbers[row])),
-            Values::Wide(numbers, words) => self.each(pass, first, places, |pass, at, row| {
-                numbers[row * words..][..*words].iter().for_each(|number| pass.number(at, *number));
-            }),
-            Values::Bytes(bytes, offsets) => {
-                let bytes = bytes.as_slice();
-                self.each(pass, first, places, |pass, at, row| pass.bytes(at, &bytes[offsets[row]..offsets[row + 1]]));
-            }
-            Values::Views(views) => self.each(pass, first, places, |pass, at, row| pass.bytes(at, views.value(row))),
-        }
+    #[inline(always)]
+    fn is_null(&self, row: usize) -> bool {
+        self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
     }
 
-    #[inline]
-    fn each<P: Pass>(&self, pass: &mut P, first: usize, places: &mut [usize], value: impl Fn(&mut P, &mut usize, usize)) {
-        for (row, at) in (first..).zip(places) {
-            if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) { pass.null(at) } else { value(pass, at, row) }
+    /// The most that its `count` values take.
+    fn bytes_max(&self, count: usize) -> usize {
+        count * varint::BYTES_MAX
+            + match &self.values {
+                Values::Numbers(_) => 0,
+                Values::Wide(_, words) => count * (words - 1) * varint::BYTES_MAX,
+                Values::Bytes(_, offsets) => offsets[count] - offsets[0],
+                Values::Views(views) => views
+                    .views()
+                    .iter()
+                    .enumerate()
+                    .filter(|(row, _)| !self.is_null(*row))
+                    .map(|(_, view)| *view as u32 as usize)
+                    .sum(),
+            }
+    }
+
+    #[inline(always)]
+    fn write(&self, row: usize, out: &mut [u8], at: &mut usize) {
+        if self.is_null(row) {
+            out[*at] = varint::NULL;
+            *at += 1;
+            return;
         }
+        let bytes = match &self.values {
+            Values::Numbers(numbers) => return varint::write(out, at, numbers[row]),
+            Values::Wide(numbers, words) => {
+                for number in &numbers[row * words..][..*words] {
+                    varint::write(out, at, *number);
+                }
+                return;
+            }
+            Values::Bytes(bytes, offsets) => &bytes.as_slice()[offsets[row]..offsets[row + 1]],
+            Values::Views(views) => {
+                let view = views.views()[row];
+                let length = view as u32 as usize;
+                if length <= INLINE_BYTES_MAX {
+                    varint::write(out, at, length as u64);
+                    out[*at..][..16].copy_from_slice(&(view >> 32).to_le_bytes());
+                    *at += length;
+                    return;
+                }
+                &views.data_buffers()[(view >> 64) as u32 as usize].as_slice()[(view >> 96) as usize..][..length]
+            }
+        };
+        varint::write(out, at, bytes.len() as u64);
+        out[*at..][..bytes.len()].copy_from_slice(bytes);
+        *at += bytes.len();
     }
 }
 

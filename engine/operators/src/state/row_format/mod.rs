@@ -11,7 +11,7 @@
 //! | ROW | the length | its fields |
 //! | ARRAY, MAP | the length | its elements |
 //!
-//! A dictionary is written as its values, and Arrow's three layouts of strings alike. Batches are written and read a column at a time.
+//! A dictionary is written as its values, and Arrow's three layouts of strings alike.
 
 mod decode;
 mod encode;
