@@ -11,6 +11,7 @@
 
 mod address;
 mod consistency;
+pub(crate) mod prefetch;
 mod row_format;
 pub mod row_table;
 mod rows;

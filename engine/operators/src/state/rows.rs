@@ -1,11 +1,20 @@
 //! Encoded rows in one buffer.
 
 /// Strings of bytes, one behind the other. Reused from batch to batch, it allocates nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Rows {
+    /// May go on behind the last row, so that the encoder needn't zero its room anew.
     pub(super) bytes: Vec<u8>,
     pub(super) ends: Vec<usize>,
 }
+
+impl PartialEq for Rows {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for Rows {}
 
 impl Rows {
     /// How many rows.
@@ -25,7 +34,7 @@ impl Rows {
     #[inline]
     #[must_use]
     pub fn byte_len(&self) -> usize {
-        self.bytes.len()
+        self.ends.last().copied().unwrap_or(0)
     }
 
     /// Row `i`. Panics when there are not so many.
@@ -50,6 +59,7 @@ impl Rows {
     /// Adds a row.
     #[inline]
     pub fn push(&mut self, row: &[u8]) {
+        self.bytes.truncate(self.byte_len());
         self.bytes.extend_from_slice(row);
         self.ends.push(self.bytes.len());
     }

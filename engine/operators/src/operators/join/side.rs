@@ -9,6 +9,7 @@ use crate::batch::Weights;
 use crate::error::Result;
 use crate::key::{self, KeyCodec, Keys};
 use crate::operators::{OpCx, SLICE_BYTES};
+use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::row_table::{Counts, Head, Key, LAYOUT_VERSION, Placement, RowTable};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
 
@@ -140,8 +141,13 @@ impl Side {
             let hashes: Vec<u64> = delta.groups.iter().enumerate().map(first_written).collect();
             for (at, group) in delta.groups.iter_mut().enumerate().filter(|(_, group)| !group.changes.is_empty()) {
                 table.prefetch(&hashes[at..]);
-                let changes = delta.changes[group.changes.clone()].iter();
-                let rows = changes.map(|new| (delta.rows.row(new.row as usize), Counts { weight: new.weight, ..new.stored }));
+                let rows = group.changes.clone().map(|place| {
+                    if let Some(coming) = delta.changes.get(place + ROWS_AHEAD) {
+                        prefetch(delta.rows.row(coming.row as usize));
+                    }
+                    let new = &delta.changes[place];
+                    (delta.rows.row(new.row as usize), Counts { weight: new.weight, ..new.stored })
+                });
                 self.rows.append(table, Key::of(&delta.keys, at), &mut group.heads[delta.side], rows);
             }
             return;

@@ -15,7 +15,7 @@ use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::operators::{EpochMark, OpCx, Output, PORT_LATE, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
 use crate::state::row_table::{Head, Key, LAYOUT_VERSION};
-use crate::state::{Due, Rows, Tables, Timers};
+use crate::state::{Due, Rows, Tables, Timers, hash_of_part};
 
 /// The keys of the open windows. A window's end is part of the join's key.
 #[derive(Debug)]
@@ -90,10 +90,15 @@ impl Windows {
         }
         let mut waited = [0, 1].map(|side| (Singles::new(side, plan.sides[side].alone), Rows::default()));
         let (first, mut visited, mut bytes) = (self.closed, 0, 0);
+        let first_chunks: Vec<u64> = self.closing.keys.hashes[first..].iter().map(|hash| hash_of_part(*hash, 0)).collect();
         while self.closed < self.closing.len() && visited < SLICE_ROWS && bytes < SLICE_BYTES {
             let key = Key::of(&self.closing.keys, self.closed);
             let heads = self.rest.get_or_insert_with(|| {
+                for side in sides.iter() {
+                    side.rows.open(cx.shard).prefetch(&first_chunks[self.closed - first..]);
+                }
                 let table = cx.shard.point(self.heads, HEADS_BYTES);
+                table.prefetch(&self.closing.keys.hashes[self.closed..]);
                 let heads = read_heads(table.get(key.hash, key.bytes));
                 table.remove(key.hash, key.bytes);
                 heads

@@ -92,6 +92,7 @@ impl Slots {
         }
         let table = self.table(shard);
         for (at, hash) in keys.hashes.iter().enumerate() {
+            table.prefetch(&keys.hashes[at..]);
             table.remove(*hash, keys.key(at));
         }
     }

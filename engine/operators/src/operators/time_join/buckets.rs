@@ -154,6 +154,7 @@ impl Buckets {
     /// The buckets into which these rows go.
     pub(super) fn to_fill(&self, arrival: &Arrival, rows: impl Iterator<Item = usize>) -> Visits {
         let mut visits = Visits::default();
+        visits.records.bytes.reserve(arrival.keys.bytes.len() + arrival.times.len() * (size_of::<i64>() + NUMBER_BYTES));
         rows.for_each(|row| visits.add(&arrival.keys, row, arrival.times[row].div_euclid(self.length_us)));
         visits
     }

@@ -8,6 +8,7 @@ use arrow::datatypes::{ArrowNativeType, ByteArrayType, DataType};
 use super::internal;
 use crate::error::Result;
 use crate::state::Rows;
+use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::varint::{self, zigzag};
 
 /// The longest text that lies in its view.
@@ -35,7 +36,8 @@ pub(super) fn rows(arrays: &[ArrayRef], count: usize, out: &mut Rows) -> Result<
     let columns = arrays.iter().map(Column::new).collect::<Result<Vec<_>>>()?;
     out.ends.clear();
     out.ends.resize(count, 0);
-    out.bytes.resize(columns.iter().map(|column| column.bytes_max(count)).sum::<usize>() + SPARE_BYTES, 0);
+    let room = columns.iter().map(|column| column.bytes_max(count)).sum::<usize>() + SPARE_BYTES;
+    out.bytes.resize(room.max(out.bytes.len()), 0);
     let (bytes, mut at) = (out.bytes.as_mut_slice(), 0);
     for (row, end) in out.ends.iter_mut().enumerate() {
         for column in &columns {
@@ -43,7 +45,6 @@ pub(super) fn rows(arrays: &[ArrayRef], count: usize, out: &mut Rows) -> Result<
         }
         *end = at;
     }
-    out.bytes.truncate(at);
     Ok(())
 }
 
@@ -115,6 +116,11 @@ impl Column {
             }
             Values::Bytes(bytes, offsets) => &bytes.as_slice()[offsets[row]..offsets[row + 1]],
             Values::Views(views) => {
+                // Behind a join or a sort the texts of neighbours lie anywhere.
+                if let Some(coming) = views.views().get(row + ROWS_AHEAD).filter(|view| **view as u32 as usize > INLINE_BYTES_MAX)
+                {
+                    prefetch(long_text(views, *coming));
+                }
                 let view = views.views()[row];
                 let length = view as u32 as usize;
                 if length <= INLINE_BYTES_MAX {
@@ -123,13 +129,21 @@ impl Column {
                     *at += length;
                     return;
                 }
-                &views.data_buffers()[(view >> 64) as u32 as usize].as_slice()[(view >> 96) as usize..][..length]
+                long_text(views, view)
             }
         };
         varint::write(out, at, bytes.len() as u64);
         out[*at..][..bytes.len()].copy_from_slice(bytes);
         *at += bytes.len();
     }
+}
+
+/// The text of a view that doesn't hold it. A view is four numbers of 32 bits: length, prefix, buffer, offset.
+#[inline(always)]
+fn long_text(views: &BinaryViewArray, view: u128) -> &[u8] {
+    let (buffer, from) = (views.data_buffers().get((view >> 64) as u32 as usize), (view >> 96) as usize);
+    // Only the view of a NULL may point nowhere.
+    buffer.and_then(|buffer| buffer.as_slice().get(from..from + view as u32 as usize)).unwrap_or_default()
 }
 
 fn strings<T: ByteArrayType>(array: &GenericByteArray<T>) -> Values {

@@ -1,0 +1,23 @@
+//! Asks the processor for bytes that will be copied soon. This module is meant for `unsafe`.
+
+/// How many rows ahead a loop that copies them asks.
+pub(crate) const ROWS_AHEAD: usize = 12;
+
+/// Prefetches all of up to 192 bytes, and the beginning of more, which the processor follows by itself. No branch depends on the length.
+#[inline(always)]
+pub(crate) fn prefetch(bytes: &[u8]) {
+    for at in [0, 64, 128, 192] {
+        line(bytes.as_ptr().wrapping_add(bytes.len().min(at)));
+    }
+}
+
+#[cfg(all(target_arch = "x86_64", not(miri)))]
+#[expect(unsafe_code, reason = "an instruction of the processor")]
+#[inline(always)]
+fn line(at: *const u8) {
+    // SAFETY: a prefetch never faults and changes nothing that the program can see, at any address.
+    unsafe { std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(at.cast()) }
+}
+
+#[cfg(not(all(target_arch = "x86_64", not(miri))))]
+fn line(_at: *const u8) {}
