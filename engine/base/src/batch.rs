@@ -162,7 +162,7 @@ fn viewed_bytes(data: &ArrayData) -> usize {
     let sampled = lengths.len().max(1);
     let bytes = lengths.filter(|length| *length > INLINE_BYTES).sum::<usize>() * data.len() / sampled;
     // Many views may point to one text.
-    bytes.min(buffers.iter().map(|buffer| buffer.len()).sum())
+    bytes.min(buffers.iter().map(arrow::buffer::Buffer::len).sum())
 }
 
 /// Approximate memory of `count` values of a column from `start` on, without a copy or an allocation. Elements of lists and texts count for

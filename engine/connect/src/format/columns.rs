@@ -167,6 +167,7 @@ impl Column {
 
     /// How many slots it has.
     #[must_use]
+    #[inline]
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> usize {
         use arrow::array::ArrayBuilder as _;

@@ -21,6 +21,15 @@ struct Entry {
     target: Target,
     /// The entry that came after this one last time.
     next: u32,
+    /// The bytes of `"name":` and their mask, if they are at most 16 and JSON escapes none.
+    member: Option<(u128, u128)>,
+}
+
+fn as_member(name: &str) -> Option<(u128, u128)> {
+    let (text, mut bytes) = (format!("\"{name}\":"), [0; 16]);
+    bytes.get_mut(..text.len())?.copy_from_slice(text.as_bytes());
+    let is_plain = name.bytes().all(|byte| byte >= b' ' && byte != b'"' && byte != b'\\');
+    is_plain.then(|| (u128::from_le_bytes(bytes), u128::MAX >> (128 - 8 * text.len())))
 }
 
 /// Looks names up: exactly, else without case, else with blanks and `-` as `_`.
@@ -45,7 +54,7 @@ impl NameTable {
         let built: Vec<&str> = built.collect();
         let mut all: Vec<(String, Option<usize>)> = built.iter().enumerate().map(|(i, n)| ((*n).to_owned(), Some(i))).collect();
         all.extend(declared.filter(|n| !built.contains(n)).map(|n| (n.to_owned(), None)));
-        let start = Entry { name: "".into(), target: Target::Extra, next: 0 };
+        let start = Entry { name: "".into(), target: Target::Extra, next: 0, member: None };
         Self { entries: vec![start], by_name: HashMap::with_hasher(FixedState::default()), declared: all }
     }
 
@@ -60,6 +69,16 @@ impl NameTable {
     /// Whether a column has exactly that name.
     pub fn is_exact(&self, name: &str) -> bool {
         self.declared.iter().any(|(n, _)| n == name)
+    }
+
+    /// As [`Self::find`], if `json` begins with the member that followed `place` last time. One comparison, and no scan.
+    #[inline]
+    pub(crate) fn expected_member(&self, place: &mut Place, json: &[u8; 16]) -> Option<(&str, Target)> {
+        let next = self.entries[place.0 as usize].next;
+        let guess = &self.entries[next as usize];
+        guess.member.filter(|(bytes, mask)| u128::from_le_bytes(*json) & mask == *bytes)?;
+        *place = Place(next);
+        Some((&guess.name, guess.target))
     }
 
     /// What `name` is, where it follows `place`.
@@ -80,7 +99,7 @@ impl NameTable {
                     return target;
                 }
                 let index = self.entries.len() as u32;
-                self.entries.push(Entry { name: name.into(), target, next: 0 });
+                self.entries.push(Entry { name: name.into(), target, next: 0, member: as_member(name) });
                 self.by_name.insert(name.into(), index);
                 index
             }

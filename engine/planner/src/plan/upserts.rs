@@ -35,7 +35,8 @@ pub(super) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
     {
         return key_of(def);
     }
-    let is_topic = def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(|one| one.takes_records());
+    let is_topic =
+        def.options.text("connector").and_then(|name| all.connector(name)).is_some_and(crate::connect::Connector::takes_records);
     let lacks = match (is_topic, def.primary_key.is_empty()) {
         (true, false) => return Ok(Some(&def.primary_key)),
         (true, true) => "a PRIMARY KEY",

@@ -102,8 +102,15 @@ impl ValueReader {
         let mut place = Place::default();
         let mut filled = 0;
         while scanner.next_item(b'}', &mut is_first)? {
-            let name = scanner.name(&mut self.scratch)?;
-            match names.find(&mut place, name) {
+            scanner.peek();
+            let (name, target) = match scanner.expected_name(names, &mut place) {
+                Some(found) => found,
+                None => {
+                    let name = scanner.name(&mut self.scratch)?;
+                    (name, names.find(&mut place, name))
+                }
+            };
+            match target {
                 Target::Column(index) => {
                     let column = &mut columns[index];
                     if column.len() > rows {

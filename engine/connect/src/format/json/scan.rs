@@ -5,6 +5,7 @@
 
 use crate::error::Code;
 use crate::format::columns::{Decode, flaw};
+use crate::format::names::{NameTable, Place, Target};
 
 /// The deepest nesting of arrays and objects.
 pub const DEPTH_MAX: usize = 127;
@@ -28,7 +29,14 @@ fn special_bits(word: u64) -> u64 {
 }
 
 /// The index of the first quote, backslash or control character from `at` on; `bytes.len()` when there is none.
+#[inline]
 fn find_special(bytes: &[u8], mut at: usize) -> usize {
+    // Without a branch inside, a block becomes a few vector instructions.
+    let is_plain =
+        |block: &[u8; 16]| !block.iter().fold(false, |any, byte| any | (*byte == b'"') | (*byte == b'\\') | (*byte < 0x20));
+    while bytes.get(at..).and_then(|rest| rest.first_chunk()).is_some_and(is_plain) {
+        at += 16;
+    }
     while let Some(chunk) = bytes.get(at..).and_then(|rest| rest.first_chunk::<8>()) {
         let bits = special_bits(u64::from_le_bytes(*chunk));
         if bits != 0 {
@@ -47,6 +55,7 @@ fn find_special(bytes: &[u8], mut at: usize) -> usize {
 
 impl<'a> Scanner<'a> {
     /// At the start of `text`.
+    #[inline]
     pub fn new(text: &'a str) -> Self {
         Self { text, bytes: text.as_bytes(), at: 0 }
     }
@@ -62,11 +71,13 @@ impl<'a> Scanner<'a> {
     }
 
     /// "not JSON", here.
+    #[cold]
     pub fn bad<T>(&self, what: &str) -> Decode<T> {
         flaw(Code::BadRecord, format!("not JSON: {what} at byte {}", self.at + 1))
     }
 
     /// The next byte that is no white space, without taking it.
+    #[inline]
     pub fn peek(&mut self) -> Option<u8> {
         while let Some(&byte) = self.bytes.get(self.at) {
             if byte > b' ' || !matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
@@ -78,6 +89,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes `byte` if it is next.
+    #[inline]
     pub fn take(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         self.at += usize::from(is_next);
@@ -85,6 +97,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Nothing but white space may follow.
+    #[inline]
     pub fn end(&mut self) -> Decode<()> {
         match self.peek() {
             None => Ok(()),
@@ -93,6 +106,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// `:` between name and value.
+    #[inline]
     pub fn colon(&mut self) -> Decode<()> {
         if self.take(b':') { Ok(()) } else { self.bad("':' expected") }
     }
@@ -108,6 +122,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The string whose opening quote is next; from the text itself, or from `scratch` when it has escapes.
+    #[inline]
     pub fn string<'s>(&mut self, scratch: &'s mut String) -> Decode<&'s str>
     where
         'a: 's,
@@ -193,6 +208,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// A whole number of at most 18 digits, the common case; `None`, and nothing taken, when something else is next.
+    #[inline]
     pub fn short_integer(&mut self) -> Option<i64> {
         let negative = self.bytes.get(self.at) == Some(&b'-');
         let start = self.at + usize::from(negative);
@@ -278,6 +294,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes the bracket that opens an array or object; the answer is for [`Self::next_item`].
+    #[inline]
     pub fn open(&mut self, bracket: u8, depth: usize) -> Decode<bool> {
         if depth >= DEPTH_MAX {
             return flaw(Code::BadRecord, format!("arrays and objects are nested deeper than {DEPTH_MAX}"));
@@ -288,6 +305,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Goes to the next item of an array or object; false at its end. `is_first` is what [`Self::open`] gave.
+    #[inline]
     pub fn next_item(&mut self, close: u8, is_first: &mut bool) -> Decode<bool> {
         if std::mem::take(is_first) {
             return Ok(!self.take(close));
@@ -302,6 +320,14 @@ impl<'a> Scanner<'a> {
             None => self.bad("the record ends too early"),
             Some(_) => self.bad("',' expected"),
         }
+    }
+
+    /// Takes the name and colon of the member that `names` expects after `place`, if just these bytes are next.
+    #[inline]
+    pub(crate) fn expected_name<'n>(&mut self, names: &'n NameTable, place: &mut Place) -> Option<(&'n str, Target)> {
+        let (name, target) = names.expected_member(place, self.bytes.get(self.at..)?.first_chunk()?)?;
+        self.at += name.len() + 3;
+        Some((name, target))
     }
 
     /// The name of an object's member and the colon behind it.
@@ -335,6 +361,28 @@ mod tests {
     fn is_json(text: &str) -> bool {
         let mut scanner = Scanner::new(text);
         scanner.skip(0, &mut String::new()).is_ok() && scanner.end().is_ok()
+    }
+
+    #[test]
+    fn only_the_very_bytes_of_the_expected_name_are_taken() {
+        let taken = |last: &str, text: &str| {
+            let mut names = NameTable::new([last].into_iter(), [].into_iter());
+            names.find(&mut Place::default(), last);
+            let text = format!("{text:32}");
+            let mut scanner = Scanner::new(&text);
+            scanner.expected_name(&names, &mut Place::default());
+            scanner.place()
+        };
+        assert_eq!((taken("id", r#""id":1"#), taken("thirteen_long", r#""thirteen_long":1"#)), (5, 16));
+        for (last, text) in [
+            ("id", r#""id2":1"#),
+            ("id", r#""id" :1"#),
+            (r#"a"b"#, r#""a"b":1"#),
+            (r"a\n", r#""a\n":1"#),
+            ("fourteen_bytes", r#""fourteen_bytes"1"#),
+        ] {
+            assert_eq!(taken(last, text), 0, "{text}");
+        }
     }
 
     proptest! {

@@ -149,7 +149,7 @@ impl Read<'_> {
         let TableFactor::Table { name, alias: given, args, .. } = factor else { return Ok(()) };
         let span = names::span(name);
         if let Some(args) = args {
-            let function = names::last(name).to_owned();
+            let function = names::last(name);
             if let [FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Subquery(query)))] = args.args.as_slice()
                 && [shorthand::DESCRIBE, shorthand::SUMMARIZE].contains(&function.as_str())
             {
