@@ -88,6 +88,23 @@ pub(super) fn apply(builder: &mut Builder<'_>, keys: &[usize], kept: Kept) -> Re
     Ok(())
 }
 
+/// Refuses a time to live for the groups that a correlated subquery is computed by: outer rows would be doubled or lose their value.
+pub(super) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<()> {
+    let is_of_subquery = |node: &LogicalPlan| {
+        let has_keys = matches!(node, LogicalPlan::Window(_))
+            || matches!(node, LogicalPlan::Aggregate(groups) if !groups.group_expr.is_empty());
+        Ok(has_keys && node.schema().fields().last().is_some_and(|field| field.name().starts_with("__sub")))
+    };
+    if builder.joins.state_ttl_us == 0 || !plan.exists(is_of_subquery).unwrap_or(false) {
+        return Ok(());
+    }
+    Err(builder.unsupported(
+        Code::Unsupported,
+        "'table.exec.state.ttl' would give this subquery wrong values: it keeps groups that must not expire",
+        "write it as a join with GROUP BY, or use the hint STATE_TTL where state may expire",
+    ))
+}
+
 /// Refuses a statement with a hint that no operator has taken.
 pub(super) fn check_hints(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<()> {
     if !plan.exists(|node| Ok(hint(node).is_some_and(|name| !builder.ttl_hints.heeded.contains(name)))).unwrap_or(false) {

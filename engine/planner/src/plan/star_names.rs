@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
+use arrow::datatypes::SchemaRef;
 use datafusion::common::TableReference;
 use datafusion::logical_expr::planner::ContextProvider;
 use sqlparser::ast::{
@@ -25,14 +26,19 @@ use crate::sql::window::{WINDOW_COLUMNS, as_window_call};
 
 /// Gives names to the columns of `query`, and of the queries that it reads, where `*` would give one twice.
 pub(super) fn make(query: &mut Query, session: &Session) {
-    Names { session, with: Vec::new(), scopes: Vec::new() }.query(query);
+    make_with(query, &|name| Some(session.get_table_source(TableReference::bare(name)).ok()?.schema()));
+}
+
+/// As [`make`], over the tables that `schema_of` knows.
+pub(super) fn make_with(query: &mut Query, schema_of: &dyn Fn(&str) -> Option<SchemaRef>) {
+    Names { schema_of, with: Vec::new(), scopes: Vec::new() }.query(query);
 }
 
 /// The names of columns, in their order; `None` where only the planner can tell.
 type Columns = Option<Vec<String>>;
 
 struct Names<'s> {
-    session: &'s Session,
+    schema_of: &'s dyn Fn(&str) -> Option<SchemaRef>,
     /// What WITH has named so far.
     with: Vec<(String, Columns)>,
     /// The FROM of each SELECT whose expressions are being visited, the innermost last.
@@ -331,8 +337,7 @@ impl Names<'_> {
         if let Some((_, columns)) = self.with.iter().rev().find(|(with, _)| with.eq_ignore_ascii_case(name)) {
             return columns.clone();
         }
-        let source = self.session.get_table_source(TableReference::bare(name.as_str())).ok()?;
-        Some(source.schema().fields().iter().map(|field| field.name().clone()).collect())
+        Some((self.schema_of)(name)?.fields().iter().map(|field| field.name().clone()).collect())
     }
 }
 

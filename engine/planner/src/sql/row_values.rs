@@ -40,6 +40,10 @@ pub(super) fn rewrite_conditions(select: &mut Select) {
         {
             *condition = Members::new(values, subquery).has_equal();
         }
+        // Its parts would move below a join, whose checkpoints have the unfiltered rows.
+        if compares_with_constants(condition) {
+            *condition = Expr::IsTrue(Box::new(Expr::Nested(Box::new(condition.clone()))));
+        }
         match condition {
             Expr::Nested(inner) => open.push(inner),
             Expr::BinaryOp { left, op, right } => match (op, columns(left), columns(right)) {
@@ -57,6 +61,16 @@ pub(super) fn rewrite_conditions(select: &mut Select) {
         {
             *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', whole.to_string()), expr: whole.clone() };
         }
+    }
+}
+
+/// `(a, b) = (1, 2)` or `(a, b) IN ((1, 2), …)`.
+fn compares_with_constants(condition: &Expr) -> bool {
+    let is_constant = |row: &Expr| members(row).is_some_and(|values| values.iter().all(|value| matches!(value, Expr::Value(_))));
+    match condition {
+        Expr::BinaryOp { left, op: Eq, right } => is_constant(left) || is_constant(right),
+        Expr::InList { list, .. } => list.iter().any(is_constant),
+        _ => false,
     }
 }
 

@@ -62,8 +62,8 @@ fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
         }
         relation = beside(relation, element.list, element.column);
     }
+    let mut unqualify = Unqualify { renamed, table: name_of(&relation), is_joined: !later.is_empty(), inner: Vec::new() };
     select.from = vec![TableWithJoins { relation, joins: later }];
-    let mut unqualify = Unqualify { renamed };
     let _: ControlFlow<()> = walk::tree_mut(select, &mut unqualify);
     let _: ControlFlow<()> = walk::tree_mut(order, &mut unqualify);
 }
@@ -146,13 +146,29 @@ fn beside(relation: TableFactor, list: Expr, column: Ident) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: inner, alias, sample: None }
 }
 
-/// `u.element` → `element`.
+/// `u.element` → `element`, or `t.element` where another table may have a column of that name.
 struct Unqualify {
     renamed: Vec<(Ident, Ident)>,
+    table: Option<Ident>,
+    is_joined: bool,
+    /// The names in FROM of each SELECT around the expression, the outermost first.
+    inner: Vec<Vec<Ident>>,
 }
 
 impl VisitorMut for Unqualify {
     type Break = ();
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let joined = select.from.iter().flat_map(|from| &from.joins).map(|join| &join.relation);
+        self.inner.push(select.from.iter().map(|from| &from.relation).chain(joined).filter_map(name_of).collect());
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, _select: &mut Select) -> ControlFlow<()> {
+        // The outermost stays for ORDER BY.
+        self.inner.truncate((self.inner.len() - 1).max(1));
+        ControlFlow::Continue(())
+    }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Expr::CompoundIdentifier(parts) = expr
@@ -162,8 +178,12 @@ impl VisitorMut for Unqualify {
                 .iter()
                 .any(|(t, c)| t.value.eq_ignore_ascii_case(&table.value) && c.value.eq_ignore_ascii_case(&column.value))
         {
-            *expr =
-                if rest.is_empty() { Expr::Identifier(column.clone()) } else { Expr::CompoundIdentifier(parts[1..].to_vec()) };
+            let is_hidden = self.inner.iter().skip(1).flatten().any(|name| name.value.eq_ignore_ascii_case(&table.value));
+            match &self.table {
+                Some(own) if rest.is_empty() && !is_hidden && (self.is_joined || self.inner.len() > 1) => parts[0] = own.clone(),
+                _ if rest.is_empty() => *expr = Expr::Identifier(column.clone()),
+                _ => *expr = Expr::CompoundIdentifier(parts[1..].to_vec()),
+            }
         }
         ControlFlow::Continue(())
     }

@@ -130,3 +130,13 @@ fn keys_expire_after_a_restart_and_from_a_device_but_totals_do_not() {
         until(|| lines(&job.rows("r").unwrap()) == ["1 3000"]);
     }
 }
+
+#[test]
+fn the_groups_of_a_correlated_subquery_may_not_expire() {
+    let refusal = |query: &str| {
+        let sql = format!("SET 'table.exec.state.ttl' = '1 s'; CREATE TABLE t (k BIGINT) WITH ('connector' = 'memory'); {query}");
+        Pipeline::builder(&sql).start().err().map(|error| error.to_string())
+    };
+    assert!(refusal("SELECT (SELECT count(*) FROM t u WHERE u.k < t.k) FROM t").unwrap().contains("must not expire"));
+    assert_eq!(refusal("SELECT k FROM t WHERE k IN (SELECT count(*) FROM t GROUP BY k)"), None);
+}

@@ -105,6 +105,10 @@ impl BatchSession {
         name_fields(&mut query);
         name_expressions(&mut query);
         synonyms::write_out(&mut query)?;
+        if relations::has_right_using(&query) {
+            let schema_of = |name: &str| read.tables.iter().find(|(key, _)| key == name).map(|(_, table)| table.schema());
+            crate::plan::star_names::make_with(&mut query, &schema_of);
+        }
         let internal = |error| Diagnostic::new(Code::Internal, format!("a question can't be asked: {error}"));
         let state = session_state(self.settings.zone, Some(self.environment.clone())).map_err(internal)?;
         let context = SessionContext::new_with_state(state);

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Ident, ObjectName, ObjectNamePart, Query, TableAlias, TableFactor, VisitorMut};
+use sqlparser::ast::{
+    Ident, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart, Query, Select, TableAlias, TableFactor, Visitor, VisitorMut,
+};
 
 use crate::error::{Code, Diagnostic, Result};
 use crate::sql::walk;
@@ -70,6 +72,27 @@ pub(super) fn reads(query: &Query, name: &str, views: &BTreeMap<String, Box<Quer
         }
     });
     found.is_break()
+}
+
+/// Whether a RIGHT or FULL JOIN has USING or NATURAL. DataFusion takes its keys from the left side, where they may be NULL.
+pub(super) fn has_right_using(query: &Query) -> bool {
+    struct Search;
+    impl Visitor for Search {
+        type Break = ();
+
+        fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+            use JoinOperator::{FullOuter, Right, RightOuter};
+            for join in select.from.iter().flat_map(|from| &from.joins) {
+                if let Right(by) | RightOuter(by) | FullOuter(by) = &join.join_operator
+                    && matches!(by, JoinConstraint::Using(_) | JoinConstraint::Natural)
+                {
+                    return ControlFlow::Break(());
+                }
+            }
+            ControlFlow::Continue(())
+        }
+    }
+    walk::tree(query, &mut Search).is_break()
 }
 
 /// `name AS alias`, as it stands in FROM.

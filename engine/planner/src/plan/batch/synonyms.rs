@@ -141,8 +141,8 @@ fn pattern(format: &str) -> Result<String> {
     let (mut pattern, mut rest) = (String::new(), format);
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
-        let needs_quotes = text.chars().any(|ch| !" -/:.,".contains(ch));
-        pattern += &if needs_quotes { literal(text) } else { text.to_owned() };
+        let quoted = |part: &str| if part.chars().all(|ch| " -/:.,".contains(ch)) { part.to_owned() } else { literal(part) };
+        pattern += &text.split('\'').map(quoted).collect::<Vec<_>>().join("''");
         if after.is_empty() {
             break;
         }

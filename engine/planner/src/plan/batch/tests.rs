@@ -257,6 +257,7 @@ fn functions_go_by_the_names_that_duckdb_has() {
         ("SELECT count_if(city = 'Oslo') OVER (ORDER BY id) FROM #", "1\n1\n2"),
         ("SELECT strftime(ts, '%Y-%m'), count(*) FROM # GROUP BY ALL ORDER BY ALL", "2024-01|1\n2024-02|2"),
         ("SELECT strftime(strptime('03/02/2024', '%d/%m/%Y'), '%-d of %B')", "3 of February"),
+        ("SELECT strftime(DATE '2024-02-03', '%b ''%y')", "Feb '24"),
         ("SELECT strftime(ts, '%Q') FROM #", "the time format has the unknown field %Q"),
         ("SELECT date_diff('day', DATE '2024-01-31', ts), date_diff('months', DATE '2024-01-31', ts) FROM #", "0|0\n1|1\n29|1"),
         (
@@ -265,5 +266,18 @@ fn functions_go_by_the_names_that_duckdb_has() {
         ),
         ("SELECT date(time_bucket(INTERVAL '3' MONTH, max(ts))), epoch(epoch_ms(1500)) FROM #", "2024-01-01|1.5"),
         (r#"SELECT json_extract_string('{"a": {"b": "x"}}', '$.a.b'), string_split('a,b', ',')[2]"#, "x|b"),
+    ]);
+}
+
+#[test]
+fn outer_joins_and_subqueries_give_the_rows_of_a_job() {
+    assert_answers(&[
+        ("SELECT id, m.city FROM # o RIGHT JOIN '@/more.csv' m USING (id)", "9|Bern"),
+        ("SELECT sum(id) FROM (SELECT * FROM # NATURAL FULL JOIN '@/more.csv')", "15"),
+        ("SELECT (SELECT count(*) FROM # a LEFT JOIN # b ON b.id = a.id AND b.id = t.id) FROM # t", "3\n3\n3"),
+        (
+            "SELECT u.id FROM (SELECT ARRAY[2, 7] AS l) t, UNNEST(l) u (id) WHERE EXISTS (SELECT 1 FROM # o WHERE o.id = u.id)",
+            "2",
+        ),
     ]);
 }

@@ -1,10 +1,10 @@
-//! What DataFusion's joins get wrong in batch queries: INTERSECT ALL and EXCEPT ALL ignore counts, and an `IN (SELECT …)` inside of an
-//! expression is false where it is NULL.
+//! What DataFusion's joins get wrong in batch queries: INTERSECT ALL and EXCEPT ALL ignore counts, an `IN (SELECT …)` inside of an
+//! expression is false where it is NULL, and an outer join that reads an outer query loses rows.
 
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{NullEquality, Result};
 use datafusion::functions_aggregate::min_max::min_udaf;
 use datafusion::functions_window::expr_fn::row_number;
@@ -16,7 +16,7 @@ use super::decorrelate::{Fresh, columns_of, project};
 use super::rules::any_expression;
 use super::subquery;
 
-/// Gives both the values that they have in a job.
+/// Gives them the values that they have in a job.
 #[derive(Debug)]
 pub(in crate::plan) struct BatchJoins;
 
@@ -27,9 +27,18 @@ impl AnalyzerRule for BatchJoins {
 
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
         let fresh = Fresh::default();
+        let search = plan.apply_with_subqueries(|node| {
+            let is_outer_join = matches!(node, LogicalPlan::Join(join) if join.join_type.is_outer());
+            Ok(if is_outer_join && node.contains_outer_reference() {
+                TreeNodeRecursion::Stop
+            } else {
+                TreeNodeRecursion::Continue
+            })
+        })?;
+        let plans_all = search == TreeNodeRecursion::Stop;
         let done = plan.transform_up_with_subqueries(|node| match node {
             LogicalPlan::Join(join) if counts_rows(&join) => numbered(join).map(Transformed::yes),
-            node if reads_value_of_in(&node) => subquery::as_joins(node, &fresh)?.map_data(with_batch_min),
+            node if plans_all || reads_value_of_in(&node) => subquery::as_joins(node, &fresh)?.map_data(with_batch_min),
             node => Ok(Transformed::no(node)),
         })?;
         Ok(done.data)

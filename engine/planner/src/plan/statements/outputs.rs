@@ -40,6 +40,7 @@ impl Planner<'_> {
             _ => builder.build(&output.plan, &emission)?,
         };
         crate::plan::expiry::check_hints(builder, &output.plan)?;
+        crate::plan::expiry::check_subqueries(builder, &output.plan)?;
         let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
         let needs_window =
             matches!(emission.mode, crate::plan::emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
