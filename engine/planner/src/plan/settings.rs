@@ -479,6 +479,7 @@ mod tests {
             "true",
             "trim_pad",
             "Asia/Tokyo",
+            "true",
             "30 s",
             "36 h",
             "true",
