@@ -66,6 +66,7 @@ const SUMMARY: &str = "\
   - [Operator](design/operator.md)
   - [The process of a pod](design/serve.md)
   - [Tests on a real Kubernetes](design/kubernetes-tests.md)
+  - [Builds](design/builds.md)
 - [Files of the storage layer](storage-format.md)
 - [Measured figures](bench/README.md)
 - [Errors](reference/errors.md)
