@@ -41,6 +41,7 @@ test: services ## All that CI asks: format, lints, tests, documentation, generat
 	cargo test --workspace --locked --quiet
 	$(MAKE) --no-print-directory mistakes
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
+	.ci/arm64
 	cargo build --workspace --bins --locked
 	packages/try $(CARGO_TARGET_DIR)/debug
 	$(MAKE) --no-print-directory e2e
