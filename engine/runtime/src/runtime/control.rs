@@ -1,4 +1,4 @@
-//! State shared by the threads of a job: whether to go on, the first failure, the progress of each core.
+//! State shared by the threads of a job: whether to keep running, the first failure, the progress of each core.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +14,7 @@ use crate::connect::RunFlags;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::ids::CoreId;
 
-/// How long an aborted job waits for I/O threads in a blocking call before it gives them up.
+/// How long an aborted job waits for I/O threads in a blocking call before it abandons them.
 const ABORT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The node that an I/O thread works for.
@@ -28,14 +28,14 @@ pub struct IoThread {
     pub core: CoreId,
 }
 
-/// Shared by all threads of a job. Ring 0 touches only the flags, and the rest when it ends.
+/// Shared by all threads of a job. Ring 0 touches only the flags until it exits.
 #[derive(Debug)]
 pub struct Control {
     name: String,
     stopped: AtomicBool,
     aborted: AtomicBool,
     failure: Mutex<Option<Diagnostic>>,
-    /// The record that was the first failure.
+    /// The record that caused the first failure.
     refused: Mutex<Option<RefusedRecord>>,
     wakes: Arc<[Wake]>,
     io_threads: Mutex<Vec<(IoThread, JoinHandle<()>)>>,
@@ -44,7 +44,7 @@ pub struct Control {
     opened: AtomicUsize,
     /// Nodes that multiply their rows, over all cores.
     pub(super) multiplying: AtomicUsize,
-    /// Blocks of a checkpoint that were read.
+    /// Checkpoint blocks read so far.
     blocks_read: Arc<AtomicU64>,
     /// Checkpoints that were completed, and the time of the last one.
     completed: Mutex<(u64, Option<i64>)>,
@@ -53,12 +53,12 @@ pub struct Control {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind these locks is replaced as a whole; a panic elsewhere leaves it usable.
+    // Values under these locks are replaced whole, so they stay valid after a panic.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Control {
-    /// For a job with as many cores as `wakes`.
+    /// Creates the state for a job with `wakes.len()` cores.
     #[must_use]
     pub fn new(name: &str, wakes: Arc<[Wake]>) -> Self {
         Self {
@@ -89,7 +89,7 @@ impl Control {
         self.wake_all();
     }
 
-    /// Whether all threads shall end at once.
+    /// Whether all threads must exit immediately.
     pub fn is_aborted(&self) -> bool {
         self.aborted.load(Ordering::Acquire)
     }
@@ -105,7 +105,7 @@ impl Control {
         self.fail_by(failure, None);
     }
 
-    /// As [`fail`](Self::fail), because of a record.
+    /// Like [`fail`](Self::fail), for a failure caused by a record.
     pub fn fail_by(&self, failure: Diagnostic, record: Option<RefusedRecord>) {
         let mut first = lock(&self.failure);
         if first.is_none() {
@@ -116,7 +116,7 @@ impl Control {
         self.abort();
     }
 
-    /// The record that was the first failure, if one was.
+    /// The record that caused the first failure, if any.
     pub fn refused(&self) -> Option<RefusedRecord> {
         lock(&self.refused).clone()
     }
@@ -131,12 +131,12 @@ impl Control {
         self.opened.fetch_add(1, Ordering::Release);
     }
 
-    /// How many cores and sources have done so.
+    /// How many cores and sources have opened.
     pub fn opened(&self) -> usize {
         self.opened.load(Ordering::Acquire)
     }
 
-    /// Counts the blocks that are read of a checkpoint.
+    /// The counter of checkpoint blocks read.
     pub fn blocks_read(&self) -> Arc<AtomicU64> {
         self.blocks_read.clone()
     }
@@ -152,7 +152,7 @@ impl Control {
         *lock(&self.completed)
     }
 
-    /// Whom to call when the last core ends.
+    /// Registers a waker to call when the last core ends.
     pub fn call_at_end(&self, waker: Waker) {
         lock(&self.at_end).push(waker);
     }
@@ -175,7 +175,7 @@ impl Control {
         }
     }
 
-    /// Where a core sleeps.
+    /// A core's sleep and wake-up handle.
     pub fn wake(&self, core: CoreId) -> &Wake {
         &self.wakes[core.0 as usize]
     }
@@ -206,7 +206,7 @@ impl Control {
             .spawn(move || {
                 let done = catch_unwind(AssertUnwindSafe(|| body(&control)));
                 let failed = match done {
-                    // It has given up a wait because of the abort.
+                    // The abort interrupted a wait.
                     Ok(Err(Diagnostic { code: Code::SourceUnavailable | Code::SinkUnavailable, .. })) if control.is_aborted() => {
                         None
                     }
@@ -225,12 +225,12 @@ impl Control {
         Ok(())
     }
 
-    /// Whether an I/O thread is still at work.
+    /// Whether an I/O thread is still running.
     pub fn has_io(&self) -> bool {
         lock(&self.io_threads).iter().any(|(_, thread)| !thread.is_finished())
     }
 
-    /// Waits for the I/O threads to end. After an abort, one that is stuck in a blocking call is given up, with a warning.
+    /// Waits for the I/O threads to end. After an abort, one that is stuck in a blocking call is abandoned, with a warning.
     pub fn join_io(&self) {
         let threads = std::mem::take(&mut *lock(&self.io_threads));
         let mut patience: Option<Instant> = None;
@@ -264,12 +264,13 @@ impl RunFlags for Control {
     }
 }
 
-/// A panic as an error of ours.
+/// Converts a panic to a diagnostic.
 pub fn panicked(panic: &(dyn Any + Send)) -> Diagnostic {
     a_bug(format!("panicked: {}", text_of(panic)))
 }
 
-/// A panic of a thread that processes rows: its text may quote them, so it is kept apart from the error, like a record.
+/// Converts a panic of a thread that processes rows. The message may quote them, so it is kept apart from the error, like a
+/// record.
 pub fn panicked_over_rows(panic: &(dyn Any + Send)) -> (Diagnostic, Option<RefusedRecord>) {
     const MESSAGE: &str = "panicked while it worked on rows";
     (a_bug(MESSAGE.to_owned()), Some(RefusedRecord::of_panic(MESSAGE, text_of(panic))))
@@ -284,7 +285,7 @@ fn a_bug(message: String) -> Diagnostic {
     Diagnostic::new(Code::Internal, message).hint("this is a bug of Tiderace: please report it with the SQL of the job")
 }
 
-/// The same problem with the node's name, unless it is named already.
+/// Adds the node's name to a diagnostic, unless already present.
 pub fn at_node(mut failure: Diagnostic, kind: &str, node: &str) -> Diagnostic {
     if !failure.message.contains(&format!("`{node}`")) {
         failure.message = format!("{kind} `{node}`: {}", failure.message);

@@ -1,10 +1,11 @@
 //! Ring 0: the loop of one core, without a lock, a wait or a call that may block.
 //!
 //! ```text
-//! rings ─▶ inboxes ─▶ nodes, the last ones first ─▶ poll sources that have room before them ─▶ end epochs that are due ─▶ (sleep)
+//! rings ─▶ inboxes ─▶ nodes, the last ones first ─▶ poll sources with downstream capacity ─▶ end epochs that are due ─▶ (sleep)
 //! ```
-//! Nodes near the sinks run first, one batch at a time, so that work in progress leaves before more is taken in. A node that answers a mark
-//! or a batch with [`Progress::More`] gets its next slice in the next turn: rows, marks and sources go on in between.
+//! Nodes near the sinks run first, one batch at a time, so that work in progress leaves before more is taken in. A node that
+//! returns [`Progress::More`] for a mark or a batch gets its next slice in the next turn: rows, marks and sources are processed
+//! in between.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,17 +36,18 @@ use crate::operators::{
 use crate::state::Tables;
 use crate::time::{DriftGroups, TickSchedule};
 
-/// Most batches and slices in a turn, before rings, sources and the clock are looked at again.
+/// Maximum batches and slices per turn, before rings, sources and the clock are checked again.
 const STEPS_MAX: usize = 32;
-/// Most epochs in flight on a core.
+/// Maximum number of epochs in flight on a core.
 const EPOCHS_MAX: u64 = 32;
-/// How long a node waits for its state before it runs anyway and blocks at the device; needed if memory is too small for what it asked for.
+/// How long a node waits for its state before it runs anyway and blocks on the device; needed if memory is too small for the
+/// requested state.
 const PATIENCE_US: i64 = 200_000;
 /// The longest sleep, µs.
 const SLEEP_US_MAX: i64 = 100_000;
-/// Progress is published at marks, and after so long without one: a job that stands still must show where.
+/// Progress is published at marks, and after this long without one, so that a stalled job shows where it is stuck.
 const PUBLISH_US_MAX: i64 = 500_000;
-/// Beyond this share of the budget sources get a quarter of their room.
+/// Above this share of the budget, sources get a quarter of their capacity.
 const PRESSURE_PERCENT: usize = 80;
 
 enum Stage {
@@ -56,7 +58,7 @@ enum Stage {
 }
 
 impl Stage {
-    /// What a sink holds of the running epoch; nothing elsewhere.
+    /// Bytes that a sink buffers for the current epoch; 0 for other nodes.
     fn netted_bytes(&self) -> usize {
         match self {
             Self::Sink(sink) => sink.netted_bytes(),
@@ -92,7 +94,7 @@ struct Node {
     waits_since_us: Option<i64>,
     /// It has completed the last mark.
     done: bool,
-    /// It, or a node behind it, holds something until event time has advanced.
+    /// This node or a downstream one buffers data until event time advances.
     waits_for_time: bool,
     fan_out: FanOut,
     rows_in: u64,
@@ -117,7 +119,7 @@ enum Stepped {
     Worked,
 }
 
-/// What a core needs to begin.
+/// Everything a core needs to start.
 pub struct CorePlan {
     /// The dataflow.
     pub graph: Arc<Graph>,
@@ -131,7 +133,7 @@ pub struct CorePlan {
     pub control: Arc<Control>,
     /// The job's checkpoints, and how many epochs there are from one to the next.
     pub checkpoints: Option<(Arc<Coordinator>, u64)>,
-    /// Where measurements go, if the job is asked for them.
+    /// Collects measurements if profiling is enabled.
     pub profile: Option<Arc<Profile>>,
 }
 
@@ -151,16 +153,16 @@ pub struct Core {
     /// The node that is being called, for the message when it panics.
     current: usize,
     turn: u64,
-    /// What all sinks hold of the running epoch.
+    /// Bytes that all sinks buffer for the current epoch.
     netted_bytes: usize,
     edge_bytes_max: usize,
-    /// What may wait on each lane in this turn.
+    /// The byte limit of each lane in this turn.
     lane_bytes_max: usize,
     poll_rows: usize,
     progress: CoreProgress,
     idle_us: i64,
     started_us: i64,
-    /// Sources that couldn't be polled or cut, to choose the length of the sleep.
+    /// Whether a mark was completed since progress was last published.
     marks_completed: bool,
 }
 
@@ -347,7 +349,8 @@ impl Core {
         }
     }
 
-    /// Cuts when all nodes have completed the epoch of a checkpoint, and continues the capture. Whether there is more to do.
+    /// Cuts when all nodes have completed the epoch of a checkpoint, and continues the capture. Returns whether there is more to
+    /// do.
     fn go_on_with_checkpoint(&mut self) -> Result<bool> {
         let Some(mut checkpoints) = self.checkpoints.take() else { return Ok(false) };
         let worked = self.cut_when_due(&mut checkpoints);
@@ -458,7 +461,7 @@ impl Core {
         self.take_in(at, Held { port, rest: batch, is_prepared: false })
     }
 
-    /// Gives a node rows. The rest of the batch is kept until the next turn, and the whole batch until its state is loaded.
+    /// Feeds rows to a node. The rest of the batch is kept until the next turn, and the whole batch until its state is loaded.
     fn take_in(&mut self, at: usize, mut held: Held) -> Result<Stepped> {
         if !held.is_prepared && self.state.shard.has_device() && matches!(self.nodes[at].stage, Stage::Operator(_)) {
             let prepared = self.call(at, |stage, cx, _| {
@@ -481,7 +484,7 @@ impl Core {
             Ok(Progress::Done)
         })?;
         let node = &mut self.nodes[at];
-        // Without state, what a row becomes is bounded by the row or by the query.
+        // A stateless node's output per row is bounded by the row or by the query.
         if matches!(&node.stage, Stage::Operator(operator) if operator.tables().is_some()) {
             node.fan_out.note(node.rows_out, &self.control.multiplying);
         }
@@ -527,7 +530,7 @@ impl Core {
         Ok(())
     }
 
-    /// Calls a node with its context, delivers what it emits, and keeps its accounts.
+    /// Calls a node with its context, delivers what it emits, and updates its counters.
     fn call(
         &mut self,
         at: usize,
@@ -618,7 +621,7 @@ impl Core {
         }
     }
 
-    /// Memory that counts against the budget: state, and what sinks hold of the running epoch.
+    /// Memory that counts against the budget: state, and the sinks' buffers for the current epoch.
     fn used_bytes(&self) -> usize {
         self.state.shard.used_bytes() + self.netted_bytes
     }
@@ -677,7 +680,7 @@ impl Core {
     fn epoch_limit(&self) -> u64 {
         let open = self.nodes.iter().zip(&self.inboxes).filter(|(node, _)| !node.done && !matches!(node.stage, Stage::Source(_)));
         let limit = open.map(|(_, inbox)| inbox.epoch().0).min().map_or(u64::MAX, |running| running + EPOCHS_MAX);
-        // The mark of a checkpoint's epoch, and no other before the cut.
+        // Allow the mark of the checkpoint's epoch, but no later one before the cut.
         self.checkpoints.as_ref().map_or(limit, |checkpoints| limit.min(checkpoints.at().0 + 1))
     }
 
@@ -802,7 +805,7 @@ impl Core {
                     snapshot.silent.push(SilentSource::new(&node.name, split, self.id, micros(us), source.watermark()));
                 }
                 snapshot.idle.extend(source.is_idle().then_some(at));
-                // It isn't behind: there is nothing to read.
+                // A source with nothing to read has no lag.
                 to.lag_us = to.lag_us.map(|us| if source.is_quiet() { 0 } else { us });
             }
         }
@@ -843,7 +846,7 @@ fn role_name(role: &Role) -> &'static str {
 }
 
 impl Core {
-    /// The row that ended this core, if one did.
+    /// The row that caused this core to fail, if any.
     pub fn refused(&mut self) -> Option<RefusedRecord> {
         let failed =
             self.nodes.iter_mut().find(|node| node.accounts.policy == RowPolicy::Fail && !node.accounts.dead_letters.is_empty());

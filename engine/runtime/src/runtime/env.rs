@@ -1,4 +1,4 @@
-//! Time and chance as Ring 0 sees them, so that a test or a simulator can control them.
+//! Abstracts time and randomness for Ring 0, so that a test or a simulator can control them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub use super::wake::Wake;
 use crate::ids::CoreId;
 
-/// The clock and the random choices of a core. One instance a core; only its thread calls it.
+/// The clock and the random choices of a core. One instance per core; only its thread calls it.
 pub trait Env: Send {
-    /// Wall time, µs since 1970. Never goes back.
+    /// Wall time, µs since 1970. Monotonic.
     fn now_us(&mut self) -> i64;
     /// A number below `n` (at least 1): chooses among things that are equally due, such as the lanes of a node.
     fn choose(&mut self, n: usize) -> usize;
@@ -16,7 +16,7 @@ pub trait Env: Send {
     fn park(&mut self, wake: &Wake, timeout_us: i64, ready: &mut dyn FnMut() -> bool);
 }
 
-/// Makes a core's environment.
+/// Creates a core's environment.
 pub type EnvFactory = Arc<dyn Fn(CoreId) -> Box<dyn Env> + Send + Sync>;
 
 /// The machine's clock, read once as wall time and then monotonic, so that setting the clock changes nothing.
@@ -29,7 +29,7 @@ pub struct SystemEnv {
 }
 
 impl SystemEnv {
-    /// The machine's clock from now on. `spin_us`: for how long a core without work looks for some before it sleeps.
+    /// Starts the clock. `spin_us` is how long an idle core polls for work before it sleeps.
     #[must_use]
     pub fn new(spin_us: i64) -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -59,8 +59,8 @@ impl Env for SystemEnv {
     }
 }
 
-/// An environment whose clock starts ahead of another's and runs at half its speed until that has caught up: a job's time doesn't go back
-/// behind its last checkpoint, even if the machine's clock was set back.
+/// An environment whose clock starts ahead of another's and runs at half its speed until the other catches up. This keeps a job's
+/// time from falling before its last checkpoint, even if the machine's clock was set back.
 pub(super) struct Ahead {
     env: Box<dyn Env>,
     begun_us: i64,
@@ -132,7 +132,7 @@ impl Env for VirtualEnv {
     }
 
     fn park(&mut self, wake: &Wake, timeout_us: i64, ready: &mut dyn FnMut() -> bool) {
-        // Virtual time needs no waiting; the short sleep only lets other threads go on.
+        // Virtual time needs no waiting; the short sleep only lets other threads run.
         wake.sleep(Duration::from_micros(timeout_us.clamp(0, 50) as u64), ready);
     }
 }
@@ -141,7 +141,7 @@ impl Env for VirtualEnv {
 mod tests {
     use super::*;
 
-    /// A clock that shows what it is told.
+    /// A manually set clock.
     struct Told(i64);
 
     impl Env for Told {

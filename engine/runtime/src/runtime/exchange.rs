@@ -6,10 +6,11 @@
 //!            └ Hash, Single ─ scatter ─ gather ≥ 4096 rows ──┬──▶ the reader's inbox on this core
 //!                                                            └──▶ SPSC ring ─▶ the other core ─▶ its reader's inbox
 //! ```
-//! Rows that wait in an inbox are charged to their lane (edge and sending core), up to a limit: a node runs, and a source is polled, only
-//! while all lanes that it writes to are below theirs. The limit is a core's share for what waits, divided by its lanes ([`lane_bytes_max`]). Marks are never held back and go out on all edges of a node at once. Therefore no
-//! two nodes can wait for each other: a full lane waits for the marks of an earlier epoch on another lane of its node, and of all epochs in
-//! flight the earliest finds nobody before it.
+//! Rows that wait in an inbox are charged to their lane (edge and sending core), up to a limit: a node runs, and a source is
+//! polled, only while all lanes that it writes to are below theirs. The limit is a core's queue budget, divided by its lanes
+//! ([`lane_bytes_max`]). Marks are never held back and go out on all edges of a node at once. Therefore no two nodes can wait for
+//! each other: a full lane waits for the marks of an earlier epoch on another lane of its node, and the earliest epoch in flight
+//! has none to wait for.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,24 +31,24 @@ use crate::ids::CoreId;
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{PORT_MAIN, Port};
 
-/// Most frames in a ring between two cores. More wait with the sender, within the limit of their lanes.
+/// Capacity of a ring between two cores, in frames. Further frames queue at the sender, within their lanes' limits.
 const RING_FRAMES: usize = 1024;
 /// A piece of this size is sent at once.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Share of a core's memory budget for what waits on its lanes, ...
+/// Share of a core's memory budget for rows queued on its lanes, ...
 const LANES_PART: usize = 8;
 /// ... less when state needs more, but at least this share.
 const LANES_PART_MIN: usize = 32;
 
-/// Bytes that may wait on each lane of a core with this budget and state: together no more than state leaves of the budget. An empty lane
-/// takes a frame of any size, so that rows always go on.
+/// The byte limit of each lane of a core. Together, the lanes use at most the budget left over by state. An empty lane accepts a
+/// frame of any size, which guarantees progress.
 pub(super) fn lane_bytes_max(budget_bytes: usize, state_bytes: usize, lanes: usize) -> usize {
     let left = budget_bytes.saturating_sub(state_bytes);
     left.clamp(budget_bytes / LANES_PART_MIN, budget_bytes / LANES_PART) / lanes.max(1)
 }
 
-/// A frame on its way to another core; its lane there follows from the edge and the ring that it comes by.
+/// A frame in transit to another core. The edge and the ring determine its destination lane.
 #[derive(Debug)]
 pub struct Packet {
     edge: u32,
@@ -156,7 +157,7 @@ pub struct Exchange {
     piece_rows: usize,
     keys: Keys,
     scatter: Scatter,
-    /// Lanes to other cores that were full at the last look, with the bytes that had been taken from them then.
+    /// Lanes to other cores that were full when last checked, with the bytes that had been taken from them then.
     full: Vec<(usize, usize, u64)>,
 }
 
@@ -218,7 +219,7 @@ impl Exchange {
         self.lanes.iter().map(Vec::len).sum()
     }
 
-    /// The greatest number of a node on this core that reads `node`.
+    /// The highest index of a node on this core that reads `node`.
     pub fn last_reader(&self, node: usize) -> Option<usize> {
         self.outputs[node].iter().map(|edge| self.edges[*edge].to).max()
     }
@@ -318,7 +319,7 @@ impl Exchange {
         if gathered.rows >= self.piece_rows || gathered.bytes >= PIECE_BYTES { self.release(edge, to, inboxes) } else { Ok(()) }
     }
 
-    /// Sends what was gathered for core `to`; whether there was anything.
+    /// Sends the rows gathered for core `to`.
     fn release(&mut self, edge: usize, to: usize, inboxes: &mut [Inbox]) -> Result<()> {
         let spec = &mut self.edges[edge];
         let gathered = &mut spec.gathered[to];
@@ -378,7 +379,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Moves frames from the rings to the inboxes, and waiting frames to the rings; whether anything moved.
+    /// Moves frames from the rings to the inboxes, and waiting frames to the rings; returns whether anything moved.
     pub fn pump(&mut self, inboxes: &mut [Inbox]) -> bool {
         self.full.clear();
         let mut any = false;
@@ -392,7 +393,7 @@ impl Exchange {
                 popped = true;
             }
             if popped {
-                // It may wait for room in the ring.
+                // The sender may be waiting for space in the ring.
                 self.links.wakes[from].notify();
                 any = true;
             }
@@ -400,7 +401,7 @@ impl Exchange {
         any
     }
 
-    /// Sends gathered rows to readers that have nothing else to do; whether there were any.
+    /// Sends gathered rows to readers that have nothing else to do; returns whether there were any.
     pub fn release_idle(&mut self, inboxes: &mut [Inbox]) -> Result<bool> {
         let mut any = false;
         for edge in 0..self.edges.len() {
@@ -426,7 +427,7 @@ impl Exchange {
             }
     }
 
-    /// Rows were taken from a lane of `node`: their sender may send as many again.
+    /// Credits the sender for rows taken from a lane of `node`.
     pub fn took(&self, node: usize, lane: usize, bytes: usize) {
         if let (edge, Some(from)) = self.lanes[node][lane]
             && from != self.links.core
@@ -438,7 +439,7 @@ impl Exchange {
         }
     }
 
-    /// Whether another core sent something, made room in its ring, took rows from a full lane, or ran out of work.
+    /// Whether another core sent something, freed space in its ring, took rows from a full lane, or ran out of work.
     pub fn has_news(&self, inboxes: &[Inbox]) -> bool {
         let credits = &self.links.credits;
         self.links.inbound.iter().flatten().any(|ring| !ring.is_empty())

@@ -1,22 +1,22 @@
-//! Notices a node that turns each row into very many, as a join does for a hot key.
+//! Detects nodes with a very high fan-out, such as a join on a hot key.
 //!
-//! A mark waits for all rows before it, and full lanes would be minutes of work for such a node. So while there is one, all cores read few
-//! rows at once and let one frame wait on a lane. It goes by rows, not by time: a slow machine changes nothing.
+//! A mark waits for all rows before it, and full lanes would be minutes of work for such a node. So while there is one, all cores
+//! read small batches and queue one frame per lane. Detection is based on row counts, so machine speed doesn't affect it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::operators::SLICE_ROWS;
 
-/// How many rows a source reads at once meanwhile.
+/// Rows per source poll while throttled.
 pub(super) const POLL_ROWS: usize = 128;
-/// A batch is multiplied if it gives so many rows for each of its own, ...
+/// A batch counts as multiplied if it yields this many rows per input row, ...
 const FACTOR: u64 = 128;
-/// ... and, to begin with, so many in all.
+/// ... and, for throttling to start, this many in total.
 const ROWS_MIN: u64 = 4 * SLICE_ROWS as u64;
-/// It ends after so many batches and marks without that.
+/// Throttling ends after this many batches and marks without multiplication.
 const CALM_STEPS: u32 = 64;
 
-/// Of one node on one core. `nodes` counts those of the job that multiply rows.
+/// Tracks the fan-out of one node on one core. `nodes` counts the job's nodes that multiply rows.
 #[derive(Debug, Default)]
 pub(super) struct FanOut {
     batch_rows: u64,
@@ -25,16 +25,16 @@ pub(super) struct FanOut {
 }
 
 impl FanOut {
-    /// A batch begins; the node has `emitted` so many rows since the start.
+    /// Starts a batch. `emitted` is the node's total output so far, in rows.
     pub(super) fn begin(&mut self, batch_rows: usize, emitted: u64, nodes: &AtomicUsize) {
         (self.batch_rows, self.emitted_before) = (batch_rows as u64, emitted);
         self.step(false, nodes);
     }
 
-    /// After each slice of the batch.
+    /// Called after each slice of the batch.
     pub(super) fn note(&mut self, emitted: u64, nodes: &AtomicUsize) {
         let rows = emitted - self.emitted_before;
-        // A large batch would be noticed only when the lanes have filled behind it.
+        // Cap the threshold, or a large batch would be detected only after the lanes have filled.
         let is_multiplied = rows > (self.batch_rows * FACTOR).min(4 * ROWS_MIN) && (rows > ROWS_MIN || self.steps_left > 0);
         if is_multiplied && std::mem::replace(&mut self.steps_left, CALM_STEPS) == 0 {
             nodes.fetch_add(1, Ordering::Relaxed);

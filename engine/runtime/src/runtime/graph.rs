@@ -1,4 +1,4 @@
-//! The dataflow as the runtime sees it: nodes and edges, the same on every core. Made by the planner; knows no SQL.
+//! The dataflow as the runtime sees it: nodes and edges, the same on every core. Built by the planner; knows no SQL.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl Graph {
         sinks
     }
 
-    /// How many sources and sinks have threads of their own.
+    /// How many sources and sinks have dedicated threads.
     pub(super) fn io_tables(&self) -> usize {
         let of_sinks = self.sinks().into_iter().map(|(_, sink)| sink.ring());
         self.sources().map(|(_, source)| source.ring()).chain(of_sinks).filter(|ring| matches!(ring, Ring::Io)).count()
@@ -55,8 +55,8 @@ impl Graph {
         input.is_some_and(|input| matches!(self.nodes[input.from.0 as usize].role, Role::Sink(_)))
     }
 
-    /// Whether nobody uses the output any more ([`crate::connect::Sink::is_abandoned`]), so that the job can stop. A node whose rows can be
-    /// queried, such as a materialized view, is always of use.
+    /// Whether nobody uses the output any more ([`crate::connect::Sink::is_abandoned`]), so that the job can stop. A node whose
+    /// rows can be queried, such as a materialized view, is always in use.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         let mut is_read = vec![false; self.nodes.len()];
@@ -71,15 +71,15 @@ impl Graph {
 /// One node.
 #[derive(Debug, Clone)]
 pub struct NodeSpec {
-    /// Its place in [`Graph::nodes`].
+    /// Its index in [`Graph::nodes`].
     pub id: NodeId,
     /// Unique, readable: `orders`, `GroupAggregate#3`. In metrics and messages.
     pub name: String,
     /// What it does.
     pub role: Role,
-    /// What it reads; input `i` is port `i` of `Operator::on_delta`. Sources have none.
+    /// The incoming edges; input `i` is port `i` of `Operator::on_delta`. Sources have none.
     pub inputs: Vec<Input>,
-    /// What is done with rows that fail here.
+    /// How rows that fail here are handled.
     pub policy: RowPolicy,
     /// The columns of its main output.
     pub schema: SchemaRef,
@@ -96,19 +96,19 @@ pub struct Input {
     pub route: Route,
 }
 
-/// Makes a core's instance of an operator.
+/// Creates a core's instance of an operator.
 pub type OperatorFactory = Arc<dyn Fn(CoreId) -> Result<Box<dyn Operator>> + Send + Sync>;
 
 /// What a node does.
 #[derive(Clone)]
 pub enum Role {
-    /// Reads from outside; computed columns, watermark and `on_error` belong to it.
+    /// Reads from an external system; computed columns, watermark and `on_error` belong to it.
     Source(SourceSpec),
-    /// An operator between.
+    /// An intermediate operator.
     Operator(OperatorFactory),
     /// Passes all inputs on: UNION ALL.
     Union,
-    /// Writes to outside.
+    /// Writes to an external system.
     Sink(SinkSpec),
 }
 

@@ -18,9 +18,9 @@ pub enum Frame {
 /// The mark of one lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaneMark {
-    /// The writer's mark. After one with `last` nothing comes on this lane, and it no longer delays others.
+    /// The writer's mark. After one with `last` the lane is closed and no longer delays others.
     pub mark: EpochMark,
-    /// Whether nothing holds the writer's watermark, so that others needn't wait for it.
+    /// Whether the writer is idle, so that its watermark doesn't hold back other lanes.
     pub idle: bool,
 }
 
@@ -29,7 +29,7 @@ struct Lane {
     port: Port,
     queue: VecDeque<Frame>,
     queued_bytes: usize,
-    /// Whether it has ended the node's epoch; later frames belong to a later epoch and wait.
+    /// Whether the lane has ended the node's epoch; later frames belong to a later epoch and wait.
     marked: bool,
     ended: bool,
     idle: bool,
@@ -51,7 +51,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Empty lanes, given by the port that each feeds, before epoch 1.
+    /// Creates an empty lane for each entry of `ports`, before epoch 1.
     pub fn new(ports: impl IntoIterator<Item = Port>, start_us: i64) -> Self {
         let lane = |port| Lane {
             port,
@@ -81,7 +81,7 @@ impl Inbox {
         self.watermark = watermark;
     }
 
-    /// The epoch that is running.
+    /// The current epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -96,12 +96,12 @@ impl Inbox {
         self.time_us
     }
 
-    /// Waiting bytes.
+    /// Queued bytes.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    /// Waiting bytes on one lane.
+    /// Queued bytes on one lane.
     pub fn lane_bytes(&self, lane: usize) -> usize {
         self.lanes[lane].queued_bytes
     }
@@ -123,7 +123,8 @@ impl Inbox {
         self.frames += 1;
     }
 
-    /// Takes the marks at the heads of the lanes; whether there were any. Needs no room downstream, so marks are never held back.
+    /// Takes the marks at the heads of the lanes; returns whether there were any. Needs no capacity downstream, so marks are
+    /// never held back.
     pub fn take_marks(&mut self) -> bool {
         let mut any = false;
         for lane in self.lanes.iter_mut().filter(|lane| !lane.marked) {
@@ -157,7 +158,7 @@ impl Inbox {
         None
     }
 
-    /// Whether nothing waits at all.
+    /// Whether all lanes are empty.
     pub fn is_empty(&self) -> bool {
         self.frames == 0
     }
@@ -167,8 +168,8 @@ impl Inbox {
         self.lanes.iter().any(|lane| !lane.marked && matches!(lane.queue.front(), Some(Frame::Delta(..))))
     }
 
-    /// The mark of the current epoch, once all lanes have ended it: the least watermark of the lanes that are not idle, never lower than
-    /// before; the last, when all have sent their last.
+    /// The mark of the current epoch, once all lanes have ended it. Its watermark is the minimum over the lanes that are not
+    /// idle, and never decreases. It is the last mark once every lane has sent its last.
     pub fn aligned(&self) -> Option<LaneMark> {
         if self.unmarked > 0 {
             return None;
@@ -224,7 +225,7 @@ mod tests {
         Frame::Mark(LaneMark { mark, idle })
     }
 
-    /// Runs the inbox dry: the rows by epoch, and the marks that were completed.
+    /// Drains the inbox. Returns the rows by epoch, and the marks that were completed.
     fn drain(inbox: &mut Inbox) -> (Vec<(u64, usize)>, Vec<(u64, i64)>) {
         let (mut rows, mut marks) = (Vec::new(), Vec::new());
         loop {

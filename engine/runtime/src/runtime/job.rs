@@ -1,4 +1,4 @@
-//! A running job: its threads, and how to wait for it, stop it and look at it.
+//! A running job: its threads, and how to wait for it, stop it and inspect it.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,17 +34,17 @@ pub struct Job {
     cores: Mutex<Vec<JoinHandle<()>>>,
     running: Arc<AtomicUsize>,
     started: Instant,
-    /// Cores and their sources: what has to open.
+    /// The number of cores and sources that must open.
     to_open: usize,
     keeps_checkpoints: bool,
     /// Set when all threads are joined.
     ended: Mutex<Option<Duration>>,
 }
 
-/// Stack of a core's thread, of which only what is used takes memory: expressions are trees, and evaluated by recursion.
+/// Stack size of a core's thread; large because expression trees are evaluated recursively. Only touched pages take memory.
 const CORE_STACK_BYTES: usize = 64 << 20;
 
-/// A clock that is further behind the last checkpoint is logged, µs.
+/// A clock that lags the last checkpoint by this much is logged, µs.
 const CLOCK_DIFFERENCE_US: i64 = 1_000_000;
 
 impl Job {
@@ -90,7 +90,7 @@ impl Job {
         let checkpoints = self.open_checkpoints(&options, &run)?;
         let reopens = options.checkpoints.as_ref().is_some_and(|of| of.reopens_finished);
         if !reopens && checkpoints.as_ref().is_some_and(|(coordinator, _)| coordinator.has_finished()) {
-            // Everything was done and shown by an earlier run.
+            // An earlier run processed and published everything.
             return Ok(Vec::new());
         }
         match &checkpoints {
@@ -105,7 +105,7 @@ impl Job {
         let now_us = machine(CoreId(0)).now_us();
         let found_us = checkpoints.as_ref().and_then(|(coordinator, _)| coordinator.found_time_us());
         let start_us = options.start_us.unwrap_or(now_us).max(found_us.unwrap_or(i64::MIN));
-        // Epochs end by the cores' clocks: where the schedule begins later than now, the clocks begin there too.
+        // The cores' clocks end epochs, so if the schedule starts in the future, the clocks must too.
         let ahead_us = start_us.saturating_sub(now_us).max(0);
         if found_us.is_some_and(|found_us| found_us.saturating_sub(now_us) >= CLOCK_DIFFERENCE_US) {
             let seconds = ahead_us / 1_000_000;
@@ -186,7 +186,7 @@ impl Job {
         Ok(Some((Arc::new(coordinator), every)))
     }
 
-    /// Waits until the job has ended: bounded input is through, a stop has drained, or something failed.
+    /// Waits until the job has ended: bounded input is exhausted, a stop has drained, or something failed.
     ///
     /// # Errors
     /// The first failure of any core or I/O thread; it names the node.
@@ -245,7 +245,7 @@ impl Job {
         self.is_finished() && (self.control.is_aborted() || !self.control.has_io())
     }
 
-    /// How sources and sinks stand with their foreign systems, by name; without those that say nothing.
+    /// The connection status of each source and sink that reports one, by name.
     #[must_use]
     pub fn connectors(&self) -> Vec<(NodeKind, String, ConnectorStatus)> {
         let sources = self.graph.sources().map(|(name, source)| (NodeKind::Source, name.to_owned(), source.status()));
@@ -290,7 +290,7 @@ impl Job {
         self.control.opened() >= self.to_open
     }
 
-    /// A number that grows while the job is opening, to show that loading much state makes progress.
+    /// A number that grows while the job is opening, to show that loading a large state makes progress.
     #[must_use]
     pub fn opening_steps(&self) -> u64 {
         self.control.opened() as u64 + self.control.blocks_read().load(Ordering::Relaxed)
@@ -302,13 +302,13 @@ impl Job {
         self.keeps_checkpoints.then(|| self.control.completed_checkpoints())
     }
 
-    /// How it is, for those who must not keep it.
+    /// A status handle that doesn't keep the job alive.
     #[doc(hidden)]
     pub fn pulse(&self) -> Pulse {
         Pulse { control: self.control.clone(), running: self.running.clone() }
     }
 
-    /// How many rows a source has taken in, and the epoch at whose end all of them have been worked on.
+    /// How many rows a source has ingested, and the epoch at whose end all of them have been processed.
     #[doc(hidden)]
     pub fn taken_in(&self, source: &str) -> (u64, Epoch) {
         let snapshots = self.control.snapshots();
@@ -319,14 +319,14 @@ impl Job {
         })
     }
 
-    /// Whether all nodes behind sources have completed an epoch, or have nothing more to do.
+    /// Whether all nodes downstream of sources have completed an epoch, or have nothing more to do.
     #[doc(hidden)]
     pub fn has_come_to(&self, epoch: Epoch) -> bool {
         let has_come = |node: &NodeProgress| node.kind == NodeKind::Source || node.ended || node.epoch >= epoch;
         self.control.snapshots().iter().all(|core| !core.nodes.is_empty() && core.nodes.iter().all(has_come))
     }
 
-    /// Sources that have had no rows for some seconds while a node behind them waits for event time, so that windows stay open.
+    /// Sources that have had no rows for some seconds while a downstream node waits for event time, so that windows stay open.
     #[must_use]
     pub fn silent_sources(&self) -> Vec<SilentSource> {
         if self.is_finished() { Vec::new() } else { silent_sources(&without_idle(self.control.snapshots())) }
@@ -383,7 +383,8 @@ fn drift_members(graph: &Graph, cores: usize) -> BTreeMap<String, usize> {
     groups
 }
 
-/// A CPU for each core, out of those that this thread may use; `None` when there are fewer. Jobs of one process begin behind each other.
+/// A CPU for each core, out of those that this thread may use; `None` when there are too few. Jobs of one process start at
+/// successive offsets.
 fn cpus_for(cores: usize) -> Option<Vec<usize>> {
     static GIVEN_OUT: AtomicUsize = AtomicUsize::new(0);
     let cpus = core_affinity::get_core_ids().filter(|cpus| cpus.len() >= cores)?;
@@ -399,7 +400,7 @@ fn run_core(plan: &CorePlan, links: Links, env: Box<dyn Env>, cpu: Option<usize>
         Ok(core) => core,
         Err(failure) => return control.fail(failure),
     };
-    // Not before I/O threads were started: they would inherit it and compete for this CPU.
+    // Pin only after starting the I/O threads, which would otherwise inherit the affinity and compete for this CPU.
     if let Some(cpu) = cpu
         && core_affinity::set_for_current(core_affinity::CoreId { id: cpu })
     {

@@ -1,4 +1,4 @@
-//! Runs a graph: one thread a core, rings between them, epochs, back-pressure, counts.
+//! Runs a graph: one thread per core, rings between them, epochs, back-pressure, counters.
 //!
 //! ```text
 //! Job ── Control (stop, abort, first failure, counts)
@@ -6,8 +6,8 @@
 //!  ├─ core 1: …            ▲  SPSC rings between all cores                      │
 //!  └─ I/O threads: SourceReader                                          SinkWriter       (Ring 1: may block)
 //! ```
-//! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that [`exchange`] alone knows that all cores are in
-//! one process. What outlives a run is in [`checkpoint`].
+//! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that [`exchange`] alone knows that all cores
+//! are in one process. For persistent state, see [`checkpoint`].
 
 mod checkpoint;
 mod control;

@@ -21,7 +21,7 @@ use crate::operators::chain::render_row;
 use crate::operators::{RowAccounts, SLICE_ROWS};
 
 const NONE: u32 = u32::MAX;
-/// Room that is kept for the next epoch.
+/// Buffer capacity retained for the next epoch.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// One key that changed in this epoch.
@@ -34,7 +34,7 @@ struct Slot {
     changes: u32,
 }
 
-/// One row that came in.
+/// One input row.
 #[derive(Debug, Clone, Copy)]
 struct Change {
     batch: u32,
@@ -56,11 +56,11 @@ pub struct Netting {
     table: HashTable<u32>,
     slots: Vec<Slot>,
     changes: Vec<Change>,
-    /// The keys of the last epoch, until there is room for as many.
+    /// The previous epoch's key count, until that capacity is reserved.
     last_keys: usize,
     /// How many slots are drained.
     drained: usize,
-    /// The distinct changes of the keys of one slice that changed more than once, and where each key's end.
+    /// For the keys of one slice that changed more than once: their distinct changes, and each key's end offset.
     resolved: Vec<Change>,
     resolved_ends: Vec<usize>,
 }
@@ -108,7 +108,7 @@ impl Netting {
         })
     }
 
-    /// Bytes held for the running epoch.
+    /// Bytes held for the current epoch.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
             + self.key_bytes.capacity()
@@ -117,7 +117,7 @@ impl Netting {
             + self.changes.capacity() * size_of::<Change>()
     }
 
-    /// Adds rows of the running epoch.
+    /// Adds rows of the current epoch.
     pub fn add(&mut self, batch: DeltaBatch) -> Result<()> {
         let too_many = self.changes.len() + batch.num_rows() >= NONE as usize;
         if too_many {
@@ -126,7 +126,7 @@ impl Netting {
         }
         self.key_codec.encode(&batch.rows, &mut self.keys)?;
         let at = self.batches.len() as u32;
-        // An epoch that begins to be large will be about as large as the last one: growing to that costs as much as filling.
+        // An epoch that starts out large will likely match the last one. Reserve now, as growing costs as much as filling.
         if self.slots.len() >= self.last_keys / 16 {
             let more = std::mem::take(&mut self.last_keys).saturating_sub(self.slots.len());
             self.table.reserve(more, |slot| self.slots[*slot as usize].hash);
@@ -192,7 +192,7 @@ impl Netting {
         self.last_keys = self.slots.len();
         self.batches.clear();
         self.held_bytes = 0;
-        // Room for an epoch of usual size is kept, that of a large one is given back.
+        // Keep the buffers of a typical epoch; free those of a large one.
         if self.held_bytes() > KEPT_BYTES_MAX {
             self.key_bytes = Vec::new();
             self.table = HashTable::new();
@@ -243,8 +243,8 @@ impl Netting {
         Ok(picked)
     }
 
-    /// For each slot with several changes, into `resolved`: its distinct rows with the sum of their weights, ascending, without those that
-    /// cancel out.
+    /// For each slot with several changes, writes to `resolved` its distinct rows with the sum of their weights, ascending,
+    /// without those that cancel out.
     fn resolve(&mut self, slots: Range<usize>) -> Result<()> {
         self.resolved.clear();
         self.resolved_ends.clear();
@@ -297,7 +297,8 @@ impl Netting {
         Ok(())
     }
 
-    /// The changes of one key: at most one row goes and one comes. A second row that comes, or one that comes twice, is a duplicate.
+    /// Picks the changes of one key: at most one deletion and one insertion. A second insertion, even of the same row, is a
+    /// duplicate.
     fn pick_key(&self, group: &[Change], picked: &mut Picked, rows: &mut RowAccounts) -> Result<()> {
         let mut gone = group.iter().filter(|change| change.weight < 0);
         let mut came = group.iter().filter(|change| change.weight > 0);
@@ -334,7 +335,7 @@ impl Netting {
     }
 }
 
-/// One comparison of two rows a column.
+/// One row comparator per column.
 fn comparators(rows: &RecordBatch) -> Result<Vec<DynComparator>> {
     let columns = rows.columns().iter();
     columns
@@ -347,7 +348,7 @@ fn not_comparable(error: &ArrowError) -> Diagnostic {
     Diagnostic::new(Code::Internal, format!("the changes of an epoch can't be compared: {error}"))
 }
 
-/// How often a row of that weight stands in the output.
+/// How often a row of that weight appears in the output.
 fn multiplicity(weight: i64) -> Result<u64> {
     const MULTIPLICITY_MAX: u64 = 1 << 32;
     let n = weight.unsigned_abs();
@@ -471,7 +472,7 @@ mod tests {
     }
 
     proptest! {
-        /// A table of one row a key, changed at random over epochs: what is written always leads to the table, whatever the order of deltas.
+        /// Randomly changes a keyed table over several epochs. The written changes must reproduce it for any order of deltas.
         #[test]
         fn written_changes_lead_to_the_table(
             steps in prop::collection::vec(prop::collection::vec((1i64..6, prop::option::of(0i64..4)), 0..12), 1..5),

@@ -15,17 +15,17 @@ pub struct JobOptions {
     pub name: String,
     /// Ring 0 threads; 1 to 256.
     pub cores: usize,
-    /// Bytes that the state of all cores together may take. Waiting rows share it: up to an eighth, less when state needs more.
+    /// Bytes that the state of all cores together may take. Queued rows share it: up to an eighth, less when state needs more.
     pub memory_bytes: usize,
     /// A directory for state larger than `memory_bytes`: each core writes pages of its tables there and loads them on demand. Scratch,
     /// emptied at the start and the end. `None`: state that doesn't fit ends the job.
     pub state_directory: Option<PathBuf>,
-    /// Where the job keeps checkpoints, and goes on from the last one; `None`: it begins anew at each start. Not yet together with
-    /// [`Self::state_directory`].
+    /// Where the job keeps checkpoints, and resumes from the last one; `None`: it always starts from scratch. Not yet supported
+    /// together with [`Self::state_directory`].
     pub checkpoints: Option<CheckpointOptions>,
-    /// Whether io_uring is tried for the state directory; else, and where the system refuses it, threads read and write.
+    /// Whether to try io_uring for the state directory. If disabled or unavailable, I/O runs on threads.
     pub io_uring: bool,
-    /// The memory pressure of the process, by which state with a directory holds less.
+    /// The memory pressure of the process. Under pressure, state with a directory keeps less in memory.
     pub pressure: PressureGauge,
     /// The length of an epoch, ms: 2–10 in latency mode, 100 by default.
     pub interval_ms: u64,
@@ -33,10 +33,10 @@ pub struct JobOptions {
     pub pin: bool,
     /// The number of vnodes: how finely keys can be spread over cores, for the job's whole life. 1 to 65,536.
     pub max_parallelism: u32,
-    /// How many bytes may wait on one edge from one core to another before the sender waits, at most: the core's share for all that waits is
-    /// divided by its edges, so that it doesn't grow with their number.
+    /// Maximum bytes queued on one edge between two cores before the sender waits. The core's queue budget is divided among its
+    /// edges, so the total doesn't grow with their number.
     pub edge_bytes_max: usize,
-    /// Rows that a source is asked for at once.
+    /// Rows requested from a source per poll.
     pub poll_rows: usize,
     /// Rows for one destination that are gathered before they are sent to another core (fewer when it is idle, and at each mark).
     pub exchange_rows: usize,
@@ -50,7 +50,7 @@ pub struct JobOptions {
 }
 
 impl JobOptions {
-    /// The greatest number of cores.
+    /// The maximum number of cores.
     pub const CORES_MAX: usize = 256;
 
     /// Small batches and epochs of 5 ms.

@@ -1,4 +1,4 @@
-//! What a job measures only when it is asked to, for `EXPLAIN ANALYZE`: the time of each node, and the keys that most of its rows have.
+//! Optional profiling for `EXPLAIN ANALYZE`: each node's time and most frequent keys.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -12,20 +12,20 @@ use crate::error::Result;
 use crate::key::{KeyCodec, Keys};
 use crate::operators::Port;
 
-/// The hot keys that are told of a node.
+/// Hot keys reported per node.
 const HOT_KEYS_MAX: usize = 3;
-/// The keys that are counted of an input on a core. A count is too low by at most 2 in this many of the input's rows.
+/// Keys tracked per input and core. A count is too low by at most 2 in this many of the input's rows.
 const COUNTED_KEYS_MAX: usize = 8192;
 /// A longer key is counted by its hash, and not kept.
 const KEY_BYTES_MAX: usize = 256;
 
-/// A node over all cores.
+/// A node's profile, aggregated over all cores.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeProfile {
     /// The time that cores spent in its calls.
     pub busy: Duration,
-    /// The sum of the most that it held on each core, bytes.
+    /// The sum of its peak state size on each core, bytes.
     pub peak_state_bytes: u64,
     /// The most frequent keys by which rows were routed to it, in descending order.
     pub hot_keys: Vec<HotKey>,
@@ -35,15 +35,15 @@ pub struct NodeProfile {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HotKey {
-    /// The input on which they came.
+    /// The input on which the rows arrived.
     pub port: Port,
     /// One row of the key's columns; no columns if it is too long to be kept.
     pub key: Vec<ArrayRef>,
-    /// At least so many rows had it.
+    /// A lower bound on the number of rows with this key.
     pub rows: u64,
 }
 
-/// Where the cores leave what they have measured, when they end.
+/// Collects each core's measurements when the core ends.
 #[derive(Debug, Default)]
 pub struct Profile {
     nodes: Mutex<Vec<NodeProfile>>,
@@ -96,19 +96,19 @@ impl Profiler {
         Self { graph, shared, nodes, counts: HashMap::new(), keys: Keys::default(), began: Instant::now() }
     }
 
-    /// A call of a node begins.
+    /// Starts timing a call of a node.
     pub(super) fn begin(&mut self) {
         self.began = Instant::now();
     }
 
-    /// It has ended.
+    /// Stops timing the call.
     pub(super) fn end(&mut self, at: usize, state_bytes: i64) {
         let node = &mut self.nodes[at];
         node.busy += self.began.elapsed();
         node.peak_state_bytes = node.peak_state_bytes.max(u64::try_from(state_bytes).unwrap_or(0));
     }
 
-    /// A node gets rows.
+    /// Counts the keys of a node's input rows.
     pub(super) fn count_keys(&mut self, at: usize, port: Port, rows: &RecordBatch) -> Result<()> {
         let Some(Route::Hash(columns)) = self.graph.nodes[at].inputs.get(port).map(|input| &input.route) else { return Ok(()) };
         let codec = KeyCodec::new(rows.schema_ref(), columns)?;
@@ -118,7 +118,7 @@ impl Profiler {
         Ok(())
     }
 
-    /// Adds this core's part to the job's profile. A key comes to one core only, so no counts are added up.
+    /// Adds this core's part to the job's profile. A key is routed to one core only, so no counts are added up.
     pub(super) fn finish(mut self) -> Result<()> {
         for ((at, port), counts) in self.counts {
             let mut most: Vec<_> = counts.by_hash.into_values().filter(|(rows, _)| *rows > 1).collect();

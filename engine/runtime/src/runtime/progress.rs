@@ -1,4 +1,4 @@
-//! Where a job is: counts that each core keeps for itself and publishes at marks.
+//! Job progress: counters that each core keeps locally and publishes at marks.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use crate::ids::{CoreId, Epoch, NodeId};
 use crate::operators::lookup::LookupCounts;
 use crate::operators::{LastRejected, Watermark};
 
-/// A source that has had no rows for some seconds, and holds windows and other results open by that: a node behind it waits for event time.
+/// A source that has had no rows for some seconds, which keeps windows and other results open because a downstream node waits for
+/// event time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SilentSource {
@@ -17,34 +18,34 @@ pub struct SilentSource {
     pub split: Option<String>,
     /// The core that reads it.
     pub core: CoreId,
-    /// For how long no row has come, in the job's time.
+    /// Time since the last row, by the job's clock.
     pub time: Duration,
-    /// Where event time stands for that; windows that end later stay open.
+    /// The stalled watermark; windows that end later stay open.
     pub watermark: Watermark,
 }
 
 impl SilentSource {
-    /// A source by its name, what is silent of it, for how long, and where that holds event time.
+    /// Describes a silent source or split.
     #[must_use]
     pub fn new(source: &str, split: Option<String>, core: CoreId, time: Duration, watermark: Watermark) -> Self {
         Self { source: source.to_owned(), split, core, time, watermark }
     }
 }
 
-/// Rows that wait in front of a core's nodes.
+/// Usage of the input queues of a core's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueUse {
-    /// Bytes that wait.
+    /// Queued bytes.
     pub used_bytes: u64,
-    /// Bytes that may wait before those who write to it wait: a part of the core's memory budget, less where state leaves less.
+    /// Bytes that may be queued before writers wait: a share of the core's memory budget, which shrinks when state needs more.
     pub budget_bytes: u64,
 }
 
-/// Time passes while sources have nothing to read, and nobody falls behind by that: nodes behind quiet sources are measured from these. `inputs` of
-/// a node stand before it.
+/// Measures the lag of nodes downstream of quiet sources relative to those sources, since time without input isn't lag. A node's
+/// `inputs` must precede it.
 pub(super) fn measure_from_sources<I: Iterator<Item = usize>>(nodes: &mut [NodeProgress], inputs: impl Fn(usize) -> I) {
-    // Of each node: where event time stands at its sources, if all of them are quiet or have ended.
+    // For each node, the watermark at its sources, if all of them are quiet or have ended.
     let mut quiet: Vec<Option<Watermark>> = Vec::with_capacity(nodes.len());
     for (at, node) in nodes.iter_mut().enumerate() {
         if node.kind == NodeKind::Source {
@@ -62,28 +63,28 @@ pub(super) fn measure_from_sources<I: Iterator<Item = usize>>(nodes: &mut [NodeP
 /// What a node does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeKind {
-    /// Reads from outside.
+    /// Reads from an external system.
     Source,
-    /// Between.
+    /// An intermediate operator.
     Operator,
-    /// Writes to outside.
+    /// Writes to an external system.
     Sink,
 }
 
-/// A node on one core, or, in [`JobProgress`], over all.
+/// A node's progress on one core or, in [`JobProgress`], over all cores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeProgress {
-    /// Its place in the graph.
+    /// Its index in the graph.
     pub id: NodeId,
     /// Its name.
     pub name: String,
     /// What it does.
     pub kind: NodeKind,
-    /// Rows that came in: for a source, records read, rejected ones too.
+    /// Rows received; for a source, records read, including rejected ones.
     pub rows_in: u64,
-    /// Rows that went out on the main output: for a sink, changes given to its writer.
+    /// Rows emitted on the main output: for a sink, changes given to its writer.
     pub rows_out: u64,
-    /// Bytes of rows that came in (source: as decoded).
+    /// Bytes of rows received (source: as decoded).
     pub bytes_in: u64,
     /// Source: bytes read from outside, comparable with [`crate::connect::Source::bytes_hint`].
     pub bytes_read: u64,
@@ -93,61 +94,62 @@ pub struct NodeProgress {
     pub splits_opened: u64,
     /// Source: splits that are finished.
     pub splits_finished: u64,
-    /// Whether it ended: a source by itself or because the job was stopped, others when nothing comes to them any more.
+    /// Whether it ended: a source by itself or because the job was stopped, others when their inputs have ended.
     pub ended: bool,
-    /// The watermark of the last completed mark; over all cores, the least.
+    /// The watermark of the last completed mark; over all cores, the minimum.
     pub watermark: Watermark,
-    /// The time of the last mark less the watermark, µs; `None` without a watermark or at its end. 0 for a source that has read all there is and
-    /// has had nothing for some seconds; a node behind such sources alone is as far behind as its watermark is behind theirs.
+    /// The time of the last mark minus the watermark, µs; `None` without a watermark or at its end. 0 for a source that has
+    /// caught up and been quiet for some seconds. A node fed only by such sources lags by the distance between its watermark and
+    /// theirs.
     pub lag_us: Option<i64>,
     /// Late rows, dropped or sent to `LATE DATA TO`.
     pub late_rows: u64,
-    /// Of a lookup join: how often it had to ask its table.
+    /// For a lookup join, how often it had to query its table.
     pub lookups: Option<LookupCounts>,
     /// Rows refused, by code.
     pub rejected: Vec<(Code, u64)>,
-    /// The last row refused for each of these codes; over all cores, one of theirs.
+    /// The last row refused for each of these codes; over all cores, that of any one core.
     pub last_rejected: Vec<LastRejected>,
-    /// What its state tables hold, bytes; for a sink, what it holds back for the running epoch and its writer.
+    /// Bytes in its state tables; for a sink, bytes buffered for the current epoch and its writer.
     pub state_bytes: u64,
-    /// What waits in front of it, bytes.
+    /// Bytes queued at its inputs.
     pub queued_bytes: u64,
-    /// What waits behind it to cross to other cores, bytes.
+    /// Bytes of output in transit to other cores.
     pub outbound_bytes: u64,
-    /// The last epoch that it completed; over all cores, the least.
+    /// The last epoch that it completed; over all cores, the minimum.
     pub epoch: Epoch,
 }
 
-/// A core.
+/// A core's progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoreProgress {
     /// Time spent working.
     pub busy: Duration,
     /// Time spent without work.
     pub idle: Duration,
-    /// The longest time between two looks at its rings and the clock since the start.
+    /// The longest time between two checks of its rings and the clock since the start.
     pub longest_turn: Duration,
     /// The CPU that it is pinned to.
     pub cpu: Option<usize>,
-    /// What its state holds, bytes.
+    /// The size of its state, bytes.
     pub state_bytes: u64,
-    /// What its state may hold in memory, bytes.
+    /// The memory budget of its state, bytes.
     pub budget_bytes: u64,
-    /// What its state's folder has been used for; `None` without one.
+    /// I/O statistics of its state folder; `None` without one.
     pub state_io: Option<StateIo>,
 }
 
-/// How a core's state reaches its folder.
+/// The I/O backend of a core's state folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoBackend {
-    /// By io_uring.
+    /// Uses io_uring.
     IoUring,
-    /// By threads that read and write.
+    /// Uses blocking I/O on threads.
     Threads,
 }
 
 impl IoBackend {
-    /// As it stands in metrics and reports.
+    /// The name used in metrics and reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -157,10 +159,10 @@ impl IoBackend {
     }
 }
 
-/// What a core's state has written to its folder and read back, since the start.
+/// Cumulative I/O statistics of a core's state folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateIo {
-    /// How.
+    /// The backend in use.
     pub backend: IoBackend,
     /// Pages written.
     pub pages_written: u64,
@@ -168,24 +170,24 @@ pub struct StateIo {
     pub bytes_written: u64,
     /// Pages read.
     pub pages_read: u64,
-    /// Those of them for which the core stood and waited.
+    /// Page reads that blocked the core.
     pub pages_waited_for: u64,
-    /// How much of its memory it gives up now because the process is short of memory, in thousandths.
+    /// The share of its memory currently given up due to memory pressure, in thousandths.
     pub relief_permille: u32,
 }
 
-/// What one core publishes.
+/// The progress that one core publishes.
 #[derive(Clone, Debug, Default)]
 pub struct CoreSnapshot {
     /// The core.
     pub core: CoreProgress,
     /// Its nodes, in the graph's order; empty before the first mark.
     pub nodes: Vec<NodeProgress>,
-    /// Its sources on which nodes wait in vain.
+    /// Its silent sources that stall downstream nodes.
     pub silent: Vec<SilentSource>,
     /// Its sources that hold no watermark back, as indexes of nodes.
     pub idle: Vec<usize>,
-    /// What waits in front of its nodes.
+    /// Usage of its nodes' input queues.
     pub queue: QueueUse,
 }
 
@@ -203,7 +205,7 @@ pub(super) fn without_idle(mut snapshots: Vec<CoreSnapshot>) -> Vec<CoreSnapshot
     snapshots
 }
 
-/// Over all cores, of each source the one that is furthest behind, if that is silent: the others don't hold anything then.
+/// For each source, the instance that lags most over all cores, if it is silent. The others don't hold the watermark back.
 pub(super) fn silent_sources(snapshots: &[CoreSnapshot]) -> Vec<SilentSource> {
     let mut found: Vec<SilentSource> = Vec::new();
     for silent in snapshots.iter().flat_map(|snapshot| &snapshot.silent) {
@@ -220,14 +222,14 @@ pub(super) fn silent_sources(snapshots: &[CoreSnapshot]) -> Vec<SilentSource> {
     found
 }
 
-/// Where a job is. Counts of different nodes may be of different marks.
+/// A job's progress. Counters of different nodes may date from different marks.
 #[derive(Clone, Debug)]
 pub struct JobProgress {
     /// Each node over all cores, in the graph's order.
     pub nodes: Vec<NodeProgress>,
     /// Each core.
     pub cores: Vec<CoreProgress>,
-    /// The last epoch that all nodes behind sources completed on all cores.
+    /// The last epoch that all nodes downstream of sources completed on all cores.
     pub epoch: Epoch,
     /// Time since the start.
     pub elapsed: Duration,
@@ -253,7 +255,7 @@ impl JobProgress {
     }
 }
 
-/// How a job ended well.
+/// The report of a job that ended without error.
 #[derive(Clone, Debug)]
 pub struct JobReport {
     /// The last counts.
@@ -335,7 +337,7 @@ mod tests {
             let (watermark, lag_us) = (Watermark(watermark), Some(lag_us));
             NodeProgress { watermark, lag_us, ..NodeProgress::new(NodeId(0), "n", kind) }
         };
-        // Sources: one is quiet since 30, one reads. It is 100.
+        // One source has been quiet since 30, the other is reading. The time is 100.
         let mut nodes =
             [node(Source, 30, 0), node(Source, 90, 10), node(Operator, 30, 70), node(Operator, 30, 70), node(Sink, 25, 75)];
         let inputs: [&[usize]; 5] = [&[], &[], &[0], &[0, 1], &[2]];

@@ -1,4 +1,4 @@
-//! How a job is, for those who must not keep it alive: its own threads, and whoever waits for them.
+//! Job status for holders that must not keep the job alive: its own threads, and callers waiting for them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +7,7 @@ use std::task::Waker;
 use super::control::Control;
 use crate::error::Diagnostic;
 
-/// See the module.
+/// A status handle that doesn't keep the job alive.
 #[derive(Clone, Debug)]
 pub struct Pulse {
     pub(super) control: Arc<Control>,
@@ -15,12 +15,12 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Whether all threads of the job shall end at once.
+    /// Whether all threads of the job must exit immediately.
     pub fn is_aborted(&self) -> bool {
         self.control.is_aborted()
     }
 
-    /// Whether all cores have ended. Threads that write may still have something in hand.
+    /// Whether all cores have ended. Writer threads may still have pending output.
     pub fn is_finished(&self) -> bool {
         self.running.load(Ordering::Acquire) == 0
     }

@@ -1,4 +1,4 @@
-//! Cutting a batch by destination core.
+//! Partitions a batch by destination core.
 
 use arrow::array::UInt32Array;
 use arrow::buffer::ScalarBuffer;
@@ -30,7 +30,7 @@ impl VnodeMap {
     }
 }
 
-/// The rows of a batch, grouped by the core they go to. Its buffers are used again for the next batch.
+/// The rows of a batch, grouped by the core they go to. Its buffers are reused for the next batch.
 #[derive(Debug, Default)]
 pub struct Scatter {
     destinations: Vec<u16>,

@@ -23,7 +23,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
 use crate::operators::{EpochMark, Progress, RowAccounts, RowPolicy, Watermark};
 
-/// Most commands that wait for a writer's thread.
+/// Maximum commands queued for a writer's thread.
 const COMMANDS_MAX: usize = 64;
 /// Bytes of rows that may wait for a writer's thread before its core waits.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
@@ -31,7 +31,7 @@ const QUEUED_BYTES_MAX: usize = 8 << 20;
 enum Command {
     Write(Epoch, Changes, usize),
     EndEpoch(Epoch, Watermark),
-    /// Of a checkpoint; whether none follows.
+    /// The checkpoint's version, and whether it is the last.
     Prepare(u64, bool),
     Finish,
 }
@@ -51,7 +51,7 @@ pub struct SinkStage {
     share: Option<SinkShare>,
     /// Its rows become visible with checkpoints, not when the writer ends.
     is_committed: bool,
-    /// Its writer may reject rows, and the job goes on.
+    /// Its writer may reject rows without failing the job.
     is_lenient: bool,
     written_rows: u64,
     written_bytes: u64,
@@ -81,7 +81,7 @@ impl SinkStage {
         Ok(Self { mode: spec.mode, netting, writer, share, is_committed, is_lenient, written_rows: 0, written_bytes: 0 })
     }
 
-    /// Whether the writer has room.
+    /// Whether the writer has capacity.
     pub fn has_room(&mut self) -> bool {
         match &mut self.writer {
             Writer::Core(_) => true,
@@ -89,7 +89,7 @@ impl SinkStage {
         }
     }
 
-    /// Whether a writer without room has some again.
+    /// Whether a full writer has capacity again.
     pub fn has_news(&self) -> bool {
         match &self.writer {
             Writer::Core(_) => false,
@@ -97,7 +97,7 @@ impl SinkStage {
         }
     }
 
-    /// Rows of `epoch`.
+    /// Accepts rows of `epoch`.
     pub fn on_delta(&mut self, epoch: Epoch, batch: DeltaBatch, accounts: &mut RowAccounts) -> Result<()> {
         self.account(accounts)?;
         let name = &accounts.node;
@@ -122,7 +122,7 @@ impl SinkStage {
         self.write(epoch, Changes { rows, kinds: None })
     }
 
-    /// The epoch of `mark` ends; `More` when the writer has no room or has had its slice.
+    /// Ends the epoch of `mark`. Returns `More` if the writer is full or the slice is used up.
     pub fn on_mark(&mut self, mark: &EpochMark, rows: &mut RowAccounts) -> Result<Progress> {
         let is_accounted = self.account(rows)?;
         if let Some(netting) = &mut self.netting
@@ -146,7 +146,7 @@ impl SinkStage {
                     return Ok(Progress::More);
                 }
                 io.push(Command::EndEpoch(mark.epoch, mark.watermark));
-                // With checkpoints the last one ends it.
+                // With checkpoints, the last checkpoint finishes the writer.
                 if mark.last && self.share.is_none() {
                     io.push(Command::Finish);
                 }
@@ -155,7 +155,7 @@ impl SinkStage {
         Ok(Progress::Done)
     }
 
-    /// Accounts for the rows that the writer has rejected; whether no more can come of what it was given.
+    /// Accounts for the rows that the writer has rejected. Returns whether all submitted rows are accounted for.
     fn account(&self, rows: &mut RowAccounts) -> Result<bool> {
         let (Writer::Io(io), true) = (&self.writer, self.is_lenient) else { return Ok(true) };
         let is_all = io.has_written();
@@ -192,12 +192,12 @@ impl SinkStage {
         (self.written_rows, self.written_bytes)
     }
 
-    /// Bytes held for netting the running epoch.
+    /// Bytes held for netting the current epoch.
     pub fn netted_bytes(&self) -> usize {
         self.netting.as_ref().map_or(0, Netting::held_bytes)
     }
 
-    /// Bytes held for the running epoch and the writer.
+    /// Bytes held for the current epoch and the writer.
     pub fn held_bytes(&self) -> usize {
         self.netted_bytes()
             + match &self.writer {
@@ -206,7 +206,7 @@ impl SinkStage {
             }
     }
 
-    /// Sends waiting commands; whether none is left.
+    /// Sends queued commands; returns whether all were sent.
     pub fn flush(&mut self) -> bool {
         match &mut self.writer {
             Writer::Core(_) => true,
@@ -229,13 +229,13 @@ struct IoShared {
 /// The core's end of the ring to a writer's thread.
 struct IoWriter {
     ring: Producer<Command>,
-    /// Commands without room in the ring: at most those of one call.
+    /// Commands that didn't fit in the ring: at most those of one call.
     overflow: VecDeque<Command>,
     shared: Arc<IoShared>,
     was_full: bool,
     /// Emptied before each write, so it has at most the rows of a full ring.
     rejected: Receiver<Rejected>,
-    /// It has no room until all rows are written.
+    /// The writer counts as full until all rows are written.
     awaits_writes: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The source stage: polls a reader, on the core itself or on a thread of its own, computes columns, and makes the watermark.
+//! The source stage: polls a reader, on the core itself or on a thread of its own, computes columns, and generates the watermark.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,17 +25,17 @@ use crate::time::{DriftSlot, SplitWatermarks, TickSchedule, WatermarkSpec};
 
 /// Events of this many polls may wait between a reader's thread and its core.
 const POLLS_MAX: usize = 64;
-/// The same for a source whose splits wait for each other.
+/// The same limit for a source with aligned splits.
 const POLLS_OF_ALIGNED_MAX: usize = 2;
 /// Messages about held splits that may wait for a reader's thread.
 const HOLDS_MAX: usize = 4;
-/// Bytes of rows that may wait there before the reader waits.
+/// Bytes of rows that may be queued for the core before the reader waits.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// The first and the longest pause before an idle reader on the core is polled again, µs.
 const RETRY_US: (i64, i64) = (500, 10_000);
 /// A source or split without rows for this long counts as silent, µs of epoch time.
 const SILENT_US: i64 = 5_000_000;
-/// How long a source waits for others of its `max_drift` group before it looks again, µs.
+/// How long a source waits for others of its `max_drift` group before it checks again, µs.
 const DRIFT_RETRY_US: i64 = 1_000;
 
 enum Input {
@@ -52,12 +52,12 @@ enum Ending {
     Stopped,
 }
 
-/// What a poll brought.
+/// The outcome of a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Polled {
-    /// Something.
+    /// The poll made progress.
     Some,
-    /// Nothing, and only another thread or time will bring more.
+    /// No progress is possible until another thread acts or time passes.
     Nothing,
 }
 
@@ -71,16 +71,16 @@ pub struct SourceStage {
     /// Whether the reader must still be told which splits are held.
     untold_holds: bool,
     schedule: TickSchedule,
-    /// The epoch that is running, and the last mark's time and watermark.
+    /// The current epoch, and the last mark's time and watermark.
     epoch: Epoch,
     time_us: i64,
     watermark: Watermark,
-    /// Whether that mark said that nobody needs to wait for it.
+    /// Whether that mark was flagged as idle.
     is_idle: bool,
-    /// Whether the reader says when epochs end, not the schedule; and when the running one does, once it has.
+    /// Whether the reader ends epochs instead of the schedule, and the current epoch's end once it is reported.
     keeps_time: bool,
     told_end_us: Option<i64>,
-    /// Whether the reader had nothing at some time in this epoch.
+    /// Whether the reader ran out of input during this epoch.
     starved: bool,
     /// Whether it wasn't polled at some time in this epoch although it may have had rows.
     held_back: bool,
@@ -91,7 +91,7 @@ pub struct SourceStage {
     retry_us: i64,
     not_before_us: i64,
     events: Vec<SourceEvent>,
-    /// What the reader knows of event time beyond these events.
+    /// Event time reported by the reader in addition to these events.
     told: Vec<(SplitId, EventTime)>,
     rows_in: u64,
     bytes_in: u64,
@@ -141,7 +141,7 @@ impl SourceStage {
             Ring::Core => Input::Core(reader),
             Ring::Io => {
                 let positions = position.is_some().then(|| spec.source.follows_checkpoints());
-                // Splits that wait for each other must not be far ahead in what is already decoded.
+                // Aligned splits must not be decoded far ahead.
                 let polls_max = if drift.is_some() { POLLS_OF_ALIGNED_MAX } else { POLLS_MAX };
                 Input::Io(IoReader::spawn(node, reader, init.core, poll_rows, polls_max, control, positions)?)
             }
@@ -150,7 +150,7 @@ impl SourceStage {
         let mut splits = SplitWatermarks::new(idle_timeout_us);
         let mut watermark = Watermark::MIN;
         if let Resume::From(NodeState { watermark_us: Some(us), .. }) = resume {
-            // The end of all input is reported again by the reader, which has nothing more.
+            // An exhausted reader reports the end of input again.
             watermark = Watermark(*us);
             if watermark < Watermark::MAX {
                 splits.resume(watermark);
@@ -191,12 +191,12 @@ impl SourceStage {
         self.position.clone().unwrap_or_default()
     }
 
-    /// Whether all of its input was taken in.
+    /// Whether all of its input was ingested.
     pub fn has_finished(&self) -> bool {
         self.ending == Some(Ending::Finished)
     }
 
-    /// The epoch that is running.
+    /// The current epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -230,7 +230,7 @@ impl SourceStage {
         (self.rows_in + left_out, self.bytes_in)
     }
 
-    /// What the reader has read from outside so far, in the unit of [`crate::connect::Source::bytes_hint`].
+    /// The amount of external input read so far, in the unit of [`crate::connect::Source::bytes_hint`].
     pub fn bytes_read(&self) -> u64 {
         match &self.input {
             Input::Core(reader) => reader.bytes_read(),
@@ -243,13 +243,13 @@ impl SourceStage {
         self.splits.counts()
     }
 
-    /// Whether all that there is has been read, and nothing has come for some time.
+    /// Whether the source has caught up and received nothing for some time.
     pub fn is_quiet(&self) -> bool {
         self.splits.quiet_us() >= SILENT_US
     }
 
-    /// The split, or source, that holds the watermark because it has no rows, with its name and for how long in µs. Until a reader's thread
-    /// has reported the name it is the split's number.
+    /// The split, or source, that holds back the watermark because it has no rows, with its name and for how long in µs. Until a
+    /// reader's thread has reported the name it is the split's number.
     pub fn silence(&self) -> Option<(Option<String>, i64)> {
         if self.watermark_spec.is_none() || self.ending.is_some() {
             return None;
@@ -272,7 +272,7 @@ impl SourceStage {
         }
     }
 
-    /// The source wasn't polled, as there was no room behind it.
+    /// Records that back-pressure prevented a poll.
     pub fn hold_back(&mut self) {
         self.held_back = true;
         if let Input::Io(io) = &mut self.input {
@@ -285,7 +285,7 @@ impl SourceStage {
         (self.ending.is_none() && self.not_before_us > i64::MIN).then_some(self.not_before_us)
     }
 
-    /// Whether its reader's thread has brought something since a poll found nothing.
+    /// Whether the reader's thread has delivered anything since the last empty poll.
     pub fn has_news(&self) -> bool {
         match &self.input {
             Input::Core(_) => false,
@@ -414,19 +414,19 @@ impl SourceStage {
         Ok(())
     }
 
-    /// When the running epoch has to end: at once when nothing more comes, else by the schedule.
+    /// Whether the current epoch must end: immediately once reading has ended, otherwise on schedule.
     pub fn is_due(&self, now_us: i64) -> bool {
         !self.closed && (self.ending.is_some() || self.told_end_us.is_some() || now_us >= self.due_us())
     }
 
-    /// When the schedule ends the running epoch, µs since 1970; never where the reader does.
+    /// When the schedule ends the current epoch, µs since 1970; never if the reader ends epochs.
     pub fn due_us(&self) -> i64 {
         if self.keeps_time { i64::MAX } else { self.schedule.time_us(self.epoch) }
     }
 
-    /// Ends the running epoch.
+    /// Ends the current epoch.
     pub fn cut(&mut self) -> LaneMark {
-        // A reader that keeps the time is asked once an epoch, however long it was held back before.
+        // A reader that controls time is polled once per epoch, however long it was held back before.
         let held_back = std::mem::take(&mut self.held_back) && !self.keeps_time;
         let starved = std::mem::take(&mut self.starved) & !held_back;
         let time_us = if self.keeps_time {
@@ -500,7 +500,7 @@ fn refuse_future(batch: DeltaBatch, spec: &WatermarkSpec, time_us: i64, rows: &m
 /// How a source is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading<'a> {
-    /// How many rows its reader is asked for at once.
+    /// Rows requested per poll.
     pub poll_rows: usize,
     /// Where it begins.
     pub resume: Resume<'a>,
@@ -548,9 +548,9 @@ enum IoTaken {
 struct IoShared {
     wake: Wake,
     queued_bytes: AtomicUsize,
-    /// The reader's last answer was that it has nothing.
+    /// The reader's last poll was empty.
     idle: AtomicBool,
-    /// What the reader says of itself, as of its last poll.
+    /// The reader's statistics as of its last poll.
     rows_left_out: AtomicU64,
     bytes_read: AtomicU64,
     closed: AtomicBool,
@@ -571,7 +571,7 @@ impl IoShared {
         }
     }
 
-    /// The reader's answer to such a request.
+    /// Answers a pending request for a split's name.
     fn tell_name(&self, reader: &dyn SourceReader) {
         let asked = self.nameless.swap(0, Ordering::Relaxed);
         if let Some(split) = asked.checked_sub(1).and_then(|number| u32::try_from(number).ok()).map(SplitId) {
@@ -615,7 +615,7 @@ impl IoReader {
         Ok(Self { ring, holds, shared, was_empty: false })
     }
 
-    /// Tells the reader which splits are held; `false`: there was no room, try again.
+    /// Tells the reader which splits are held; `false`: the ring was full, try again.
     fn hold(&mut self, splits: Vec<SplitId>) -> bool {
         let is_told = self.holds.push(splits).is_ok();
         self.shared.wake.notify();
@@ -635,7 +635,7 @@ impl IoReader {
             match self.ring.pop() {
                 Ok(Handed::Events(handed)) => {
                     if handed.rows > 0 {
-                        // Rows came after it.
+                        // Rows have arrived since, so the idle report is stale.
                         told.retain(|(_, time)| *time != EventTime::Idle);
                     }
                     told.extend(handed.told);
@@ -677,7 +677,7 @@ struct PollOptions {
     core: CoreId,
     rows: usize,
     keeps_position: bool,
-    /// A position that moves without rows is handed over at once, as the foreign system waits for it.
+    /// A position that moves without rows is handed over at once, as the external system waits for it.
     follows_checkpoints: bool,
 }
 
@@ -687,7 +687,7 @@ struct ReaderEnds {
     holds: Consumer<Vec<SplitId>>,
 }
 
-/// The loop of a reader's thread: polls while there is room, until the input ends or the job is stopped or aborted.
+/// The loop of a reader's thread: polls while there is capacity, until the input ends or the job is stopped or aborted.
 fn read_on(
     mut reader: Box<dyn SourceReader>,
     ReaderEnds { mut ring, mut holds }: ReaderEnds,
@@ -762,7 +762,7 @@ fn read_on(
     }
 }
 
-/// Puts one thing into the ring, waiting for room; gives up when the job is over.
+/// Pushes an item into the ring, waiting for space; gives up when the job is over.
 fn hand_over(ring: &mut Producer<Handed>, mut handed: Handed, io: &IoShared, control: &Control) {
     while let Err(rtrb::PushError::Full(back)) = ring.push(handed) {
         if control.is_aborted() || io.closed.load(Ordering::Acquire) {

@@ -16,18 +16,18 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 use crate::operators::aggregate::TableIds;
 
-/// How many pages of dropped tables a turn frees: some hundred microseconds where pages are not huge.
+/// Pages of dropped tables freed per turn: a few hundred microseconds without huge pages.
 const RECLAIMED_PAGES: usize = 2;
-/// Longest single wait for the device, after which rings and the clock are looked at.
+/// Longest single wait for the device, after which rings and the clock are checked.
 const WAIT: Duration = Duration::from_millis(1);
-/// Fruitless waits in a row before memory counts as too small: half a minute at least.
+/// Consecutive waits without progress before memory counts as too small: half a minute at least.
 const FRUITLESS_WAITS_MAX: usize = 30_000;
-/// The least memory of a core with a folder; less would be filled by page directories.
+/// The minimum memory of a core with a folder; less would be filled by page directories.
 pub(super) const BUDGET_BYTES_MIN: usize = 4 << 20;
 /// The file that marks a folder as ours; a device keeps it locked.
 const LOCK_FILE: &str = ".lock";
 
-/// See the module.
+/// A core's shard and its optional spill folder.
 pub(super) struct CoreState {
     /// Dropped before its folder.
     pub(super) shard: Shard,
@@ -68,7 +68,7 @@ impl CoreState {
         Ok(Self { shard, folder: Some(Folder { path, backend, pressure: options.pressure.clone() }) })
     }
 
-    /// Called once a turn: frees memory and writes pages. Whether there is more to do at once.
+    /// Called once per turn: frees memory and writes pages. Returns whether more work is ready.
     pub(super) fn turn(&mut self) -> Result<bool> {
         let more = self.shard.reclaim(RECLAIMED_PAGES);
         if let Some(folder) = &self.folder {
@@ -82,11 +82,11 @@ impl CoreState {
         self.shard.complete_pending(if is_idle { WAIT } else { Duration::ZERO })
     }
 
-    /// Called after each call of a node: writes pages until state and `others_bytes` fit into the budget. Whether they do.
-    /// Without a folder it only looks.
+    /// Called after each call of a node: writes pages until state and `others_bytes` fit into the budget. Returns whether they
+    /// do. Without a folder it only checks.
     pub(super) fn settle(&mut self, others_bytes: usize) -> Result<bool> {
         let Some(folder) = &self.folder else { return Ok(self.shard.used_bytes() + others_bytes <= self.shard.budget_bytes()) };
-        // An answer from a failed read must not leave the core.
+        // A result based on a failed read must not leave the core.
         if let Some(failure) = self.shard.failure() {
             return Err(failed(&folder.path, &failure));
         }
@@ -104,7 +104,7 @@ impl CoreState {
         Ok(true)
     }
 
-    /// Memory of the tables of each node; `None` without a folder, where the growth during the nodes' calls says it.
+    /// Memory of the tables of each node; `None` without a folder, where the growth during the nodes' calls measures it.
     pub(super) fn bytes_by_node(&self, nodes: usize) -> Option<Vec<i64>> {
         self.folder.as_ref()?;
         let mut bytes = vec![0; nodes];

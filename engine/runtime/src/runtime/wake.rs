@@ -1,4 +1,4 @@
-//! Sleep and wake-up between threads that otherwise meet only in rings.
+//! Sleep and wake-up between threads that otherwise communicate only through rings.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 /// Lets one thread sleep until another has something for it.
 ///
-/// The sleeper says so, then looks once more whether there is work; a waker publishes its work, then looks whether someone sleeps. With the
-/// two fences at least one of them sees the other (Dekker), so no wake-up is lost, and waking a thread that is awake costs no more than a
-/// fence and a load.
+/// The sleeper sets its flag, then rechecks for work; a waker publishes its work, then checks the flag. With the two fences at
+/// least one of them sees the other (Dekker), so no wake-up is lost, and waking a thread that is awake costs no more than a fence
+/// and a load.
 #[derive(Debug, Default)]
 pub struct Wake {
     sleeper: OnceLock<Thread>,
@@ -22,7 +22,7 @@ impl Wake {
         self.sleeper.get_or_init(thread::current);
     }
 
-    /// Wakes the sleeper, if it sleeps. Publish the work before.
+    /// Wakes the thread if it is asleep. Publish the work first.
     pub fn notify(&self) {
         fence(Ordering::SeqCst);
         if self.asleep.load(Ordering::Relaxed)
@@ -32,7 +32,7 @@ impl Wake {
         }
     }
 
-    /// Sleeps until woken, at most `timeout`; not at all when `ready` says that there is work. May return early.
+    /// Sleeps until woken or for at most `timeout`, unless `ready` returns true. May return early.
     pub fn sleep(&self, timeout: Duration, ready: impl FnOnce() -> bool) {
         debug_assert!(self.sleeper.get().is_none_or(|thread| thread.id() == thread::current().id()), "only its owner sleeps");
         self.asleep.store(true, Ordering::Relaxed);

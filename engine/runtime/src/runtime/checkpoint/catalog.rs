@@ -1,5 +1,5 @@
-//! The catalog: which operator keeps which tables. It stands in each core's note, and finds state again by (uid, role), wherever this
-//! build's plan has put the node and whatever numbers it has given its tables.
+//! The catalog: which operator keeps which tables. It is stored in each core's note and locates state by (uid, role), regardless
+//! of the node's position and table IDs in this build's plan.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::{Bound, Range};
@@ -14,14 +14,14 @@ use crate::operators::{PORT_LATE, SLICE_ROWS};
 use crate::runtime::graph::{Graph, Input, Role};
 use crate::state::{RowFormat, TableSpec};
 
-/// Numbers from here on are no node's: tables rest there while others still have their new numbers.
+/// IDs from here up belong to no node. A table is parked there while another still occupies its new ID.
 const SPARE_IDS: u64 = 1 << 62;
 
-/// What the catalog knows of a source, a sink, or an operator that declares tables.
+/// The catalog entry of a source, a sink, or an operator that declares tables.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::runtime) struct CatalogEntry {
-    /// Made of the node's kind, its columns, and the uids of what it reads, through nodes that keep nothing.
+    /// Derived from the node's kind, its columns, and the uids of its inputs, skipping stateless nodes.
     uid: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tables: Vec<TableEntry>,
@@ -50,7 +50,7 @@ impl TableEntry {
         }
     }
 
-    /// All that must be equal for its records to be read.
+    /// Everything that must match for the table's records to be readable.
     fn form(&self) -> String {
         format!("layout {} ({}, width {}, row format {})", self.layout, self.kind, self.width, self.row_format)
     }
@@ -63,16 +63,16 @@ pub(in crate::runtime) struct Catalog {
 }
 
 impl Catalog {
-    /// `tables[i]`: what node `i` declares.
+    /// `tables[i]` holds the tables that node `i` declares.
     pub(in crate::runtime) fn new(graph: &Graph, tables: &[Vec<TableSpec>]) -> Self {
-        // Of each node: what it is to its readers.
+        // Each node's identity as seen by its readers.
         let mut lineages: Vec<String> = Vec::with_capacity(graph.nodes.len());
         let mut entries = Vec::with_capacity(graph.nodes.len());
         for (node, tables) in graph.nodes.iter().zip(tables) {
             let inputs: Vec<&str> = node.inputs.iter().map(|input| lineages[input.from.0 as usize].as_str()).collect();
             let lineage = if let [one] = inputs[..] { one.to_owned() } else { fingerprint(&inputs.join(",")) };
             let uid = match node.role {
-                // Positions and unfinished files go by these names.
+                // Positions and unfinished files are identified by these names.
                 Role::Source(_) => Some(format!("source {}", node.name)),
                 Role::Sink(_) => Some(format!("sink {}", node.name)),
                 Role::Operator(_) | Role::Union => (!tables.is_empty()).then(|| {
@@ -93,15 +93,15 @@ impl Catalog {
         self.entries[at].clone()
     }
 
-    /// Gives the restored tables of `shard` today's numbers, and returns `saved` in the order of `graph`. Refuses state that nobody takes,
-    /// an operator whose state is missing, and a layout that this build doesn't declare.
+    /// Renumbers the restored tables of `shard` for the current plan, and returns `saved` in graph order. Rejects unclaimed
+    /// state, an operator whose state is missing, and a layout that this build doesn't declare.
     pub(in crate::runtime) fn restore(
         &self,
         graph: &Graph,
         mut saved: Vec<NodeState>,
         shard: &mut Shard,
     ) -> Result<Vec<NodeState>> {
-        // Earlier builds planned no nodes for the dead letters of sinks. They keep nothing.
+        // Earlier builds planned no nodes for the dead letters of sinks. These nodes are stateless.
         if graph.is_behind_sinks(saved.len()) {
             let added = &graph.nodes[saved.len()..];
             saved.extend(added.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }));
@@ -140,7 +140,7 @@ impl Catalog {
         Ok(saved)
     }
 
-    /// This build may keep the late rows of more steps, by nodes without state at the end of the graph.
+    /// This build may keep the late rows of more steps, using stateless nodes at the end of the graph.
     fn add_late_ways(&self, graph: &Graph, saved: &mut Vec<NodeState>) {
         let Some((known, added)) = graph.nodes.split_at_checked(saved.len()) else { return };
         let is_late = |input: &Input| input.port == PORT_LATE || input.from.0 as usize >= known.len();
@@ -152,7 +152,7 @@ impl Catalog {
         }
     }
 
-    /// Whether a saved node's uid is that of a node in another place today.
+    /// Whether a saved node's uid has a different position in the current plan.
     fn has_moved(&self, saved: &[NodeState]) -> bool {
         saved.iter().zip(&self.entries).any(|(state, entry)| match (&state.catalog, entry) {
             (Some(old), Some(new)) => old.uid != new.uid && self.entries.iter().flatten().any(|other| other.uid == old.uid),
@@ -160,7 +160,7 @@ impl Catalog {
         })
     }
 
-    /// Pairs the nodes of another plan with today's.
+    /// Pairs the nodes of another plan with those of the current plan.
     fn by_uid(&self, graph: &Graph, saved: Vec<NodeState>, present: &BTreeSet<u64>) -> Result<Vec<NodeState>> {
         let other = |because: &str| mismatch(&format!("the checkpoint is of a job with another plan: {because}"));
         let tables = saved.iter().filter_map(|state| state.catalog.as_ref()).flat_map(|entry| &entry.tables);
@@ -200,7 +200,7 @@ fn mismatch(message: &str) -> Diagnostic {
         .hint("the job may have had other hints (STATE_TTL, LOOKUP, BROADCAST) or another build of Tiderace: go on with those, or begin anew with another directory")
 }
 
-/// Copies a table and drops it, so that the next checkpoint sees both as changes. Takes the table's memory once more meanwhile.
+/// Copies a table and drops it, so that the next checkpoint sees both as changes. Temporarily doubles the table's memory.
 fn move_table(shard: &mut Shard, from: TableId, to: TableId) {
     let mut cursor = Some(0);
     while let Some(at) = cursor {

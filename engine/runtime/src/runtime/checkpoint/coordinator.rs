@@ -1,8 +1,8 @@
-//! Completes checkpoints: when all cores' tables and all sinks' parts are durable, the checkpoint is committed and the sinks show their
-//! parts.
+//! Completes checkpoints: when all cores' tables and all sinks' parts are durable, the checkpoint is committed and the sinks
+//! publish their parts.
 //!
-//! That has a thread of its own, as a sink may wait long for its target. No core begins a checkpoint before the previous one is complete, so there is
-//! never a second one under way.
+//! Commits run on a dedicated thread, as a sink may block on its target for a long time. No core begins a checkpoint before the
+//! previous one is complete, so at most one is in flight.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,22 +20,22 @@ use crate::ids::CoreId;
 use crate::runtime::control::{Control, IoThread, at_node};
 use crate::runtime::graph::Graph;
 
-/// See the module.
+/// Collects the parts of a checkpoint and commits it.
 #[derive(Debug)]
 pub(in crate::runtime) struct Coordinator {
     pub(super) directory: Directory,
     pub(super) max_parallelism: u32,
     /// All sinks, with their nodes' names.
     sinks: Vec<(String, SinkRef)>,
-    /// The same, each once however many statements write to it.
+    /// The distinct sinks; several statements may write to one.
     tables: Vec<(String, SinkRef)>,
     /// The sources that follow checkpoints.
     followers: Vec<(String, SourceRef)>,
-    /// For each of `sinks` what [`crate::connect::Sink::begin_checkpoints`] said.
+    /// The result of [`crate::connect::Sink::begin_checkpoints`] for each of `sinks`.
     committed: Vec<bool>,
-    /// The newest committed version whose parts the sinks have shown.
+    /// The newest committed version whose parts the sinks have published.
     complete: AtomicU64,
-    /// Of the job, if it has folders for them.
+    /// The job's other revisions, if it uses revision folders.
     revisions: Option<Revisions>,
     state: Mutex<State>,
 }
@@ -46,9 +46,9 @@ struct State {
     time_us: i64,
     /// Prepared since the last manifest, by sink.
     pieces: BTreeMap<usize, Vec<String>>,
-    /// Of each follower, by core.
+    /// Each follower's positions, by core.
     positions: Vec<Vec<Position>>,
-    /// To the thread that commits; at most one manifest is under way.
+    /// Channel to the commit thread; at most one manifest is in flight.
     committer: Option<Sender<Manifest>>,
     /// The last manifest is written or being written.
     is_over: bool,
@@ -74,7 +74,7 @@ pub(in crate::runtime) struct SinkShare {
     pub(in crate::runtime) core: CoreId,
     /// The sink's index.
     pub(in crate::runtime) sink: usize,
-    /// What [`crate::connect::Sink::begin_checkpoints`] said.
+    /// The result of [`crate::connect::Sink::begin_checkpoints`].
     pub(in crate::runtime) is_committed: bool,
 }
 
@@ -94,7 +94,7 @@ impl SinkShare {
 }
 
 impl Coordinator {
-    /// For a job with an open directory. Commits or removes what sinks had prepared, as the last checkpoint says.
+    /// Requires an open directory. Commits or removes the sinks' prepared output according to the last checkpoint.
     pub(in crate::runtime) fn start(
         options: &CheckpointOptions,
         directory: Directory,
@@ -183,7 +183,7 @@ impl Coordinator {
         })
     }
 
-    /// Keeps where the followers are in a core's part of a checkpoint.
+    /// Records the followers' positions from a core's part of a checkpoint.
     pub(super) fn note_positions(&self, core: CoreId, note: &CoreNote) {
         for (at, (name, _)) in self.followers.iter().enumerate() {
             // A sink of the same table may have the same name, and has no position.
@@ -198,17 +198,17 @@ impl Coordinator {
         Some(SinkShare { coordinator: self.clone(), core, sink, is_committed: self.committed[sink] })
     }
 
-    /// Whether the job had come to its end.
+    /// Whether a previous run finished the job.
     pub(in crate::runtime) fn has_finished(&self) -> bool {
         self.directory.found.as_ref().is_some_and(|found| found.finished)
     }
 
-    /// The time of the last checkpoint, behind which the job's time doesn't go back.
+    /// The time of the last checkpoint, a lower bound for the job's clock.
     pub(in crate::runtime) fn found_time_us(&self) -> Option<i64> {
         self.directory.found.as_ref().map(|found| found.time_us)
     }
 
-    /// The newest committed version whose parts the sinks have shown.
+    /// The newest committed version whose parts the sinks have published.
     pub(in crate::runtime) fn complete(&self) -> u64 {
         self.complete.load(Ordering::Acquire)
     }
@@ -257,7 +257,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Adds a part; returns what is to be committed if it was the last one.
+    /// Adds a part; returns the manifest to commit once all parts have arrived.
     fn take_part(&self, part: impl FnOnce(&mut State)) -> Option<Manifest> {
         let mut state = self.state();
         part(&mut state);
@@ -297,7 +297,7 @@ fn of_table(directory: &Directory, name: &str) -> RunCheckpoints {
     RunCheckpoints { job: directory.job.clone(), version, folder: table_folder(directory.path(), name), positions: Vec::new() }
 }
 
-/// Lets each of `tables` show the pieces of all its nodes among `sinks`.
+/// Has each of `tables` publish the pieces of all its nodes among `sinks`.
 fn show(tables: &[(String, SinkRef)], sinks: &[(String, SinkRef)], version: u64, pieces: &[(String, Vec<String>)]) -> Result<()> {
     tables.iter().try_for_each(|(name, table)| {
         let is_own = |node: &String| sinks.iter().any(|(of, sink)| of == node && Arc::ptr_eq(sink, table));

@@ -18,14 +18,14 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 use crate::runtime::control::{Control, IoThread};
 
-/// Bytes that a turn captures: some microseconds.
+/// Bytes captured per turn, which takes a few microseconds.
 const SLICE_BYTES: usize = 64 << 10;
 /// How many blocks of about 64 KiB wait for the thread that writes them.
 const BLOCKS_MAX: usize = 32;
-/// State up to this size is captured whole when too much of the folder is out of date: some milliseconds of the core in all. For larger
-/// state the writer's thread merges parts from the files.
+/// State up to this size is captured whole when too much of the folder is out of date: a few milliseconds of core time in total.
+/// For larger state the writer's thread merges parts from the files.
 const WHOLE_BYTES_MAX: usize = 32 << 20;
-/// Most parts that a core's records are sorted into while they are written; each takes memory then.
+/// Maximum number of partitions that a core's records are sorted into while being written; each one takes memory.
 const VNODES_MAX: u32 = 256;
 
 /// A node's part of the restored checkpoint.
@@ -43,7 +43,7 @@ struct Cut {
     note: CoreNote,
     time_us: i64,
     last: Option<bool>,
-    /// The state is too large to be captured whole now and then.
+    /// The state is too large for periodic full captures.
     is_large: bool,
 }
 
@@ -53,7 +53,7 @@ enum ToWriter {
     End(Box<Cut>),
 }
 
-/// See the module.
+/// The checkpoint state of one core.
 pub(in crate::runtime) struct CoreCheckpoints {
     coordinator: Arc<Coordinator>,
     /// Epochs from one checkpoint to the next.
@@ -62,7 +62,7 @@ pub(in crate::runtime) struct CoreCheckpoints {
     at: Epoch,
     /// The number of that checkpoint.
     version: u64,
-    /// The previous version, if the next capture may hold the changes to it alone.
+    /// The previous version, if the next capture may be incremental on top of it.
     base: Option<u64>,
     /// A file in the folder can't be read, so the next capture is whole and replaces it.
     is_damaged: Arc<AtomicBool>,
@@ -70,11 +70,11 @@ pub(in crate::runtime) struct CoreCheckpoints {
     is_outgrown: Arc<AtomicBool>,
     to_writer: SyncSender<ToWriter>,
     waiting: VecDeque<ToWriter>,
-    /// Blocks that the writer's thread has taken, and that count when it had no room.
+    /// The number of blocks consumed by the writer thread, and its value when the queue was found full.
     taken: Arc<AtomicU64>,
     full_at: Option<u64>,
     blocks: Vec<CapturedBlock>,
-    /// What follows the end of the capture.
+    /// Sent to the writer once the capture ends.
     cut: Option<Box<Cut>>,
     has_cut_last: bool,
 }
@@ -181,7 +181,7 @@ impl CoreCheckpoints {
         self.has_cut_last
     }
 
-    /// Whether the core must wait with its cut for the previous checkpoint.
+    /// Whether the core's cut is waiting for the previous checkpoint.
     pub(in crate::runtime) fn waits(&self) -> bool {
         self.coordinator.complete() + 1 < self.version
     }
@@ -214,7 +214,7 @@ impl CoreCheckpoints {
         Ok(())
     }
 
-    /// Continues the capture, once a turn, as fast as it is written. Whether there is more to do at once.
+    /// Advances the capture once per turn, at the writer's pace. Returns whether more work is ready.
     pub(in crate::runtime) fn turn(&mut self, shard: &mut Shard) -> bool {
         if self.cut.is_none() && self.waiting.is_empty() {
             return false;
@@ -232,7 +232,7 @@ impl CoreCheckpoints {
         }
         self.full_at = None;
         while let Some(next) = self.waiting.pop_front() {
-            // Read first, so that room that appears meanwhile is noticed.
+            // Load before sending, so that capacity freed in between is noticed.
             let taken = self.taken.load(Ordering::Acquire);
             match self.to_writer.try_send(next) {
                 Ok(()) => {}
@@ -253,7 +253,7 @@ impl CoreCheckpoints {
 }
 
 impl CoreCheckpoints {
-    /// Whether the writer's thread had no room, and has some now.
+    /// Whether the writer's queue was full and now has capacity.
     pub(in crate::runtime) fn has_news(&self) -> bool {
         self.full_at.is_some_and(|taken| taken != self.taken.load(Ordering::Acquire))
     }
@@ -277,7 +277,8 @@ struct Captured {
 }
 
 impl Captured {
-    /// The next command; `None` when the job was aborted or the core has ended. Taking it may make room for which the core waits.
+    /// The next command; `None` when the job was aborted or the core has ended. Receiving it may free capacity that the core is
+    /// waiting for.
     fn next(&self, control: &Control) -> Option<ToWriter> {
         let next = next_of(&self.blocks, control)?;
         self.taken.fetch_add(1, Ordering::Release);

@@ -16,30 +16,30 @@ use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 
-/// Longest manifest or note, written or read: enough for a million unread files with long paths.
+/// Maximum size of a manifest or note, written or read: enough for a million unread files with long paths.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 pub(super) const JOB_FILE: &str = "job.json";
 pub(super) const LOCK_FILE: &str = ".lock";
 
-/// See the module. Locked as long as it lives.
+/// A job's checkpoint directory. Holds the lock until dropped.
 #[derive(Debug)]
 pub(in crate::runtime) struct Directory {
     path: PathBuf,
     store: DirectoryStore,
-    /// The job's name among all jobs.
+    /// The job's unique name.
     pub(in crate::runtime) job: String,
-    /// The longest manifest or note.
+    /// Maximum size of a manifest or note.
     file_bytes_max: u64,
-    /// The checkpoint that the job goes on from.
+    /// The checkpoint that the job resumes from.
     pub(super) found: Option<Manifest>,
-    /// The sinks have shown everything in it.
+    /// The sinks have published all output of that checkpoint.
     pub(super) has_shown: bool,
     definition: String,
     _lock: File,
 }
 
-/// The checkpoint from which a job with this many cores and vnodes would go on; `None` if there is none. An error if it is another job's.
-/// Doesn't lock or change anything.
+/// The checkpoint from which a job with this many cores and vnodes would resume; `None` if there is none. Fails if it belongs to
+/// another job. Doesn't lock or change anything.
 pub fn find_checkpoint(options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<Option<Found>> {
     if !options.directory.is_dir() {
         return Ok(None);
@@ -52,7 +52,7 @@ pub fn find_checkpoint(options: &CheckpointOptions, cores: usize, max_parallelis
     Ok(manifest.map(|m| Found { version: m.version, cores: m.cores.len(), time_us: m.time_us, finished: m.finished }))
 }
 
-/// Where each source was at the newest checkpoint of a job that runs, by its node's name; on whichever core it was read.
+/// Each source's positions from all cores in a running job's newest checkpoint, by node name.
 pub fn positions(path: &Path) -> Result<BTreeMap<String, Vec<Position>>> {
     let store = DirectoryStore::open(path).map_err(|e| failed(path, &e))?;
     let mut positions = BTreeMap::<String, Vec<Position>>::new();
@@ -79,14 +79,14 @@ pub(super) fn definition(path: &Path) -> Option<String> {
     newest(path, &DirectoryStore::open(path).ok()?).ok()?.map(|manifest| manifest.definition)
 }
 
-/// Whether the newest checkpoint in `path` says that all input was read, and the sinks have shown everything.
+/// Whether the newest checkpoint in `path` records that all input was read, and the sinks have published everything.
 pub(super) fn has_ended(path: &Path) -> bool {
     let Ok(store) = DirectoryStore::open(path) else { return false };
     let Ok(Some(found)) = newest(path, &store) else { return false };
     found.finished && has_shown(path, &store, &found).unwrap_or(false)
 }
 
-/// The folder of a table's own in the directory `path`.
+/// A table's private folder under `path`.
 pub(super) fn table_folder(path: &Path, node: &str) -> PathBuf {
     path.join(format!("table-{}", fingerprint(super::revisions::table_of(node))))
 }
@@ -96,7 +96,7 @@ pub(super) fn has_shown(path: &Path, store: &DirectoryStore, found: &Manifest) -
 }
 
 impl Directory {
-    /// Opens the directory of a job with so many cores and vnodes, or makes it.
+    /// Opens or creates the directory of a job with the given number of cores and vnodes.
     pub(in crate::runtime) fn open(options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<Self> {
         let path = options.directory.clone();
         let store = DirectoryStore::open(&path).map_err(|e| failed(&path, &e))?;
@@ -134,7 +134,7 @@ impl Directory {
         self.found.as_ref().map_or(1, |found| found.run + 1)
     }
 
-    /// The checkpoint from which the job goes on: a core's version, and its note.
+    /// A core's version and note in the checkpoint that the job resumes from.
     pub(super) fn note(&self, core: CoreId) -> Result<Option<(u64, CoreNote)>> {
         let Some(version) = self.found.as_ref().and_then(|found| found.cores.get(usize::from(core.0))).copied() else {
             return Ok(None);
@@ -157,7 +157,7 @@ impl Directory {
         &self.path
     }
 
-    /// Writes a core's note. It counts once a manifest names it.
+    /// Writes a core's note. It takes effect once a manifest references it.
     pub(super) fn write_note(&self, version: u64, core: CoreId, note: &CoreNote) -> Result<()> {
         let file = note_name(version, core);
         let bytes = encode(note, Form::Dense).map_err(|because| unusable(&self.path, &because))?;
@@ -173,7 +173,7 @@ impl Directory {
         block_on(self.store.create(&file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
     }
 
-    /// Refuses a note that is too long to be read again, before a checkpoint needs it.
+    /// Rejects a note that is too long to read back, before a checkpoint depends on it.
     fn check_length(&self, file: &FileName, bytes: usize, what: impl Fn() -> String) -> Result<()> {
         if bytes as u64 <= self.file_bytes_max {
             return Ok(());
@@ -189,7 +189,7 @@ impl Directory {
         ))
     }
 
-    /// Commits a checkpoint: it counts once this returns.
+    /// Commits a checkpoint: it is in effect once this returns.
     pub(super) fn commit(&self, mut manifest: Manifest) -> Result<()> {
         manifest.definition.clone_from(&self.definition);
         let bytes = encode(&manifest, Form::Readable).map_err(|because| unusable(&self.path, &because))?;
@@ -200,7 +200,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Notes that sinks have shown everything in a checkpoint, so that others may take the files away.
+    /// Records that sinks have published all output of a checkpoint, so that consumers may remove the files.
     pub(super) fn note_shown(&self, version: u64) -> Result<()> {
         let bytes = encode(&version, Form::Readable).map_err(|because| unusable(&self.path, &because))?;
         block_on(self.store.create(&shown_name(version), Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
@@ -272,7 +272,7 @@ pub(super) fn job_name(path: &Path, store: &DirectoryStore) -> Result<String> {
     }
 }
 
-/// The newest committed checkpoint. An unreadable one is an error: an older one would repeat what sinks have shown.
+/// The newest committed checkpoint. An unreadable one is an error: an older one would repeat output that sinks have published.
 pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manifest>> {
     let files = block_on(store.list("v")).map_err(|e| failed(path, &e))?;
     let (mut manifest, mut shown) = (None, 0);
@@ -305,7 +305,7 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
     Ok(Some(manifest))
 }
 
-/// Whether file systems or desktops make files of this name by themselves, or it is hidden.
+/// Whether the file is hidden, or one that file systems or desktops create automatically.
 fn is_of_system(name: &OsStr) -> bool {
     const NAMES: [&str; 5] = ["lost+found", "System Volume Information", "$RECYCLE.BIN", "aquota.user", "aquota.group"];
     name.as_encoded_bytes().starts_with(b".") || NAMES.iter().any(|of_system| name == *of_system)
@@ -331,9 +331,9 @@ fn shown_name(version: u64) -> FileName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Manifest,
-    /// Of a core.
+    /// A core's note.
     Note(u16),
-    /// Says that sinks have shown the checkpoint.
+    /// Marks the checkpoint's output as published.
     Shown,
 }
 

@@ -1,4 +1,4 @@
-//! The manifest and the notes of a checkpoint: JSON behind a line with its checksum.
+//! The manifest and the notes of a checkpoint: a checksum line followed by JSON.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,8 @@ use twox_hash::XxHash3_64;
 use super::catalog::CatalogEntry;
 use super::shared_position::SharedPosition;
 
-/// The format. Raised when older builds could not read it. 2 has the catalog, and what hangs on a group in the group's vnode.
+/// The format version, raised when older builds can't read it. Version 2 adds the catalog and stores a group's dependent records
+/// in the group's vnode.
 pub(super) const FORMAT: u32 = 2;
 
 /// The commit point of a checkpoint.
@@ -22,13 +23,13 @@ pub(super) struct Manifest {
     /// The hash of [`super::CheckpointOptions::definition`].
     pub definition: String,
     pub max_parallelism: u32,
-    /// Of each core the version that its folder and its note have.
+    /// The version of each core's folder and note.
     pub cores: Vec<u64>,
-    /// The time of the last mark, µs since 1970: time doesn't go back.
+    /// The time of the last mark, µs since 1970. Keeps time monotonic across runs.
     pub time_us: i64,
     /// All input was read, and its results are at the sinks.
     pub finished: bool,
-    /// What sinks have prepared since the previous checkpoint, by node name.
+    /// The pieces that sinks have prepared since the previous checkpoint, by node name.
     pub pieces: Vec<(String, Vec<String>)>,
 }
 
@@ -60,25 +61,25 @@ pub(in crate::runtime) struct NodeNote {
     pub catalog: Option<CatalogEntry>,
 }
 
-/// The checkpoint from which a job would go on.
+/// The checkpoint from which a job would resume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// Its number.
     pub version: u64,
-    /// The number of cores of the job that made it; going on needs the same.
+    /// The number of cores of the job that wrote it; resuming requires the same number.
     pub cores: usize,
-    /// The job's time then, µs since 1970.
+    /// The job's time at the checkpoint, µs since 1970.
     pub time_us: i64,
-    /// The job had read all its input, so there is nothing to go on with.
+    /// The job had read all its input, so there is nothing to resume.
     pub finished: bool,
 }
 
 /// How JSON is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// For people, too.
+    /// Human-readable.
     Readable,
-    /// On one line: what may be long.
+    /// On one line, for content that may be large.
     Dense,
 }
 

@@ -1,4 +1,4 @@
-//! Checkpoints of a job: after a crash it goes on as if there had been none.
+//! Job checkpoints: after a crash, a job resumes as if nothing had happened.
 //!
 //! ```text
 //! core:   … epoch E ends on all nodes ─▶ cut: the shard's capture begins; positions, watermarks, numbers are noted ─▶ epoch E + 1 …
@@ -7,24 +7,24 @@
 //! threads:                            writer of the core's folder              sink's thread: pieces, durable but not visible
 //!                                              └───────────────┬────────────────────┘
 //!                                                              ▼ all cores, all sinks
-//!                                     manifest, created if absent: the commit point ─▶ sinks show their pieces ─▶ the next may begin
+//!                                     manifest, created if absent: the commit point ─▶ sinks publish their pieces ─▶ the next may begin
 //! ```
 //! Every `interval`-th epoch ends with a checkpoint, so cores agree on it without a message. A node that has completed that epoch waits
 //! until all nodes of its core have; so the core's single cut is the state of all of them at that mark. Rows wait in their lanes meanwhile.
 //! (Chandy, Lamport, "Distributed snapshots"; aligned as in Carbone et al., "Lightweight asynchronous snapshots for distributed
 //! dataflows".)
 //!
-//! A core that is done cuts a last time. When all cores have, the manifest says whether all input was read; such a job isn't run again. A
-//! job that was stopped goes on from there.
+//! A core that is done takes a final cut. When all cores have, the manifest records whether all input was read; such a job isn't
+//! run again. A job that was stopped resumes from there.
 //!
 //! ```text
 //! DIRECTORY/.lock                 held by the process that uses it
-//!           job.json              the job's name among all jobs: sinks know their unfinished files by it
+//!           job.json              the unique job name: sinks recognize their unfinished files by it
 //!           core-0/ …             a core's tables (storage's checkpoints)
-//!           v<version>-core-0.json   what the core knew besides: positions, watermarks, numbers, the catalog of tables
+//!           v<version>-core-0.json   other state of the core: positions, watermarks, numbers, the catalog of tables
 //!           table-<hash>/         a sink's own files: its outbox
 //!           v<version>.json       the manifest
-//!           v<version>-shown.json    sinks have shown what is in it: whoever takes that away may
+//!           v<version>-shown.json    sinks have published its output, which consumers may now remove
 //! ```
 
 mod catalog;
@@ -49,7 +49,7 @@ pub(super) use manifest::{CoreNote, NodeNote};
 pub use revisions::remove_finished;
 pub(super) use shared_position::SharedPosition;
 
-/// Checkpoints that are kept of a core: the newest committed one, one that is being written, and the previous one.
+/// Checkpoints retained per core: the newest committed one, one that is being written, and the previous one.
 pub(super) const KEPT: usize = 3;
 
 /// How many earlier revisions of a job keep their checkpoints ([`CheckpointOptions::for_revision`]): enough for a change and a failed
@@ -59,7 +59,7 @@ pub const REVISIONS_KEPT: usize = 2;
 /// Where a job keeps its checkpoints, and how often it takes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointOptions {
-    /// A directory of the job's own, on a device that survives the crashes that matter.
+    /// A directory dedicated to the job, on a device that survives the crashes that matter.
     pub directory: PathBuf,
     /// The time between checkpoints, ms; rounded up to whole epochs. One begins only when the previous one is complete.
     pub interval_ms: u64,
@@ -70,9 +70,9 @@ pub struct CheckpointOptions {
 }
 
 impl CheckpointOptions {
-    /// The same for one revision of a job, in a folder of its own below [`directory`](Self::directory). A changed job begins anew; an
-    /// unchanged one, or one that is changed back, goes on. Folders of other revisions stay until the job has a checkpoint of its own; then
-    /// the newest [`REVISIONS_KEPT`] with a checkpoint are kept.
+    /// Returns the options for one revision of a job, in a folder of its own below [`directory`](Self::directory). A changed job
+    /// starts from scratch; an unchanged one, or one that is changed back, resumes. Folders of other revisions stay until the job
+    /// has a checkpoint of its own; then the newest [`REVISIONS_KEPT`] with a checkpoint are kept.
     pub fn for_revision(self, cores: usize, max_parallelism: u32) -> io::Result<Self> {
         let revision = self.revision(cores, max_parallelism);
         Ok(Self { directory: self.directory.join(revision), ..self })
@@ -88,7 +88,7 @@ impl CheckpointOptions {
         self.directory.join(self.revision(cores, max_parallelism)).join(directory::JOB_FILE).is_file()
     }
 
-    /// Whether the newest checkpoint in the directory is of a job with this definition. One that can't be read is of none.
+    /// Whether the newest checkpoint in the directory belongs to a job with this definition. False if it is unreadable.
     #[must_use]
     pub fn is_of_definition(&self) -> bool {
         directory::definition(&self.directory).is_some_and(|found| found == manifest::fingerprint(&self.definition))

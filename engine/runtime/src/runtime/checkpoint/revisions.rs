@@ -1,7 +1,8 @@
 //! Revisions: each version of a job's definition keeps its checkpoints in a folder of its own.
 //!
-//! A revision with a checkpoint is kept while a new one is tried, and for a while after that, so that a rollback goes on from it. Its sinks
-//! have shown what is in the checkpoint, and other revisions' rows are theirs; so each row that it writes is there once.
+//! A revision with a checkpoint is kept while a new one is tried, and for a while after that, so that a rollback resumes from it.
+//! Its sinks have published the checkpoint's output, and other revisions' rows count as separate output, so each row that it
+//! writes appears once.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -40,7 +41,7 @@ pub(super) struct Revisions {
     own: String,
 }
 
-/// A revision that isn't the job's own.
+/// A revision other than the running one.
 struct Other {
     folder: PathBuf,
     /// The time of its newest checkpoint, µs; `None` if it has none.
@@ -55,7 +56,7 @@ impl Revisions {
         (options.directory.file_name() == Some(OsStr::new(&own))).then_some(Self { all, own })
     }
 
-    /// Called before the job runs: lets its sinks send what their namesakes in other revisions have left, oldest first.
+    /// Called before the job runs: has its sinks send the output left by sinks of the same name in other revisions, oldest first.
     pub(super) fn commit_unshown(&self, tables: &[(String, SinkRef)]) -> Result<()> {
         // A folder that can't be listed is logged by `remove`.
         let mut others = self.others().unwrap_or_default();
@@ -75,7 +76,7 @@ impl Revisions {
         Ok(())
     }
 
-    /// Called before the job runs: removes revisions without a checkpoint, as nobody can go back to them.
+    /// Called before the job runs: removes revisions without a checkpoint, as they can't be rolled back to.
     pub(super) fn remove_unfinished(&self, sinks: &[(String, SinkRef)]) {
         self.remove(usize::MAX, sinks);
     }
@@ -85,7 +86,7 @@ impl Revisions {
         self.remove(REVISIONS_KEPT, sinks);
     }
 
-    /// What can't be removed is tried again at the next start.
+    /// Failed removals are retried at the next start.
     fn remove(&self, kept: usize, sinks: &[(String, SinkRef)]) {
         let mut others = match self.others() {
             Ok(others) => others,
@@ -123,7 +124,7 @@ impl Revisions {
             }
             let found = DirectoryStore::open(&folder).map_err(|e| e.to_string());
             let found = found.and_then(|store| newest(&folder, &store).map_err(|e| e.to_string()));
-            // An unreadable one may be restored from a copy, so it only goes when there are enough others.
+            // An unreadable revision may be restored from a copy, so it is only removed when there are enough others.
             let time_us = found.map_or(Some(i64::MIN), |found| found.map(|manifest| manifest.time_us));
             others.push(Other { folder, time_us });
         }
@@ -131,8 +132,8 @@ impl Revisions {
     }
 }
 
-/// Removes the checkpoints of revisions below `all` that had read all their input and whose rows were shown: started again, they run again.
-/// An unreadable one stays; its job's start will report it.
+/// Removes the checkpoints of revisions below `all` that had read all their input and whose rows were published, so that they
+/// rerun when restarted. An unreadable one stays; its job's start will report it.
 pub fn remove_finished(all: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(all) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -150,12 +151,12 @@ pub fn remove_finished(all: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The table of a sink's node: a second one has `#` and its number behind the name.
+/// The table name of a sink node. Additional nodes of a table have the suffix `#` and a number.
 pub(super) fn table_of(node: &str) -> &str {
     node.rsplit_once('#').filter(|(_, number)| number.parse::<u32>().is_ok()).map_or(node, |(table, _)| table)
 }
 
-/// By table, the pieces of a revision's newest checkpoint, unless that is noted as shown.
+/// The pieces of a revision's newest checkpoint by table, unless it is marked as published.
 fn unshown(folder: &Path) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
     let store = DirectoryStore::open(folder).ok()?;
     let found = newest(folder, &store).ok()?.filter(|found| has_shown(folder, &store, found) == Ok(false))?;
@@ -177,7 +178,8 @@ fn lock(folder: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Removes a revision for good, with what its sinks have prepared and never shown. `false`: a process uses it, or its outbox has rows.
+/// Permanently removes a revision and its sinks' prepared but unpublished output. Returns `false` if a process is using it or its
+/// outbox has rows.
 fn remove(all: &Path, folder: &Path, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
     let Some(_lock) = lock(folder)? else { return Ok(false) };
     if unshown(folder).unwrap_or_default().values().any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0) {
@@ -187,7 +189,7 @@ fn remove(all: &Path, folder: &Path, sinks: &[(String, SinkRef)]) -> io::Result<
     if let Ok(job) = job_name(folder, &store) {
         sinks.iter().try_for_each(|(_, sink)| sink.remove_uncommitted_of(&job)).map_err(io::Error::other)?;
     }
-    // By one rename, as half of a revision would look like a damaged one.
+    // Rename first, as a half-removed revision would look damaged.
     let removed = all.join(format!("{REMOVED}{}", folder.file_name().unwrap_or_default().to_string_lossy()));
     fs::rename(folder, &removed)?;
     sync_directory(all)?;

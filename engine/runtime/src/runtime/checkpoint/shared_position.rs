@@ -14,7 +14,7 @@ const PIECE_BITS: u32 = 8;
 
 type Piece = BTreeMap<u64, Arc<Value>>;
 
-/// See the module.
+/// A copy-on-write reader position.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::runtime) struct SharedPosition(BTreeMap<u64, Arc<Piece>>);
 
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(copied, 2);
         let as_it_was: Position = (0..10_000).map(|number| (number, Value::from(number))).collect();
         assert_eq!(Position::from(cut.clone()), as_it_was);
-        // The form is that of a plain position.
+        // Serializes like a plain position.
         let json = serde_json::to_string(&cut).unwrap();
         assert_eq!(json, serde_json::to_string(&as_it_was).unwrap());
         assert_eq!(serde_json::from_str::<SharedPosition>(&json).unwrap(), cut);
