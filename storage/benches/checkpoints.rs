@@ -1,10 +1,10 @@
-//! What checkpoints cost those who go on working, and how long recovery takes.
+//! Measures the overhead of checkpoints on ongoing work, and recovery time.
 //!
 //! `cargo bench -p tiderace-storage --bench checkpoints -- [--part shard,pages,kv,recovery] [--keys N] [--threads 1,2,12] [--seconds S] [--every S]
 //! [--devices io_uring,io_uring+direct,threads] [--slice-kib N]`
 //!
-//! Times of a shard's calls are given twice: as the clock has them, and as CPU time of the thread, which has no part of what others did on
-//! the same core (asking that clock is part of it). Percentiles are of single calls; `max` is the longest of all.
+//! Shard calls are timed twice: in wall time, and in thread CPU time, which excludes other work on the core but includes reading
+//! that clock. Percentiles are of single calls; `max` is the longest of all.
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
 use std::sync::Barrier;
@@ -31,13 +31,13 @@ fn mix(mut x: u64) -> u64 {
 #[expect(unsafe_code, reason = "the clock of a thread is behind a C call")]
 fn cpu_ns() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is valid and nobody else's; the clock of the calling thread is always there.
+    // SAFETY: `time` is valid and not aliased; the calling thread's clock always exists.
     let failed = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
     assert_eq!(failed, 0);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Durations of one kind of call, by the clock and in CPU time.
+/// Durations of one kind of call, in wall time and in CPU time.
 struct Times {
     wall: Histogram<u64>,
     cpu: Histogram<u64>,
@@ -107,7 +107,7 @@ fn fill(shard: &mut Shard, rows: &mut Rows, keys: u64) {
     }
 }
 
-/// Batches of updates for so long; how many there were in a second of CPU time. `between` is called behind each batch.
+/// Runs batches of updates for `seconds`; returns the rate per CPU second. `between` is called after each batch.
 fn work(shard: &mut Shard, rows: &mut Rows, keys: u64, seconds: f64, mut between: impl FnMut(&mut Shard)) -> f64 {
     let (start, cpu, mut at) = (Instant::now(), cpu_ns(), 0_u64);
     while start.elapsed().as_secs_f64() < seconds {
@@ -121,8 +121,8 @@ fn work(shard: &mut Shard, rows: &mut Rows, keys: u64, seconds: f64, mut between
 /// Updates of one shard before it is the other's turn.
 const TURN: u64 = 1 << 20;
 
-/// Two shards in memory, alike and in turn: one is left alone, of the other captures are taken, which another thread writes. Whatever else the
-/// machine does slows both down; seconds are of CPU time.
+/// Alternates between two identical in-memory shards: a baseline, and one whose captures another thread writes. Background load
+/// slows both equally; `seconds` is CPU time.
 fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     let directory = tempfile::tempdir().unwrap();
     let new = || Shard::new(ShardOptions { budget_bytes: usize::MAX });
@@ -266,7 +266,7 @@ fn pages_part(device: &str, keys: u64, seconds: f64, every: f64) {
     slices.print("advance_checkpoint (64 KiB)");
 }
 
-/// The concurrent store: many threads, a checkpoint each few seconds.
+/// The concurrent store: many threads, a checkpoint every few seconds.
 fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
     let directory = tempfile::tempdir().unwrap();
     let kv = ShardedKv::open(FileDevice::open(directory.path()).unwrap(), KvOptions::new(2)).unwrap();
@@ -347,7 +347,7 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
     println!("  with checkpoints {:+.1} %", (rates[1] / rates[0] - 1.0) * 100.0);
 }
 
-/// How long one core takes until all records are back.
+/// Time for one core to restore all records.
 fn recovery_part(keys: u64) {
     let timed = |what: &str, call: &mut dyn FnMut() -> u64| {
         let (start, cpu) = (Instant::now(), cpu_ns());
@@ -375,7 +375,7 @@ fn recovery_part(keys: u64) {
             }
             out.drain(..).for_each(|block| writer.push(&block).unwrap());
             writer.commit(shard.point(TABLE, 8).len() as u64, b"").unwrap();
-            // A tenth of the keys changes before the second, which so is a layer of changes.
+            // A tenth of the keys changes before the second checkpoint, which is therefore incremental.
             for from in (0..keys / 10).step_by(BATCH) {
                 rows.update(&mut shard, (from..from + BATCH as u64).map(|i| i * 10 % keys));
             }
@@ -421,7 +421,7 @@ fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let seconds = numbers(&arguments, "--seconds", vec![10.0])[0];
     let every = numbers(&arguments, "--every", vec![10.0])[0];
-    // What a shard captures between two batches: well below 50 µs.
+    // The slice captured between two batches; takes well below 50 µs.
     let slice_kib = numbers(&arguments, "--slice-kib", vec![16])[0];
     let devices = numbers(&arguments, "--devices", ["io_uring", "io_uring+direct", "threads"].map(str::to_owned).to_vec());
     let parts = numbers(&arguments, "--part", ["shard", "pages", "kv", "recovery"].map(str::to_owned).to_vec());

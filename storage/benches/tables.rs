@@ -1,8 +1,9 @@
-//! What an operation on the tables costs, beside hashbrown and std's B-tree in the same run.
+//! Measures table operations against hashbrown and std's B-tree in the same run.
 //!
-//! `cargo bench -p tiderace-storage --bench tables -- [keys …]`, by default 250 000 and 10 000 000 keys of 8 bytes, values of 8 bytes, uniform.
-//! The first column is CPU time of the thread, the second wall time, both a mean over all operations; percentiles are wall time over groups of 1024 operations for batched and unbatched calls alike (a clock read costs more
-//! than an operation), except `single get`, where each operation has its own two clock reads, whose cost is printed beside.
+//! `cargo bench -p tiderace-storage --bench tables -- [keys …]`, by default 250 000 and 10 000 000 keys of 8 bytes, values of 8
+//! bytes, uniform. The first column is CPU time of the thread, the second wall time, both a mean over all operations; percentiles
+//! are wall time over groups of 1024 operations for batched and unbatched calls alike (a clock read costs more than an
+//! operation), except `single get`, where each operation has its own two clock reads, whose cost is printed alongside.
 #![allow(clippy::unwrap_used, missing_docs, reason = "a benchmark")]
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The hash is given to the shard, so hashbrown gets one that costs nothing too.
+/// The shard gets precomputed hashes, so hashbrown gets a free hash too.
 #[derive(Default)]
 struct Given(u64);
 impl Hasher for Given {
@@ -58,7 +59,7 @@ impl Trace {
     }
 }
 
-/// CPU time of this thread, where the system tells it.
+/// CPU time of this thread, where the system reports it.
 fn cpu_ns() -> f64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     stat.split_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(f64::NAN)
@@ -140,7 +141,7 @@ fn point(count: usize) {
     report("get, one by one, dependent", ops / 4, |from, len| {
         let mut last = 0_u64;
         for i in from..from + len {
-            // The next key waits for the last value.
+            // The next key depends on the last value.
             let i = i + (last >> 63) as usize;
             last = u64::from_le_bytes(table.get(trace.hashes[i], &trace.bytes[i * 8..i * 8 + 8]).unwrap().try_into().unwrap());
         }

@@ -1,10 +1,11 @@
-//! The concurrent store under YCSB's workloads, beside a plain hash map in the same run; and the log under appends of 100 bytes.
+//! The concurrent store under YCSB's workloads, compared with a plain hash map in the same run; and the log under appends of 100
+//! bytes.
 //!
 //! `cargo bench -p tiderace-storage --bench ycsb -- [--keys N,N] [--seconds S] [--threads 1,2] [--values 8,100] [--part pairs,owner,kv,disk,log]
 //! [--rounds 9] [--disk-mib 256] [--devices io_uring,io_uring+direct,threads,threads+direct]`
 //!
-//! Prints operations a second, and percentiles of what one call takes: of one operation, or of a batch divided by its length where a column
-//! says so. Latencies are taken of one call in 64 (of all batches), the clock's own time is part of them.
+//! Prints operations per second and latency percentiles: per operation, or per batch divided by its length where a column says
+//! so. One call in 64 (and every batch) is timed, including the cost of reading the clock.
 #![allow(clippy::unwrap_used, reason = "a benchmark")]
 
 #[path = "ycsb/disk.rs"]
@@ -24,7 +25,7 @@ use tiderace_storage::{FileDevice, KvKeys, KvOptions, KvSlot, Log, LogOptions, S
 
 const BATCH: usize = 256;
 
-/// A small generator: the same numbers for the same seed.
+/// A small deterministic random number generator.
 struct Random(u64);
 
 impl Random {
@@ -44,8 +45,8 @@ fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Which keys are asked for: all alike, or few of them most of the time (Gray et al., "Quickly generating billion-record synthetic
-/// databases", with YCSB's constant 0.99 and its scattering).
+/// The key distribution: uniform or Zipfian (Gray et al., "Quickly generating billion-record synthetic databases", with YCSB's
+/// constant 0.99 and its scrambling).
 #[derive(Clone, Copy)]
 enum Choice {
     Uniform,
@@ -83,15 +84,15 @@ impl Choice {
 enum Workload {
     /// Half reads, half updates.
     A,
-    /// 95 of 100 read.
+    /// 95 % reads.
     B,
-    /// All read.
+    /// Reads only.
     C,
     /// Half reads, half read-modify-writes.
     F,
 }
 
-/// A worker's chosen keys, made before the clock runs: what is measured is the store.
+/// A worker's keys, generated before timing starts so that only the store is measured.
 struct Plan {
     keys: Vec<u64>,
     /// Whether operation `i` reads.
@@ -101,7 +102,7 @@ struct Plan {
 impl Plan {
     fn new(workload: Workload, choice: Choice, keys: u64, seed: u64) -> Self {
         let mut random = Random(seed);
-        // Beyond a million keys more are chosen, or the same million would be in the processor's cache when it comes again.
+        // With over a million keys, use a longer sequence, or it would still be in the CPU cache when it repeats.
         let count = (keys.next_power_of_two() as usize).clamp(1 << 20, 1 << 23);
         let percent = match workload {
             Workload::A | Workload::F => 50,
@@ -122,7 +123,7 @@ struct Outcome {
     latencies: Histogram<u64>,
 }
 
-/// What the threads that live have computed; 0 where the system doesn't tell.
+/// CPU time of all live threads; 0 if the system doesn't report it.
 fn cpu_seconds() -> f64 {
     let Ok(tasks) = std::fs::read_dir("/proc/self/task") else { return 0.0 };
     let of =
@@ -130,7 +131,8 @@ fn cpu_seconds() -> f64 {
     tasks.filter_map(|t| of(t.ok()?.path())).sum::<f64>() / 1e9
 }
 
-/// Runs `work` on each thread until the time is over; it does some operations and tells how many, and what one of them took.
+/// Runs `work` on each thread until the time is up. `work` performs some operations, records their latency and returns their
+/// count.
 fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
     threads: usize,
     seconds: f64,
@@ -162,7 +164,7 @@ fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
         let (start, cpu_start) = (Instant::now(), cpu_seconds());
         std::thread::sleep(Duration::from_secs_f64(seconds));
         stop.store(true, Ordering::Relaxed);
-        // Threads wait for each other once more, so that all still live when their time is asked for.
+        // A second barrier keeps all threads alive until their CPU time has been read.
         barrier.wait();
         (elapsed, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu_start);
         barrier.wait();
@@ -278,7 +280,7 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
         }
     }
     drop(kv);
-    // The yardstick: a map of one thread, without locks, versions, sessions or checkpoints.
+    // The baseline: a single-threaded map, without locks, versions, sessions or checkpoints.
     let mut map: HashMap<[u8; 8], Box<[u8]>, foldhash::fast::FixedState> = HashMap::default();
     (0..keys).for_each(|k| drop(map.insert(mix(k).to_le_bytes(), value.clone().into_boxed_slice())));
     let mut inline: HashMap<[u8; 8], [u8; 8], foldhash::fast::FixedState> = HashMap::default();
@@ -419,7 +421,7 @@ fn log_part(threads: &[usize], seconds: f64) {
     print("log: append of 100 B and wait for it", &outcome);
 }
 
-/// A device that is done at once: what is measured is the log.
+/// A device that completes instantly, so that only the log is measured.
 #[derive(Debug)]
 struct Nowhere;
 

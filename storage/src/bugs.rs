@@ -1,4 +1,4 @@
-//! Defects known from other stores, switched on to see that the tests notice them. Compiled with the feature `bugs` only.
+//! Defects known from other stores, injected to check that the tests detect them. Compiled with the feature `bugs` only.
 
 /// A defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -7,37 +7,37 @@ pub(crate) enum Bug {
     EvictsUndurable,
     /// A removal leaves no trace in the log (R6).
     ForgetsTombstones,
-    /// Compaction takes live records of pages on the device for dead ones (R3).
+    /// Compaction mistakes live records of pages on the device for dead ones (R3).
     CompactionLosesCold,
     /// A change to a record on the device finds nothing (R2).
     RmwMissesCold,
     /// A checkpoint writes records as they are when they are written, not as they were at the cut (R5).
     CaptureIsLate,
-    /// Operations that wait for one key end in any order.
+    /// Pending operations on one key complete out of order.
     PendingOutOfOrder,
-    /// A segment is removed while a manifest names it.
+    /// A segment is removed while a manifest references it.
     RemovesPinnedSegments,
     /// Growth of the index sends entries to the wrong half (R4).
     SplitsWrong,
     /// The checksum of a page isn't compared (R14).
     TrustsPages,
-    /// A block of an ordered table that was changed is written as it was before (R5).
+    /// A modified block of an ordered table is written with its old content (R5).
     StaleBlocks,
-    /// The manifest is made durable before what it names.
+    /// The manifest is made durable before the data it references.
     ManifestFirst,
     /// Records that change while they are captured aren't saved as they were (R5).
     CaptureSavesNothing,
-    /// A checkpoint of changes doesn't say what was removed.
+    /// An incremental checkpoint omits removals.
     ChangesForgetRemovals,
-    /// A checkpoint of changes is read without those before it (R7).
+    /// An incremental checkpoint is read without its predecessors (R7).
     ForgetsBase,
     /// A concurrent store's shards are cut when they are written, not at their sessions' cut (R5).
     ShardsCutLate,
-    /// Read, then lock again to write (R1).
+    /// A read-modify-write releases the lock between the read and the write (R1).
     RmwBetweenLocks,
     /// A checkpoint waits for sessions that do nothing (R13).
     WaitsForIdle,
-    /// A log calls durable what was appended (R8, R10, R11).
+    /// A log reports records as durable as soon as they are appended (R8, R10, R11).
     AcknowledgesEarly,
     /// A segment's name isn't made durable (R9).
     ForgetsDirectory,
@@ -53,7 +53,7 @@ pub(crate) fn is_on(bug: Bug) -> bool {
     !name.is_empty() && *name == format!("{bug:?}")
 }
 
-/// Never.
+/// Always `false` without the `bugs` feature.
 #[cfg(not(feature = "bugs"))]
 #[inline(always)]
 pub(crate) const fn is_on(_: Bug) -> bool {

@@ -1,5 +1,5 @@
-//! What a directory is for: a write-ahead log, a log, checkpoints, or a shard's pages. Opening one of another kind is an error, as it would
-//! look empty.
+//! Detects the kind of a directory: a write-ahead log, a log, checkpoints, or a shard's pages. Opening one of another kind is an
+//! error, as it would look empty.
 
 use crate::device::FileName;
 
@@ -38,8 +38,8 @@ impl DirectoryKind {
     }
 }
 
-/// A file that shows that the directory is of another kind than `wanted` (`None`: than one whose files may all be removed), and that kind.
-/// `None` where there is a file of the wanted kind.
+/// Finds a file of a kind other than `wanted`, and returns it with that kind; `None` if a file of the wanted kind exists. `wanted
+/// = None` means a scratch directory, whose files may all be removed.
 pub(crate) fn foreign_file(files: &[(FileName, u64)], wanted: Option<DirectoryKind>) -> Option<(FileName, &'static str)> {
     if wanted.is_some_and(|wanted| files.iter().any(|(name, _)| wanted.has(name))) {
         return None;

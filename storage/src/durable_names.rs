@@ -1,5 +1,5 @@
-//! Making, renaming and removing files so that their names survive a crash, also on file systems that can do less than ext4: network
-//! shares, FAT, FUSE.
+//! Creating, renaming and removing files so that their names survive a crash, even on file systems with fewer features than ext4:
+//! network shares, FAT, FUSE.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-/// Makes a folder and its missing parents. Their names are durable when this returns, as far as the file system can do that.
+/// Creates a directory and its missing parents. Their names are durable when this returns, as far as the file system supports it.
 pub fn create_directory(path: &Path) -> io::Result<()> {
     for step in steps(path, Path::is_dir) {
         match step {
             Step::Create(folder) => match fs::create_dir(&folder) {
-                // Another process was quicker.
+                // Another process created it first.
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
                 made => made?,
             },
             Step::Sync(folder) => match sync_directory(&folder) {
-                // A process that may not read this folder hasn't made a name in it.
+                // A process that can't read this directory hasn't created an entry in it.
                 Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {}
                 synced => synced?,
             },
@@ -33,8 +33,8 @@ enum Step {
     Sync(PathBuf),
 }
 
-/// The steps that make a folder: each parent is durable before its child is made. The deepest existing folder is synced, too: a process may
-/// have been killed before it did so.
+/// The steps that create a directory: each parent is durable before its child is created. The deepest existing directory is
+/// synced, too: a process may have been killed before it did so.
 fn steps(path: &Path, exists: impl Fn(&Path) -> bool) -> Vec<Step> {
     let mut missing: Vec<&Path> = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty()).collect();
     let there = missing.iter().position(|folder| exists(folder)).unwrap_or(missing.len());
@@ -52,12 +52,12 @@ fn parent(path: &Path) -> PathBuf {
     }
 }
 
-/// Makes the names in a folder durable, as far as its file system can do that.
+/// Makes a directory's entries durable, as far as the file system supports it.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     synced(File::open(path)?.sync_all())
 }
 
-/// Ignores that a file system can't sync folders: it writes names when it likes, and there is no other way to ask.
+/// Ignores the error of file systems that can't sync directories: there is no other way to force their entries to disk.
 pub(crate) fn synced(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|e| match e.raw_os_error() {
         Some(libc::EINVAL | libc::EBADF) => Ok(()),
@@ -77,16 +77,17 @@ enum Way {
     Rename,
     /// A hard link, then the old name is removed. A crash in between leaves both names.
     Link,
-    /// Looks whether the name is free, then renames: only safe if nobody else gives this name.
+    /// Checks that the name is free, then renames: only safe if no other process creates this name.
     Look,
 }
 
-/// Renames a file and never replaces one. Only one process may give the name `to`: some file systems can't refuse to replace.
+/// Renames a file and never replaces one. Only one process may create the name `to`: some file systems can't refuse to replace.
 pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     rename_by(&[Way::Rename, Way::Look], from, to)
 }
 
-/// The same where several processes may want the name: one succeeds, if the file system can rename without replacing or has hard links.
+/// Renames without replacing when several processes may race for the name: one succeeds, if the file system can rename without
+/// replacing or has hard links.
 pub(crate) fn rename_first(from: &Path, to: &Path) -> io::Result<()> {
     rename_by(&[Way::Rename, Way::Link, Way::Look], from, to)
 }
@@ -105,7 +106,7 @@ fn rename_by(ways: &[Way], from: &Path, to: &Path) -> io::Result<()> {
         };
         match done {
             Ok(()) => return Ok(()),
-            // This file system doesn't support the call; FAT answers EPERM to links.
+            // This file system doesn't support the call; FAT returns EPERM for links.
             Err(e) if is_unsupported(&e) || matches!(e.raw_os_error(), Some(libc::EINVAL | libc::EPERM | libc::EMLINK)) => {
                 refused = Some(e);
             }

@@ -3,7 +3,7 @@
 //! ```text
 //!   0    8  magic     8  4  format     12  4  body bytes     16  4  crc32c of 0..16 and the body     20  body
 //! ```
-//! All numbers little endian. A file is one frame, to its last byte.
+//! All numbers are little endian. A file is exactly one frame.
 
 use crc32c::{crc32c, crc32c_append};
 
@@ -13,7 +13,7 @@ pub(crate) const HEADER_BYTES: usize = 20;
 /// A kind of file with this header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
-    /// What it begins with.
+    /// The first bytes of the file.
     pub(crate) magic: [u8; 8],
     /// The format that this version writes.
     pub(crate) format: u32,
@@ -26,9 +26,9 @@ pub(crate) struct Frame {
 /// Why a file can't be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FrameError {
-    /// They were changed, or never were one.
+    /// The bytes are corrupt, or aren't a file of this kind.
     Damaged(String),
-    /// They are whole, but of a newer format.
+    /// The file is intact, but has a newer format.
     Unsupported(String),
 }
 
@@ -55,7 +55,7 @@ impl Frame {
         bytes
     }
 
-    /// The same for a body that stands in `bytes`, after room for the header.
+    /// Writes the header in place; `bytes` holds space for it, followed by the body.
     pub(crate) fn seal_around(&self, bytes: &mut [u8], length: [u8; 4]) {
         let (header, body) = bytes.split_at_mut(HEADER_BYTES);
         header[..8].copy_from_slice(&self.magic);
@@ -70,7 +70,7 @@ impl Frame {
         self.open_any(bytes).map(|(_, body)| body)
     }
 
-    /// The same, with the format.
+    /// Like `open`, but also returns the format.
     pub(crate) fn open_any<'b>(&self, bytes: &'b [u8]) -> Result<(u32, &'b [u8]), FrameError> {
         let Some((header, body)) = bytes.split_at_checked(HEADER_BYTES) else {
             return Err("it is shorter than a manifest's header".into());

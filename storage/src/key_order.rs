@@ -1,4 +1,4 @@
-//! Compares keys a word at a time. Most are a few words long, and a call of `memcmp` costs more than those.
+//! Compares keys a word at a time. Most are a few words long, and calling `memcmp` costs more than comparing them inline.
 
 use std::cmp::Ordering;
 

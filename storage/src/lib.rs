@@ -1,4 +1,4 @@
-//! State of a stream processor: devices, logs, tables, checkpoints. Knows no SQL and no Arrow.
+//! State of a stream processor: devices, logs, tables, checkpoints. Independent of SQL and Arrow.
 //!
 //! ```text
 //! operator ──▶ Shard (one a core, !Sync) ──▶ PointTable   key → fixed or variable value, batch calls first

@@ -11,7 +11,7 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// An account that counts into `shard_bytes`, empty.
+    /// An empty account that adds to `shard_bytes`.
     pub(crate) fn new(shard_bytes: Arc<AtomicUsize>) -> Self {
         Self { used_bytes: 0, shard_bytes }
     }
@@ -36,7 +36,7 @@ impl Account {
 
     #[cold]
     fn change(&mut self, used_bytes: usize) {
-        // Wrapping addition of the difference, in either direction. Relaxed: a statistic of one writer, ordering nothing.
+        // Wrapping addition of the difference, in either direction. Relaxed: a single-writer statistic that needs no ordering.
         self.shard_bytes.fetch_add(used_bytes.wrapping_sub(self.used_bytes), Ordering::Relaxed);
         self.used_bytes = used_bytes;
     }

@@ -1,4 +1,4 @@
-//! Shards with little memory: below the least budget they are refused, from there on workloads larger than memory make progress.
+//! Shards with little memory: budgets below the minimum are rejected; with any other, workloads larger than memory make progress.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -213,19 +213,19 @@ fn workloads_larger_than_memory_make_progress_in_every_budget() {
         let (mut budget, mut seed) = (Shard::least_budget_bytes(&layout), 0);
         while budget <= 4 << 20 {
             run(layout, budget, seed, seed % 2 == 0);
-            // 32, 40, 52, 67 …: no power of two in particular.
+            // 32, 40, 52, 67 …: not just powers of two.
             (budget, seed) = (budget / 10 * 13, seed + 1);
         }
     }
 }
 
-/// Turns after which a shard that refuses a key has done all that it will: among that is merging of some hundred small pages.
+/// Turns after which a shard that rejects a key has done all it can, including merging a few hundred small pages.
 const PATIENCE: usize = 4000;
 
-/// A shard and the answers it still owes.
+/// A shard and its outstanding results.
 struct Asker {
     shard: Shard,
-    /// Operations that were told that there will never be room.
+    /// Operations rejected because they can never fit.
     refused: u64,
 }
 
@@ -254,7 +254,7 @@ impl Asker {
         }
     }
 
-    /// Asks for a change of this key until it is taken, or will never be, or so many turns are over.
+    /// Submits a change until it is accepted or permanently rejected, for at most `turns` turns.
     fn ask(&mut self, key: u64, turns: usize, operation: impl Fn() -> Operation) -> Result<(), NoRoom> {
         let mut refusal = NoRoom::Busy { bytes_needed: 0 };
         for _ in 0..turns {
@@ -271,7 +271,7 @@ impl Asker {
         self.ask(key, turns, || Operation::Upsert(key.to_le_bytes().to_vec()))
     }
 
-    /// Sets keys, one after the other, until no more are taken; how many were, and why not the next.
+    /// Inserts keys until one is rejected; returns the count and the error.
     fn fill(&mut self, from: u64) -> (u64, NoRoom) {
         for key in from.. {
             if let Err(why) = self.put(key, PATIENCE) {
@@ -284,7 +284,7 @@ impl Asker {
         unreachable!("a budget has an end")
     }
 
-    /// Insists on one more key, which is refused each time; what the device did meanwhile.
+    /// Keeps retrying a rejected key; returns the device's statistics before and after.
     fn insist(&mut self, key: u64, turns: usize) -> (StoreCounts, StoreCounts) {
         let before = self.shard.store_counts();
         assert!(self.put(key, turns).is_err(), "it was refused for longer before");
@@ -292,12 +292,12 @@ impl Asker {
     }
 }
 
-/// Layouts and budgets, in parts of the least, that the index of small records fills.
+/// Layouts and budgets, relative to the minimum, that the index of small records fills.
 fn tight() -> impl Iterator<Item = (TableLayout, usize, u64)> {
     let parts = [(3, 24), (8, 8), (20, 6)];
     layouts().into_iter().enumerate().flat_map(move |(seed, layout)| {
         parts.into_iter().map(move |(parts, tag_bits)| {
-            // Few bits of the hash beside an address: many records must be looked at that aren't the key's.
+            // With few tag bits, a lookup must examine many records of other keys.
             let layout = TableLayout { tag_bits, ..layout };
             (layout, Shard::least_budget_bytes(&layout) * parts / 2, seed as u64)
         })
@@ -323,7 +323,7 @@ fn a_shard_whose_budget_its_index_fills_says_what_it_needs_and_leaves_its_device
                 assert!(text.contains(&format!("{number} B")), "{what}: {text}");
             }
             assert!(asker.shard.used_bytes() <= budget_bytes && asker.shard.failure().is_none(), "{what}");
-            // Nothing was lost of what was taken; and some keys can always be given up, for others.
+            // No accepted key was lost, and keys can always be removed to make room for others.
             let mut known = 0;
             for key in (0..keys).step_by(97) {
                 known += u64::from(asker.shard.point(POINT, 8).get(mix(key), &key.to_be_bytes()) == Some(&key.to_le_bytes()));
@@ -335,7 +335,7 @@ fn a_shard_whose_budget_its_index_fills_says_what_it_needs_and_leaves_its_device
             }
             let (more, _) = asker.fill(keys);
             assert!(more > keys + keys / 16, "{what}: {keys} keys, most of them removed, then {} more", more - keys);
-            // In the budget that it asked for, and a bit, there is room for the key.
+            // The key fits in the suggested budget plus a margin.
             let (enough, _) = Asker::open(layout, shortfall.least_bytes() / 8 * 9, seed, is_durable).fill(0);
             assert!(enough > keys, "{what}: {keys} keys, {enough} in {} B", shortfall.least_bytes());
         }

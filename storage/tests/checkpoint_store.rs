@@ -1,5 +1,5 @@
-//! What every checkpoint store promises, on a directory and in memory; and on an S3-compatible service that `TIDERACE_TEST_S3_URL`
-//! (`s3://bucket/prefix`) and the usual `AWS_…` variables name.
+//! The contract of checkpoint stores, tested on a directory and in memory; and on an S3-compatible service that
+//! `TIDERACE_TEST_S3_URL` (`s3://bucket/prefix`) and the usual `AWS_…` variables name.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -42,7 +42,7 @@ async fn conforms(store: Arc<dyn CheckpointStore>) {
     store.remove(&two).await.unwrap();
 }
 
-/// Of many who commit a version one does, and all others are told so.
+/// Exactly one of many racing commits of a version succeeds; the others get an error.
 async fn fences(store: Arc<dyn CheckpointStore>) {
     for version in 0..10 {
         let tasks: Vec<_> = (0..8)
@@ -85,7 +85,7 @@ fn a_directory_keeps_the_promises_of_a_store() {
     let store = Arc::new(DirectoryStore::open(&directory.path().join("made/by/it")).unwrap());
     run(conforms(store.clone()));
     run(fences(store));
-    // Nothing is left of what was written on the way; and what others put there isn't ours.
+    // No temporary files remain, and foreign files are ignored.
     let files = std::fs::read_dir(directory.path().join("made/by/it")).unwrap().count();
     assert_eq!(files, 0);
 }
@@ -141,7 +141,7 @@ fn settings_that_cannot_be_are_refused_by_name() {
     assert!(DirectoryStore::open(file.path()).is_err());
 }
 
-/// A service that answers requests one after the other, and what it was asked.
+/// A mock service that sends these responses in order and records the requests.
 fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::thread::JoinHandle<Vec<String>>) {
     use std::io::{BufRead, BufReader, Read, Write};
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -177,7 +177,7 @@ fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::th
 
 #[test]
 fn a_file_that_is_refused_and_is_not_there_is_made_by_trying_again() {
-    // Two requests for one name at the same time: S3 refuses one with 409 and wants it again.
+    // Two requests for one name at the same time: S3 refuses one with 409 and expects a retry.
     let (address, served) = service(&[
         ("409 Conflict", "<Error><Code>ConditionalRequestConflict</Code></Error>"),
         ("404 Not Found", ""),

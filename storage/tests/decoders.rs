@@ -1,8 +1,8 @@
-//! What is on disk is foreign: each format's files, as they are checked in as fixtures, with some bytes changed, are opened by all who read them.
+//! Files on disk are untrusted: mutates the checked-in fixtures of each format and opens them with every reader.
 //!
-//! Changed bytes under checksums that don't fit any more are an error, or make no difference; of a log its last write may be missing, as after
-//! a crash. Under checksums that are made to fit again, as of a hostile file, anything may come out, but no panic and no memory out of
-//! proportion. `PROPTEST_CASES` chooses how many changes are tried.
+//! With stale checksums, a mutation must cause an error or make no difference; a log may lose its last write, as after a crash.
+//! With recomputed checksums, as in a hostile file, any result is allowed except a panic or excessive memory use.
+//! `PROPTEST_CASES` chooses how many changes are tried.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -29,25 +29,25 @@ thread_local! {
 }
 
 fn note(bytes: isize) {
-    // A thread that ends counts no more.
+    // An exiting thread is no longer counted.
     let _ = HELD.try_with(|held| {
         held.set(held.get() + bytes);
         let _ = MOST.try_with(|most| most.set(most.get().max(held.get())));
     });
 }
 
-// SAFETY: the system's allocator does all; counting neither allocates nor fails.
+// SAFETY: the system allocator does all the work; counting neither allocates nor fails.
 #[expect(unsafe_code, reason = "an allocator that counts")]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size().cast_signed());
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller's guarantee is passed on.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         note(-layout.size().cast_signed());
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller's guarantee is passed on.
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -55,7 +55,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Memory that opening may take, whatever the files (of some ten kilobytes) say.
+/// Memory limit for opening the files (tens of kilobytes), whatever they contain.
 const MEMORY_MAX: isize = 8 << 20;
 
 type Files = BTreeMap<String, Vec<u8>>;
@@ -82,7 +82,7 @@ fn device(files: &Files) -> SimDevice {
     device
 }
 
-/// What somebody or something does to a file.
+/// A mutation of a file.
 #[derive(Clone, Debug)]
 enum Change {
     Flip { at: Index, bit: u8 },
@@ -116,7 +116,7 @@ fn change() -> impl Strategy<Value = (Index, Change)> {
     (any::<Index>(), change)
 }
 
-/// A place in a file: where something is, mostly, as segments are filled with zeros.
+/// An offset in a file, biased towards actual data, as segments are zero-filled.
 fn place(data: &[u8], at: &Index) -> usize {
     let used: Vec<usize> = data.iter().enumerate().filter(|(_, b)| **b != 0).map(|(i, _)| i).collect();
     if used.is_empty() { 0 } else { *at.get(&used) }
@@ -155,7 +155,7 @@ fn apply(files: &mut Files, changes: &[(Index, Change)]) {
     }
 }
 
-// === checksums that fit again, from the documentation of the formats
+// === recomputing checksums, following the format documentation
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
@@ -201,7 +201,7 @@ fn reseal_frame(data: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// The checksums of blocks, in a manifest of format 2 and in the data files that it names.
+/// Recomputes the checksums of blocks, in a manifest of format 2 and in the data files that it references.
 fn reseal_blocks(manifest: &mut [u8], files: &mut Files) -> Option<()> {
     let note = u32_at(manifest, 40)? as usize;
     let list = 44_usize.checked_add(note)?;
@@ -228,7 +228,7 @@ fn reseal_blocks(manifest: &mut [u8], files: &mut Files) -> Option<()> {
     Some(())
 }
 
-/// The checksums of frames, in a manifest of pages and in the segments that it names.
+/// Recomputes the checksums of frames, in a manifest of pages and in the segments that it references.
 fn reseal_pages(manifest: &mut [u8], files: &mut Files) -> Option<()> {
     let mut at = 36_usize.checked_add(u32_at(manifest, 32)? as usize)?;
     let tables = u32_at(manifest, at)?;
@@ -257,7 +257,7 @@ fn reseal(files: &mut Files) {
     let names: Vec<String> = files.keys().cloned().collect();
     for name in &names {
         let Some(mut data) = files.remove(name) else { continue };
-        // What can't be walked to its end keeps the checksums that it has.
+        // Data that can't be parsed to its end keeps its checksums.
         let _ = if name.starts_with("wal-") || name.starts_with("log-") {
             reseal_segment(&mut data)
         } else if name.starts_with("manifest-") {
@@ -271,9 +271,9 @@ fn reseal(files: &mut Files) {
     }
 }
 
-// === who reads them
+// === readers
 
-/// What was read: a list of things, in order.
+/// The items read, in order.
 type Read = Result<Vec<Vec<u8>>, String>;
 
 fn log_options() -> LogOptions {
@@ -295,7 +295,7 @@ fn read_wal(files: &Files) -> Read {
 fn read_log(files: &Files) -> Read {
     let _ = inspect_log(&mut device(files), 5);
     let owned = OwnedLog::open(device(files), log_options()).map_err(|e| e.to_string());
-    // A reader beside the log's owner goes on its own way through the files.
+    // The read-only reader has its own code path.
     let mut records = Vec::new();
     let read = ReadOnlyLog::open(device(files)).and_then(|mut log| {
         let mut cursor = log.begin();
@@ -356,11 +356,11 @@ fn read_pages(files: &Files) -> Read {
     let (mut shard, recovered) = opened.map_err(|e| e.to_string())?;
     recovered.ok_or("there is no checkpoint")?;
     let content = held(&mut shard);
-    // Pages are read when they are wanted.
+    // Pages are read on demand.
     shard.failure().map_or(Ok(content), |e| Err(e.to_string()))
 }
 
-/// Opens changed files; what came of it, if no panic did.
+/// Opens mutated files and returns the result; must not panic.
 fn open(files: &Files, read: fn(&Files) -> Read) -> Read {
     MOST.set(HELD.get());
     let before = HELD.get();
@@ -370,8 +370,8 @@ fn open(files: &Files, read: fn(&Files) -> Read) -> Read {
     result
 }
 
-/// Whether a log was as `found` before it was as `expected`: the end is missing. With it may be where the log begins, told first; then
-/// records are there that had been given up.
+/// Whether `found` is an earlier state of the log `expected`, with its end missing. With `tells_begin`, the first item is the
+/// start position; its update may be lost too, so that truncated records reappear.
 fn is_earlier(expected: &[Vec<u8>], found: &[Vec<u8>], tells_begin: bool) -> bool {
     let kept = |found: &[Vec<u8>]| -> Vec<Vec<u8>> { found.iter().filter(|r| r[..8] >= expected[1][..8]).cloned().collect() };
     expected.starts_with(found) || tells_begin && found.len() > 1 && expected[1..].starts_with(&kept(&found[1..]))
@@ -427,7 +427,7 @@ proptest! {
     }
 }
 
-/// Checksums that are made to fit do fit: what is opened under them is what was written.
+/// Recomputed checksums are valid: resealed files read back as written.
 #[test]
 fn resealing_what_was_not_changed_changes_nothing() {
     for name in ["wal-v1", "log-v1", "checkpoints-v2", "kv-v1", "kv-v2", "pages-v1"] {
@@ -435,7 +435,7 @@ fn resealing_what_was_not_changed_changes_nothing() {
         let mut resealed = whole.clone();
         reseal(&mut resealed);
         assert!(resealed == whole, "{name}");
-        // Without the checksums of before they are made from nothing, and are the same.
+        // Recomputing erased checksums yields the original ones.
         let mut bare = whole.clone();
         for (file, data) in &mut bare {
             if file.contains("manifest-") {

@@ -1,4 +1,4 @@
-//! The page that names a test for each defect of other stores names tests that are there.
+//! Checks that every test cited on the page about other stores' defects exists.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What every device promises, on all of them; what a crash may do, on the simulated one; the real ones beside a second process's.
+//! The device contract, on all devices; crash behaviour, on the simulated one; real devices alongside a second process.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ fn op(step: &Step) -> DeviceOp {
     }
 }
 
-/// What a file system does, told by a map.
+/// A map-based model of a file system.
 fn expected(model: &mut BTreeMap<FileName, Vec<u8>>, op: &DeviceOp) -> Result<Done, DeviceError> {
     let missing = |file: &FileName| DeviceError::NotFound { file: file.clone() };
     match op {
@@ -131,7 +131,7 @@ proptest! {
         }
     }
 
-    // What is large and aligned goes around the cache, its neighbours through it; both see the same bytes, wherever the file ends.
+    // Large aligned I/O bypasses the cache while adjacent I/O uses it; both see the same bytes, wherever the file ends.
     #[test]
     fn large_aligned_and_small_odd_pieces_of_one_file_fit_together(
         writes in prop::collection::vec((0_usize..200, 1_usize..160, any::<bool>(), any::<u8>(), any::<bool>()), 1..14),
@@ -207,7 +207,7 @@ fn a_crash_keeps_any_part_of_what_was_not_synced_and_all_parts_occur() {
     device.execute(DeviceOp::Write { file: file.clone(), offset: 0, data: vec![1; 1024] }).unwrap();
     let outcomes: std::collections::BTreeSet<Option<Vec<u8>>> =
         (0..200).map(|seed| device.crash(seed).content(&file).map(|c| c.chunks(512).map(|s| s[0]).collect())).collect();
-    // No entry, no sector, the first, the second behind a hole, both.
+    // No entry, no sector, the first, the second after a hole, both.
     let all = [None, Some(vec![]), Some(vec![1]), Some(vec![0, 1]), Some(vec![1, 1])];
     assert_eq!(outcomes, all.into_iter().collect());
 }
@@ -315,7 +315,7 @@ fn a_device_dropped_with_operations_on_their_way_waits_for_them() {
     }
 }
 
-/// Reads on their way, more than there are registered buffers, each get their own bytes.
+/// Concurrent reads each get their own bytes, even when they outnumber the registered buffers.
 #[test]
 fn reads_on_their_way_get_each_their_own_bytes() {
     for options in all_options() {
@@ -342,7 +342,7 @@ fn reads_on_their_way_get_each_their_own_bytes() {
     }
 }
 
-/// A removed file isn't kept open, and one that comes under its name is another, although both were registered with the kernel.
+/// A removed file isn't kept open, and a new file of the same name is distinct.
 #[test]
 fn a_file_that_was_removed_or_replaced_is_not_written_any_more() {
     for options in all_options() {
@@ -350,7 +350,7 @@ fn a_file_that_was_removed_or_replaced_is_not_written_any_more() {
         let mut device = open_device_with(directory.path(), &options).unwrap().device;
         let (a, b) = (name("a"), name("b"));
         for round in 1..5_u8 {
-            // More files than can be registered at once.
+            // Many files at once.
             for i in 0..70 {
                 let file = name(&format!("many-{round}-{i}"));
                 device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
@@ -387,7 +387,7 @@ fn direct_io_is_told_and_where_a_file_system_has_none_the_cache_is_used() {
         DirectIo::Refused { because } => assert!(!because.is_empty()),
         DirectIo::Off => panic!("it was asked for"),
     }
-    // A file system in memory: kernels before 6.6 refuse, later ones take it and do nothing of it. Either way the device works.
+    // A file system in memory: kernels before 6.6 refuse, later ones accept and ignore direct I/O. Either way the device works.
     let Ok(memory) = tempfile::tempdir_in("/dev/shm") else { return };
     let Opened { mut device, direct_io, .. } = open_device_with(memory.path(), &with_direct).unwrap();
     println!("in memory: {direct_io:?}");

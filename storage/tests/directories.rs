@@ -1,6 +1,6 @@
-//! Directories as nobody leaves them on purpose: files cut off, foreign ones, links, folders and broken links in the place of files, formats of
-//! a newer version, another kind of directory, copies, a device that fails once while it is opened. Each is a clear error or the right data,
-//! and never costs what was there: once it is mended, everything opens as before.
+//! Directories in unexpected states: truncated files, foreign ones, links, folders and broken links in the place of files,
+//! formats of a newer version, another kind of directory, copies, a device that fails once while it is opened. Each yields a
+//! clear error or the right data, and never destroys existing data: once the cause is fixed, everything opens as before.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ use tiderace_storage::{
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// What was read: a list of things, in order.
+/// The items read, in order.
 type Read = Result<Vec<Vec<u8>>, String>;
 
-/// A device that its test keeps a hand on.
+/// A device shared with its test.
 #[derive(Clone, Debug)]
 struct Hand(Arc<Mutex<SimDevice>>);
 
@@ -49,7 +49,7 @@ impl Hand {
     }
 }
 
-// === what is read, by each kind of owner
+// === reading, for each kind of owner
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -75,7 +75,7 @@ impl Kind {
         read_directory(&directory)
     }
 
-    /// Opens what is there as its owner does, and tells what it holds.
+    /// Opens the directory as its owner would, and returns its content.
     fn read(self, device: Box<dyn Device + Send>) -> Read {
         match self {
             Self::Wal => read_wal(device),
@@ -222,7 +222,7 @@ fn expected(kind: Kind) -> Vec<Vec<u8>> {
     kind.read(boxed(&kind.fixture())).unwrap()
 }
 
-/// The checksum of a manifest's file, made to fit.
+/// Recomputes the checksum of a manifest file.
 fn reseal(manifest: &mut [u8]) {
     let crc = crc32c_append(crc32c(&manifest[..16]), &manifest[20..]);
     manifest[16..20].copy_from_slice(&crc.to_le_bytes());
@@ -232,7 +232,7 @@ fn newest(files: &Files, prefix: &str) -> String {
     files.keys().rfind(|file| file.starts_with(prefix)).unwrap().clone()
 }
 
-// === cut off, foreign, linked
+// === truncated, foreign, linked
 
 #[test]
 fn a_file_that_was_cut_off_anywhere_is_an_error_or_makes_no_difference() {
@@ -248,9 +248,9 @@ fn a_file_that_was_cut_off_anywhere_is_an_error_or_makes_no_difference() {
                 cut.get_mut(file).unwrap().truncate(len);
                 match kind.read(boxed(&cut)) {
                     Err(_) => errors += 1,
-                    // An older manifest, or data that only it names.
+                    // An older manifest, or data that only it references.
                     Ok(read) if read == expected => same += 1,
-                    // Looks as a segment whose making was interrupted.
+                    // Looks like a segment whose creation was interrupted.
                     Ok(read) => {
                         assert!(len == 0 && Some(file) == last_segment.as_ref() && matches!(kind, Kind::Wal | Kind::Log));
                         assert!(read.len() < expected.len(), "{kind:?}: {file} of {len} B");
@@ -340,7 +340,7 @@ fn a_file_that_was_moved_away_and_linked_is_read_and_none_is_overlooked_where_a_
             fs::rename(&place, &moved).unwrap();
             std::os::unix::fs::symlink(&moved, &place).unwrap();
             assert!(kind.read(real(directory.path())).unwrap() == expected, "{kind:?}: {file} is a link");
-            // The disk with what it leads to is away.
+            // The disk with the link's target is unavailable.
             fs::rename(&moved, elsewhere.path().join("away")).unwrap();
             let away = kind.read(real(directory.path()));
             fs::rename(elsewhere.path().join("away"), &moved).unwrap();
@@ -348,7 +348,7 @@ fn a_file_that_was_moved_away_and_linked_is_read_and_none_is_overlooked_where_a_
             fs::create_dir(&place).unwrap();
             let folder = kind.read(real(directory.path()));
             for (what, read) in [("leads nowhere", away), ("is a folder", folder)] {
-                // Where only an older version needs it.
+                // May succeed if only an older version needs the file.
                 match read {
                     Ok(read) => assert!(read == expected, "{kind:?}: {file} {what}, and something else is read"),
                     Err(error) => assert!(error.contains(file.as_str()), "{kind:?}: {file} {what}: {error}"),
@@ -400,7 +400,7 @@ fn files_of_a_newer_version_are_refused_by_name_and_neither_repaired_nor_removed
         };
         assert!(refused.contains("format 77"), "{kind:?}: {refused}");
         assert!(files(&mut device) == newer, "{kind:?}");
-        // To go back to what this version has written is a choice of its own, and takes nothing from the newer one.
+        // Falling back to this version's checkpoint is an explicit choice, and leaves the newer one intact.
         let hand = Hand::new(device);
         let older = match kind {
             Kind::Checkpoints => Some(read_checkpoints(Box::new(hand.clone()), Some(4))),
@@ -419,7 +419,7 @@ fn a_directory_of_another_kind_is_refused_and_stays_as_it_is() {
         for opened in Kind::ALL.into_iter().filter(|opened| *opened != there) {
             let hand = Hand::new(device(&whole));
             let read = opened.read(Box::new(hand.clone()));
-            // Checkpoints of a store are checkpoints; their tables are the store's.
+            // A key-value store's checkpoints also open as plain checkpoints, with the store's tables.
             if (there, opened) == (Kind::Kv, Kind::Checkpoints) {
                 assert_eq!(read.unwrap().len(), 101);
             } else {
@@ -470,7 +470,7 @@ fn interrupted(kind: Kind) -> Files {
     let mut files = kind.fixture();
     match kind {
         Kind::Wal | Kind::Log => {
-            // The last write is torn, and a segment was begun. (Its end is where the log's is, without what is torn.)
+            // Tear the last write by zeroing its final bytes.
             let last = newest(&files, if kind == Kind::Wal { "wal-" } else { "log-" });
             let data = files.get_mut(&last).unwrap();
             let end = data.iter().rposition(|b| *b != 0).unwrap() + 1;
@@ -506,7 +506,7 @@ fn a_device_that_fails_once_while_something_is_opened_costs_nothing() {
                 if let Ok(read) = kind.read(Box::new(hand.clone())) {
                     assert!(read == expected, "{}", place());
                 }
-                // The process goes on, with the device healed; or the machine goes off, and starts, and goes off while it starts.
+                // Either the process continues with a recovered device, or power is lost, and lost again during the restart.
                 if fault != Fault::PowerOff {
                     let healed = kind.read(Box::new(hand.clone())).unwrap_or_else(|e| panic!("{}: {e}", place()));
                     assert!(healed == expected, "{}", place());
@@ -548,12 +548,12 @@ fn while_a_manifest_cannot_be_read_nothing_is_removed_that_it_may_need() {
             for _ in 0..2 {
                 assert!(read(&hand, opened).unwrap() == expected[opened as usize - 4], "{kind:?} at {opened}");
             }
-            // It was the cable.
+            // The corruption was transient: undo it.
             assert!(hand.with(|d| d.corrupt(&file, 25, 0x40)));
             for version in [4, 5] {
                 assert!(read(&hand, version).unwrap() == expected[version as usize - 4], "{kind:?} at {version} afterwards");
             }
-            // A read that fails is no reason either.
+            // The same holds for a failed read.
             let hand = Hand::new(device(&whole));
             for at in 0..6 {
                 hand.with(|d| d.inject(d.submitted() + at, Fault::Io));
@@ -618,7 +618,7 @@ fn setting_checkpoints_aside_may_crash_anywhere_and_be_done_again() {
                 let _ = aside(&mut device);
                 let mut after = device.crash(crash);
                 let place = || format!("{kind:?}, crash {crash} at operation {at}");
-                // Unchanged, or done.
+                // The repair either had no effect or completed.
                 match kind.read(Box::new(after.crash(1))) {
                     Ok(read) => assert!(read == older, "{}", place()),
                     Err(error) => assert!(error.contains("damaged"), "{}: {error}", place()),
@@ -627,7 +627,7 @@ fn setting_checkpoints_aside_may_crash_anywhere_and_be_done_again() {
                 assert!(kind.read(Box::new(after)).unwrap() == older, "{}", place());
             }
         }
-        // Where no checkpoint is whole none is given up.
+        // If no checkpoint is intact, none is set aside.
         let mut device = damaged();
         assert!(device.corrupt(&name(&format!("{prefix}-{:020}", 4)), 25, 0x40));
         let before = files(&mut device);

@@ -1,6 +1,6 @@
-//! Files of the first format version, whole and damaged, as they are checked in: they must open, or be refused, for ever as they are now.
+//! Checked-in files of the first format version, intact and damaged: they must always open, or be rejected, as they do now.
 //!
-//! `UPDATE=1` writes them anew: only when a format that was never released has changed.
+//! `UPDATE=1` regenerates them; use it only when an unreleased format has changed.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
-/// The files that are checked in; with `UPDATE` set, those that are made now are.
+/// The checked-in files; with `UPDATE` set, `made` replaces them first.
 fn checked_in(name: &str, made: &Files) -> Files {
     let directory = fixture(name);
     if std::env::var_os("UPDATE").is_some() {
@@ -116,7 +116,7 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
     let report = inspect_wal(&mut device(&torn), 0).unwrap();
     assert!(report.problems.is_empty() && report.segments.last().unwrap().torn_bytes > 0);
 
-    // One byte in the middle: an error, and what repair makes of it.
+    // One corrupt byte in the middle: check the error and the repair.
     let mut damaged = whole.clone();
     let name = whole.keys().nth(1).unwrap().clone();
     damaged.get_mut(&name).unwrap()[5000] ^= 0x10;
@@ -133,7 +133,7 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
     assert!((77..80).contains(&records.len()) && last == Some(commit()), "{}", records.len());
     assert!(records.first() == wal_records().first() && records.last() == wal_records().last());
 
-    // Features that a reader must know are refused, those that it may ignore are read.
+    // Unknown required features are rejected; unknown optional ones are ignored.
     for (at, opens) in [(16, false), (12, true)] {
         let mut newer = whole.clone();
         for bytes in newer.values_mut() {
@@ -147,7 +147,7 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
             Err(e) => assert!(!opens && matches!(e, WalError::Unsupported { .. }), "{e}"),
         }
         if opens {
-            // Who doesn't know a feature leaves the segment that has it alone.
+            // A writer doesn't modify a segment with a feature that it doesn't know.
             let mut wal = Wal::open(device(&newer), options(), |_, _| {}).unwrap();
             wal.append(b"behind").unwrap();
             let until = wal.commit().unwrap();
@@ -210,7 +210,7 @@ fn stores_of_the_first_version_open_and_damaged_ones_are_refused() {
         from_the_documentation::checkpoint(&whole, 2).content,
         from_the_documentation::checkpoint(&fixture_files("kv-v1"), 2).content
     );
-    // The same as it was written before there were layers.
+    // The same content in the format that predates layers.
     let whole = fixture_files("kv-v1");
     let kv = ShardedKv::open(device(&whole), options.clone()).unwrap();
     assert_eq!((kv.len().unwrap(), kv.sessions()), (101, vec![(0, 101)]));
@@ -260,7 +260,7 @@ fn remove(shard: &mut Shard, table: u64, key: &[u8], content: &mut Content) {
     content.entry(table).or_default().remove(key);
 }
 
-/// Two rounds of changes, with all that a checkpoint can say; what the shard holds after each.
+/// Two rounds of changes that cover everything a checkpoint can express; `content` tracks the shard's state.
 fn change(shard: &mut Shard, round: u8, content: &mut Content) {
     for i in 0..40_u8 {
         if round == 0 || i % 8 == 0 {
@@ -312,7 +312,7 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
         checkpoints.restore(&checkpoint, &mut target, 0..8, |_, _| true).unwrap();
         assert!(held(&mut target) == *cut, "version {version}");
     }
-    // The concurrent store's, of the format before: one data file, no layers.
+    // The concurrent store's checkpoint in the previous format: one data file, no layers.
     let (kv, content) = (fixture_files("kv-v1"), &from_the_documentation::checkpoint(&fixture_files("kv-v1"), 2));
     assert_eq!((content.vnodes, content.content[&0].len()), (4, 101));
     assert_eq!(content.content[&0][b"long".as_slice()], [8; 100]);
@@ -408,7 +408,7 @@ mod from_the_documentation {
         pub(super) payload: Vec<u8>,
     }
 
-    /// All records of whole groups of a segment, and the position behind them.
+    /// All records of whole groups of a segment, and the position after them.
     pub(super) fn segment(bytes: &[u8], magic: &[u8; 8], base: u64) -> (Vec<Record>, u64) {
         assert_eq!(&bytes[..8], magic);
         assert_eq!((u32_at(bytes, 8), u32_at(bytes, 16)), (1, 0));
@@ -479,7 +479,7 @@ mod from_the_documentation {
         pub(super) content: Content,
     }
 
-    /// A checkpoint: its manifest, and the blocks of data files that it names.
+    /// A checkpoint: its manifest, and the blocks of data files that it references.
     pub(super) fn checkpoint(files: &Files, version: u64) -> Checkpoint {
         let (format, body) = sealed(&files[&format!("manifest-{version:020}")], b"TRMANIFE");
         let mut body = Reader(body);
@@ -493,7 +493,7 @@ mod from_the_documentation {
             2 => (0..body.u32()).map(|_| (body.u64(), body.u64())).collect(),
             other => panic!("format {other}"),
         };
-        // Of each part (and so of each key) later blocks replace what earlier ones say.
+        // Within each part (and so for each key), later blocks override earlier ones.
         let mut held: std::collections::BTreeMap<u64, std::collections::BTreeMap<Vec<u8>, (u32, Vec<u8>)>> = Default::default();
         for _ in 0..body.u32() {
             let (of, data_bytes) = data_files[if format == 1 { 0 } else { body.u32() as usize }];

@@ -1,5 +1,5 @@
-//! The concurrent store: nothing is lost between threads, and every checkpoint is, of each session, exactly its changes up to one serial.
-//! Rows R1, R5 and R13 of the storage design and the defects of other stores that apply are named at their tests.
+//! The concurrent store: nothing is lost between threads, and every checkpoint holds exactly each session's changes up to one
+//! serial. Rows R1, R5 and R13 of the storage design and the defects of other stores that apply are named at their tests.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ fn no_update_of_a_hot_key_is_lost() {
 
 const KEYS: u64 = 400;
 
-/// Change `serial` of a session: it counts itself under a key of the session's own, and under one of a few that all share.
+/// Change `serial` of a session: increments a per-session key and one of a few shared keys.
 fn changes(session: u64, serials: std::ops::Range<u64>) -> KvKeys {
     serials
         .map(|serial| {
@@ -93,7 +93,7 @@ fn content<D: tiderace_storage::Device>(kv: &ShardedKv<D>) -> BTreeMap<Vec<u8>, 
     found
 }
 
-/// Makes changes from the session's next serial on, in batches and alone, until told to stop or `last` is reached.
+/// Makes changes from the session's next serial on, in batches and singly, until told to stop or `last` is reached.
 fn change_until(session: &mut Session, stop: &AtomicBool, last: u64) {
     let mut size = session.id() % 5;
     while !stop.load(Ordering::Relaxed) && session.serial() < last {
@@ -104,7 +104,8 @@ fn change_until(session: &mut Session, stop: &AtomicBool, last: u64) {
     }
 }
 
-/// R5, and FASTER #322: while twelve threads write, each checkpoint holds exactly the changes up to the serials that it tells, over all keys.
+/// R5, and FASTER #322: while twelve threads write, each checkpoint holds exactly the changes up to the serials that it reports,
+/// over all keys.
 #[test]
 fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
     for round in 0..4 {
@@ -139,7 +140,8 @@ fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
     }
 }
 
-/// FASTER's recovery tests: sessions go on behind their last serials, by several threads, and the end is as if nothing had happened.
+/// FASTER's recovery tests: sessions resume after their last serials, on several threads, and the final state is as if nothing
+/// had happened.
 #[test]
 fn sessions_go_on_where_the_checkpoint_has_them() {
     let directory = tempfile::tempdir().unwrap();
@@ -197,7 +199,7 @@ fn idle_dropped_and_fresh_sessions_never_hold_up_a_checkpoint() {
     let mut fresh = kv.start_session().unwrap();
     change_until(&mut fresh, &no_stop, 5);
     change_until(&mut idle, &no_stop, 15);
-    // Of two checkpoints without changes between them the second is as the first.
+    // Two checkpoints without changes between them have the same content.
     let one = kv.checkpoint(soon).unwrap();
     let two = kv.checkpoint(soon).unwrap();
     assert_eq!((one.serials.as_slice(), &one.serials), ([(0, 15), (1, 0), (2, 20), (3, 5)].as_slice(), &two.serials));
@@ -228,7 +230,7 @@ fn serials_are_validated_when_a_session_is_resumed() {
     assert_eq!(kv.checkpoint(SOON).unwrap().serials, []);
 }
 
-/// A batch that doesn't end makes a checkpoint fail by its deadline; the next one, when it has ended, holds all.
+/// A hanging batch makes a checkpoint time out; once the batch ends, the next checkpoint holds everything.
 #[test]
 fn a_batch_that_hangs_costs_a_checkpoint_and_nothing_else() {
     let directory = tempfile::tempdir().unwrap();
@@ -306,7 +308,7 @@ fn values_of_another_kind_are_refused_and_shards_stay_as_they_were_made() {
     assert_eq!(kv.start_session().unwrap().read(b"key").unwrap().unwrap(), b"a value of another length");
 }
 
-/// A key or a value that is too long is the caller's mistake: an error, and the store goes on.
+/// A key or a value that is too long is the caller's mistake: an error, and the store stays usable.
 #[test]
 fn keys_and_values_that_are_too_long_are_refused_and_the_store_goes_on() {
     let kv = ShardedKv::open(SimDevice::new(1), KvOptions::new(1)).unwrap();
@@ -318,11 +320,11 @@ fn keys_and_values_that_are_too_long_are_refused_and_the_store_goes_on() {
     let keys: KvKeys = [b"short".as_slice(), &long].into_iter().collect();
     assert!(is_refused(session.upsert_batch(&keys, |_| b"12345678")));
     assert!(is_refused(session.rmw_batch(&keys, |_, slot| add_one(slot))));
-    // Such a key is nowhere.
+    // Such a key reads as absent.
     assert_eq!(session.read(&long).unwrap(), None);
     assert!(!session.delete(&long).unwrap());
     assert_eq!((session.serial(), kv.len().unwrap()), (1, 0));
-    // One byte less is a key like others, also in a checkpoint.
+    // A key one byte shorter works normally, including in a checkpoint.
     session.upsert(&long[1..], b"value").unwrap();
     kv.checkpoint(SOON).unwrap();
     let kv = ShardedKv::open(kv.into_device().unwrap(), KvOptions::new(1)).unwrap();

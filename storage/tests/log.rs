@@ -1,5 +1,5 @@
-//! The log as many threads use it: appenders, waiters, scans and readers beside. Rows R8 to R12 of the storage design and the defects of
-//! other logs that apply are named at their tests.
+//! The log under concurrent appenders, waiters, scans and readers. Rows R8 to R12 of the storage design and the defects of other
+//! logs that apply are named at their tests.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ fn appends_beyond_the_buffer_are_refused_and_none_that_was_accepted_is_lost() {
     assert!(all(&open(directory.path(), 2)) == expected);
 }
 
-/// R9, and FASTER #165: what is committed is there after each of many openings that each append a little.
+/// R9, and FASTER #165: committed records survive many reopenings that each append a little.
 #[test]
 fn a_log_opened_again_and_again_goes_on_where_it_was() {
     let directory = tempfile::tempdir().unwrap();
@@ -76,10 +76,10 @@ fn a_log_opened_again_and_again_goes_on_where_it_was() {
     assert!(expected.len() > 1000);
 }
 
-/// Makes a device panic where another number makes it hang.
+/// The value that makes a device panic instead of hang.
 const PANICS: u64 = 99;
 
-/// A device in memory that several hands share, and that counts and can be told to hang.
+/// A shared in-memory device that counts operations and can be made to hang.
 #[derive(Debug)]
 struct SharedDevice {
     done: Vec<Completion>,
@@ -143,7 +143,7 @@ impl Device for SharedDevice {
     }
 }
 
-/// R10: a full disk is an error for who waits, at once, and nothing counts as durable that isn't.
+/// R10: a full disk fails waiters immediately, and nothing counts as durable that isn't.
 #[test]
 fn waiting_for_a_commit_on_a_full_disk_ends_with_an_error() {
     let mut sim = SimDevice::new(1);
@@ -170,7 +170,7 @@ fn waiting_for_a_commit_on_a_full_disk_ends_with_an_error() {
     assert_eq!(all(&again).len() as u64, (durable.0 - 40) / 920);
 }
 
-/// R11: appends race commits, of several threads, and each record is whole and in its thread's order; batches stay together.
+/// R11: several threads race appends and commits, and each record is intact and in its thread's order; batches stay together.
 #[test]
 fn records_of_racing_appenders_are_whole_and_in_order_and_batches_stay_together() {
     let directory = tempfile::tempdir().unwrap();
@@ -241,7 +241,7 @@ fn waiting_ends_at_once_where_there_is_nothing_to_wait_for_and_at_the_deadline_o
     log.append(b"two").unwrap();
     let until = log.commit().unwrap();
     assert!(matches!(log.wait_for_commit(until, Duration::from_millis(30)), Err(LogError::Timeout { waited_ms: 30, .. })));
-    // Appending goes on while the device hangs, up to the bound.
+    // Appending continues while the device hangs, up to the bound.
     let mut accepted = 0;
     while log.append(&[0; 100]).is_ok() {
         accepted += 1;
@@ -266,7 +266,7 @@ fn a_device_that_panics_ends_the_log_and_nobody_waits_for_it() {
     assert!(matches!(log.close(), Err(LogError::Poisoned { .. })));
 }
 
-/// FASTER #755: a scan whose place is given up says so; it reads neither garbage nor nothing.
+/// FASTER #755: a scan whose position is truncated returns an error, not garbage or an empty result.
 #[test]
 fn a_scan_that_truncation_overtakes_says_so() {
     let directory = tempfile::tempdir().unwrap();
@@ -286,7 +286,7 @@ fn a_scan_that_truncation_overtakes_says_so() {
     assert_eq!(all(&log).len(), 200);
     log.close().unwrap();
     assert!(files() + 4 < before, "{before} files, now {}", files());
-    // Garnet #559: segments that don't begin at 0 are the log, not damage and not an empty one.
+    // Garnet #559: segments that don't begin at 0 are a valid log, neither damaged nor empty.
     let log = open(directory.path(), 2);
     assert_eq!((log.begin().unwrap(), all(&log).len()), (lsns[400], 200));
     assert!(matches!(log.truncate_before(Lsn(log.tail().unwrap().0 + 1)), Err(LogError::BeyondEnd { .. })));
@@ -363,10 +363,10 @@ fn a_reader_beside_follows_the_writer_and_is_told_of_truncation() {
     let mut from = lsns[10];
     assert!(matches!(beside.next(&mut from), Err(LogError::Truncated { .. })));
     assert_eq!(beside.read(lsns[350]).unwrap(), [350_u64 as u8; 150]);
-    // One that opens now finds the same, without reading all.
+    // A newly opened reader finds the same without reading everything.
     let fresh = ReadOnlyLog::open(ReadOnlyDevice::open(directory.path()).unwrap()).unwrap();
     assert_eq!((fresh.begin(), fresh.end(), fresh.iterator("copied")), (lsns[300], beside.end(), Some(lsns[200])));
-    // The writer is refused to a second one, and readers can't write.
+    // A second writer is rejected, and readers can't write.
     assert!(matches!(Log::open_directory(directory.path(), small(3), true), Err(LogError::Device(DeviceError::Locked { .. }))));
     let mut reading = ReadOnlyDevice::open(directory.path()).unwrap();
     assert!(reading.execute(DeviceOp::SyncDir).is_err());
@@ -402,7 +402,7 @@ fn what_waits_becomes_durable_by_time_and_by_size_without_being_asked() {
     let by_size = device.log(LogOptions { commit_interval_us: u64::MAX / 2, commit_bytes: 1000, ..LogOptions::new(1) }).unwrap();
     by_size.append(&[0; 100]).unwrap();
     assert!(matches!(by_size.wait_for_commit(by_size.tail().unwrap(), Duration::from_millis(30)), Err(LogError::Timeout { .. })));
-    // The last of these makes it 1000 bytes; one more could come after the commit, and wait for ever.
+    // The last of these makes it 1000 bytes; one more could come after the commit, and wait forever.
     for _ in 0..8 {
         by_size.append(&[0; 100]).unwrap();
     }
@@ -430,7 +430,7 @@ fn a_clock_that_goes_back_makes_no_record_wait_longer() {
     let mut log = OwnedLog::open(SimDevice::new(1), small(1)).unwrap();
     log.poll(3_600_000_000).unwrap();
     let lsn = log.append_batch(&[b"record"]).unwrap();
-    // By an hour; then it goes on.
+    // The clock jumps back by an hour, then advances again.
     log.poll(10).unwrap();
     assert!(log.durable() <= lsn, "it waits for others, as long as it may");
     (0..100).for_each(|i| log.poll(600 + i).unwrap());

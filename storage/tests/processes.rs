@@ -1,6 +1,7 @@
-//! The real file system under real misfortune: processes killed at any moment, a full disk, a read-only one, two processes in one directory.
+//! The real file system under real failures: processes killed at any moment, a full disk, a read-only one, two processes in one
+//! directory.
 //!
-//! Children are this binary itself, asked for one of its ignored tests. `TIDERACE_KILL_ROUNDS` chooses how often each is killed.
+//! Children are this binary itself, running one of its ignored tests. `TIDERACE_KILL_ROUNDS` chooses how often each is killed.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -48,7 +49,7 @@ fn say(line: &str) {
     out.flush().unwrap();
 }
 
-/// Numbers of the records that are there: a run without gaps.
+/// The numbers of the existing records, which must be contiguous.
 fn run_of(numbers: &[u64]) -> Option<(u64, u64)> {
     assert!(numbers.windows(2).all(|w| w[1] == w[0] + 1), "records are missing or stand twice");
     Some((*numbers.first()?, *numbers.last()?))
@@ -140,7 +141,7 @@ fn kv(directory: &Path) -> Result<ShardedKv<FileDevice>, String> {
     ShardedKv::open(device, KvOptions::new(1)).map_err(|e| e.to_string())
 }
 
-/// Change `serial` of any session adds one to one of a few keys of the session's.
+/// Change `serial` of any session adds one to one of a few per-session keys.
 fn key(session: u64, serial: u64) -> [u8; 2] {
     [session as u8, (serial % 53) as u8]
 }
@@ -172,7 +173,7 @@ fn child_kv() {
     });
 }
 
-/// Of round `round` of a shard's work: what it sets, in the point table and in the ordered one, and what it removes from both.
+/// The entries that round `round` sets in the point and the ordered table, and the keys that it removes from both.
 fn changes_of(round: u64) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
     let set = (0..80).map(|i| ((round * 37 + i * 3) % 400, vec![round as u8; (round * 31 + i * 7) as usize % 120])).collect();
     (set, (0..20).map(|i| (round * 11 + i * 5) % 400).collect())
@@ -209,7 +210,7 @@ fn child_pages() {
     loop {
         version += 1;
         shard.cut(version, b"").unwrap();
-        // The shard goes on with the next round while it is written.
+        // The shard continues with the next round while the checkpoint is written.
         apply(&mut shard, version + 1);
         while shard.is_checkpointing() {
             if let Some(version) = shard.advance_checkpoint().unwrap() {
@@ -231,7 +232,7 @@ fn start(test: &str, directory: &Path) -> Child {
         .unwrap()
 }
 
-/// What the child said until it was killed, some time after it had opened the directory, or until it ended.
+/// The child's output until it was killed, some time after it had opened the directory, or until it ended.
 fn lines_until_killed(mut child: Child, after: Option<Duration>) -> Vec<String> {
     let mut lines = Vec::new();
     let mut kill_at = None;
@@ -266,7 +267,7 @@ fn lines_until_killed(mut child: Child, after: Option<Duration>) -> Vec<String> 
         }
     }
     child.wait().unwrap();
-    // What it had said before it was killed and we hadn't read yet.
+    // Output from before the kill that we haven't read yet.
     lines.extend(receive.iter());
     reader.join().unwrap();
     assert!(lines.first().is_some_and(|l| l == "open"), "the child could not open its directory: {lines:?}");
@@ -375,7 +376,7 @@ fn a_shard_keeps_each_acknowledged_checkpoint_of_its_pages_however_often_its_pro
     assert!(last > 10, "{last}");
 }
 
-/// A small file system of its own, for who may mount one.
+/// A small dedicated file system; needs permission to mount.
 struct Mounted(tempfile::TempDir);
 
 impl Mounted {
@@ -435,7 +436,7 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
         numbers.push(number(record.payload));
     }
     assert!(run_of(&numbers).is_some_and(|(first, end)| first == 0 && end >= last));
-    // Space that truncation gives back is enough to go on, once the log is opened again.
+    // The space that truncation frees is enough to continue once the log is reopened.
     let log = Log::open_directory(&directory, options(salt()), true).unwrap();
     assert!(run_of(&log_numbers(&log)).is_some_and(|(_, end)| end >= last));
     let until = log.truncate_before(log.durable().unwrap()).unwrap();

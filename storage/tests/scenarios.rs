@@ -1,7 +1,7 @@
-//! What the tests of FASTER (C++ `compact_lookup_test`, `paging_test`, `in_memory_test`, `recovery_test`; C# `BasicDiskFASTERTests`,
-//! `NeedCopyUpdateTests`, `LargeObjectTests`, `FasterLogTests`) and of oxifaster (`compaction`, `pending_io`, `index_growth`, `varlen`,
-//! `conditional_insert`, `recovery`) ask of a store, asked of ours: the scenarios, each key checked. Shards hold a quarter or less of their
-//! records in memory, on a simulated disk and on a real one by every device.
+//! Scenarios from the tests of FASTER (C++ `compact_lookup_test`, `paging_test`, `in_memory_test`, `recovery_test`; C#
+//! `BasicDiskFASTERTests`, `NeedCopyUpdateTests`, `LargeObjectTests`, `FasterLogTests`) and of oxifaster (`compaction`,
+//! `pending_io`, `index_growth`, `varlen`, `conditional_insert`, `recovery`), run against our store with every key checked.
+//! Shards hold a quarter or less of their records in memory, on a simulated disk and on a real one with every device.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ impl Device for Disk {
 
 struct Store {
     shard: Shard,
-    /// Answers that are waited for, and what they must be.
+    /// Pending operations and their expected results.
     expected: BTreeMap<Ticket, (u64, Answer)>,
 }
 
@@ -134,7 +134,7 @@ impl Store {
         panic!("{} operations wait for ever", self.expected.len());
     }
 
-    /// Turns until compaction has nothing more to do: what is dead takes no more than what lives, and some pages.
+    /// Runs turns until compaction is done: dead data takes no more than the live data plus a few pages.
     fn compact(&mut self) {
         self.settle();
         for _ in 0..3000 {
@@ -143,7 +143,7 @@ impl Store {
     }
 }
 
-/// A number as a value of this test: 8 bytes of it, 96 that follow from it.
+/// Encodes a number as a value: its 8 bytes, and 96 derived from it.
 fn stored(n: u64) -> Vec<u8> {
     let mut value = n.to_le_bytes().to_vec();
     value.resize(WIDTH, mix(n) as u8);
@@ -154,7 +154,7 @@ fn number(n: u64) -> Option<Vec<u8>> {
     Some(stored(n))
 }
 
-/// Runs a scenario on the simulated disk, and on a real one by each device.
+/// Runs a scenario on the simulated disk, and on a real one with each device.
 fn everywhere(budget_bytes: usize, scenario: impl Fn(&mut Store)) {
     scenario(&mut Store::open(Box::new(SimDevice::new(11)), budget_bytes));
     for options in devices() {
@@ -170,7 +170,7 @@ fn devices() -> [DeviceOptions; 3] {
 }
 
 const KEYS: u64 = 6000;
-/// 128 bytes a record, and an index that stays: a quarter of the records fits.
+/// 128 bytes per record, and a resident index: a quarter of the records fits.
 const BUDGET: usize = 448 << 10;
 
 // compact_lookup: all live.
@@ -184,7 +184,7 @@ fn compaction_keeps_what_lives() {
     });
 }
 
-// compact_lookup: half live, then what was deleted comes back with other values.
+// compact_lookup: half live, then the deleted keys are reinserted with other values.
 #[test]
 fn what_was_deleted_stays_deleted_through_compaction_until_it_is_inserted_anew() {
     everywhere(BUDGET, |store| {
@@ -219,7 +219,7 @@ fn read_modify_writes_around_compactions_are_each_applied_once() {
     });
 }
 
-// compact_lookup: new entries for half of the records; the space of the old ones comes back.
+// compact_lookup: new entries for half of the records; the space of the old ones is reclaimed.
 #[test]
 fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
     everywhere(BUDGET, |store| {
@@ -236,7 +236,7 @@ fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
     });
 }
 
-// compact_lookup on disk with a checkpoint; recovery_test: what came after the checkpoint isn't there.
+// compact_lookup on disk with a checkpoint; recovery_test: changes after the checkpoint are absent.
 #[test]
 fn compaction_between_checkpoints_loses_nothing_of_either() {
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(4))));
@@ -291,7 +291,8 @@ fn large_records_on_the_device_are_read_and_changed() {
     });
 }
 
-// in_memory_test and varlen: values that grow and shrink, in memory and on the device; NeedCopyUpdate: one that is as it should be stays.
+// in_memory_test and varlen: values that grow and shrink, in memory and on the device; NeedCopyUpdate: a value that needs no
+// update is kept.
 #[test]
 fn values_grow_and_shrink_by_read_modify_writes() {
     everywhere(BUDGET, |store| {
@@ -314,7 +315,7 @@ fn values_grow_and_shrink_by_read_modify_writes() {
     });
 }
 
-// conditional_insert: only where there is nothing.
+// conditional_insert: inserts only absent keys.
 #[test]
 fn a_conditional_insert_changes_nothing_that_is_there() {
     everywhere(BUDGET, |store| {
@@ -358,7 +359,7 @@ fn the_index_grows_through_many_doublings_and_shrinks_again() {
     }
 }
 
-// FasterLogTests: entries of every length, truncation, going on after opening again, by every device.
+// FasterLogTests: entries of every length, truncation, appending after reopening, with every device.
 #[test]
 fn a_log_of_entries_of_every_length_is_scanned_truncated_and_opened_again() {
     let entry = |i: u64| vec![i as u8; (i * 7 % 3000) as usize + 1];
@@ -410,7 +411,7 @@ fn every_record(log: &Log) -> Vec<(Lsn, Vec<u8>)> {
 
 const SOON: Duration = Duration::from_secs(30);
 
-// FasterLogTest1: a scan that gives up behind itself what it has dealt with sees everything, once.
+// FasterLogTest1: a scan that truncates the records it has processed sees each exactly once.
 #[test]
 fn a_scan_may_truncate_behind_itself() {
     let options =
@@ -434,14 +435,14 @@ fn a_scan_may_truncate_behind_itself() {
     assert_eq!(count, 3000);
     log.wait_for_commit(log.commit().unwrap(), SOON).unwrap();
     log.close().unwrap();
-    // Begin is durable, and the disk has its space back.
+    // The start position is durable, and the disk space is reclaimed.
     let log = Log::open_directory(directory.path(), options(), false).unwrap();
     assert_eq!(every_record(&log).len(), 0);
     let segments = std::fs::read_dir(directory.path()).unwrap().filter(|f| f.as_ref().unwrap().file_name() != ".lock").count();
     assert!(segments <= 2, "{segments} segments of an empty log");
 }
 
-// FasterLogTest2 and 4: what was appended isn't seen before it is durable; then at once.
+// FasterLogTest2 and 4: appended records become visible exactly when they are durable.
 #[test]
 fn a_scan_shows_nothing_that_is_not_durable() {
     let options = LogOptions { commit_interval_us: u64::MAX, ..LogOptions::new(3) };
@@ -477,7 +478,7 @@ fn entries_as_long_as_a_segment_fit_and_longer_ones_are_refused() {
     assert!(found.into_iter().map(|(_, payload)| payload).eq(expected));
 }
 
-// log_truncation: all is given up, by a log that is opened again, and goes on; positions are never given out twice.
+// log_truncation: a fully truncated log can be reopened and appended to; positions are never reused.
 #[test]
 fn a_log_that_was_truncated_at_its_end_is_empty_and_goes_on() {
     let options =
@@ -519,7 +520,7 @@ fn threads_that_wait_for_each_of_their_entries_find_all_of_them_in_their_order()
             });
         }
     });
-    // As a crash leaves it: nothing that was waited for depends on a good end.
+    // Simulate a crash: acknowledged records must not depend on a clean shutdown.
     let copy = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(directory.path()).unwrap().map(Result::unwrap) {
         std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
@@ -583,7 +584,7 @@ fn assert_holds(shard: &mut Shard, model: &Model, what: &str) {
 }
 
 fn open_pages(disk: &Disk, budget_bytes: usize, layout: TableLayout, store: StoreOptions, keep: usize, at: OpenAt) -> Shard {
-    // What the shard before this one has left on its way.
+    // Drain the operations that the previous shard left in flight.
     (0..200).for_each(|_| disk.0.lock().unwrap().poll(&mut Vec::new()));
     Shard::open(ShardOptions { budget_bytes }, layout, Box::new(disk.clone()), store, keep, at).unwrap().0
 }
@@ -647,7 +648,7 @@ fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
     }
 }
 
-/// A checkpoint of a shard in memory: of what has changed since the one before, where that is possible.
+/// Checkpoints an in-memory shard, incrementally where possible.
 fn capture(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version: u64, model: &Model) {
     let kind = shard.begin_capture(version, checkpoints.base(4)).unwrap();
     let (mut writer, mut blocks) = (checkpoints.begin(version, 4).unwrap(), Vec::new());
@@ -657,7 +658,7 @@ fn capture(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version:
     writer.commit((model.0.len() + model.1.len()) as u64, b"").unwrap();
 }
 
-// A snapshot, then fold-over, and back: what one kind of checkpoint holds, the other takes over.
+// A snapshot, then fold-over, and back: state carries over between the two kinds of checkpoint.
 #[test]
 fn state_moves_between_checkpoints_of_changes_and_checkpoints_of_pages_and_back() {
     let mut model = Model::default();
@@ -671,7 +672,7 @@ fn state_moves_between_checkpoints_of_changes_and_checkpoints_of_pages_and_back(
         assert_holds(&mut in_memory, &model, &format!("in memory, round {round}"));
         change(&mut in_memory, &mut model, 50 + round, 800);
         capture(&mut in_memory, &mut checkpoints, round * 2 + 1, &model);
-        // Into pages, which hold what was there the round before.
+        // Move the state into pages, which hold the previous round's state.
         let mut paged = open_pages(&disk, 256 << 10, SMALL, STORE, 2, OpenAt::Newest);
         paged.point(TABLE, WIDTH).clear();
         paged.drop_table(SORTED);
@@ -711,7 +712,7 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
         let (options, keep) = (ShardOptions { budget_bytes: budget }, 2 + (round % 3) as usize);
         let mut shard = match Shard::open(options, layout, Box::new(disk.clone()), store, keep, OpenAt::Newest) {
             Ok((shard, _)) => shard,
-            // Pages may be larger than those that are there, not smaller.
+            // Pages may be larger than the existing ones, not smaller.
             Err(error) => {
                 assert!(layout.page_bits < largest && error.to_string().contains("page_bits"), "round {round}: {error}");
                 refused += 1;
@@ -724,7 +725,7 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
         largest = largest.max(layout.page_bits);
     }
     assert!((3..20).contains(&refused), "{refused}");
-    // Another shard's number is no setting.
+    // The shard number isn't a setting that may change.
     let other = StoreOptions { shard: 3, ..STORE };
     let options = ShardOptions { budget_bytes: 16 << 20 };
     let foreign = Shard::open(options, TableLayout::for_device(), Box::new(disk.clone()), other, 2, OpenAt::Newest);
@@ -754,12 +755,12 @@ fn records_longer_than_a_page_are_kept_like_others() {
     store.settle();
 }
 
-// ExpirationTests, over recoveries: what has expired never comes back, what hasn't is there, whatever the clock does meanwhile.
+// ExpirationTests, over recoveries: expired records never reappear and the others remain, whatever the clock does meanwhile.
 #[test]
 fn records_expire_across_recoveries_and_a_clock_that_goes_back_brings_none_back() {
     let rule = TimeToLive { ttl_us: 1000, renewed_by_writes: true };
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(5))));
-    // Of each key its value and the moment at which it expires.
+    // Each key's value and expiry time.
     let mut model: BTreeMap<u64, (u64, i64)> = BTreeMap::new();
     let mut now = 10_000_i64;
     for round in 0..12_u64 {
@@ -791,12 +792,13 @@ fn records_expire_across_recoveries_and_a_clock_that_goes_back_brings_none_back(
             }
         }
         shard.checkpoint_now(round + 1, b"").unwrap();
-        // Sometimes nothing runs for long.
+        // Sometimes a long time passes.
         now += [0, 300, 5000][round as usize % 3];
     }
 }
 
-// GenericIteration, and scans while the log moves: each key that stays is seen once by a scan in steps, whatever happens to the others.
+// GenericIteration, and scans while the log moves: each key that stays is seen once by an incremental scan, whatever happens to
+// the others.
 #[test]
 fn a_scan_in_steps_sees_each_key_that_stays_once_while_others_come_and_go() {
     let mut shard = Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, SMALL);

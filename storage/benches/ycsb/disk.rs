@@ -13,18 +13,18 @@ use twox_hash::XxHash3_64;
 use super::{Choice, Plan, Workload, mix};
 
 const TABLE: TableId = TableId(0);
-/// Operations of a thread that wait for the device at once.
+/// Maximum number of pending operations per thread.
 const PENDING_MAX: usize = 128;
-/// What a key takes of the budget beside its record: its place in the index, which stays in memory, and what is never filled of the budget.
+/// Budget per key in addition to its record: its resident index entry, plus the budget's headroom.
 const INDEX_BYTES: u64 = 24;
-/// A shard that accepts nothing for so long has too little memory for its keys.
+/// A shard that accepts nothing for this long has too little memory for its keys.
 const STUCK: Duration = Duration::from_secs(20);
 
 fn options(device: &str) -> DeviceOptions {
     DeviceOptions { io_uring: device.contains("io_uring"), direct_io: device.contains("direct"), ..DeviceOptions::default() }
 }
 
-/// A thread's work: operations are submitted until it is over; each is timed from its submission to its answer.
+/// A thread's driver: submits operations until the run ends, timing each from submission to completion.
 struct Driver<'a> {
     shard: &'a mut Shard,
     value_bytes: usize,
@@ -176,7 +176,7 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
     }
 }
 
-/// What this thread has computed; 0 where the system doesn't tell.
+/// CPU time of this thread; 0 if the system doesn't report it.
 fn thread_cpu() -> f64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     stat.split_whitespace().next().and_then(|n| n.parse::<f64>().ok()).unwrap_or(0.0) / 1e9

@@ -1,4 +1,5 @@
-//! The table of a core under YCSB: each thread owns its shard, as operators do; beside a plain hash map per thread in the same run.
+//! The table of a core under YCSB: each thread owns its shard, as operators do. Compared with a plain hash map per thread in the
+//! same run.
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -12,7 +13,7 @@ use super::{BATCH, Choice, Outcome, Plan, Workload, cpu_seconds, measure, mix, p
 
 pub(super) const TABLE: TableId = TableId(0);
 
-/// The hash of a key, as the engine has it.
+/// The hash of a key, as the engine computes it.
 pub(super) fn hash(key: &[u8]) -> u64 {
     XxHash3_64::oneshot(key)
 }
@@ -147,7 +148,7 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
     }
 }
 
-/// The yardstick: key and value side by side in the map's own array, one array a thread.
+/// The baseline: key and value side by side in the map's own array, one array per thread.
 fn hashbrown_part(each: u64, value_bytes: usize, count: usize, seconds: f64) {
     if value_bytes != 8 {
         return;

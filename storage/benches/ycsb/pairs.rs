@@ -1,6 +1,7 @@
-//! One thread's table, a plain hash map and bare memory, measured in turn, round by round: what else the machine does hits all alike.
+//! One thread's table, a plain hash map and bare memory, measured in alternating rounds, so that background load affects all
+//! equally.
 //!
-//! Figures are of CPU time, the median and the least of the rounds, and ratios are medians of ratios within a round.
+//! Figures are CPU time, the median and the minimum of the rounds, and ratios are medians of ratios within a round.
 
 use std::hint::black_box;
 
@@ -10,7 +11,7 @@ use tiderace_storage::{Entry, RecordRef, Shard, ShardOptions};
 use super::owner::{Keys, TABLE, hash, load};
 use super::{BATCH, Choice, Plan, Random, Workload, mix};
 
-/// Bytes of the chase: what ten million keys take, and far more than any cache.
+/// Size of the pointer chase: that of ten million keys, and far more than any cache.
 const CHASE_BYTES: usize = 512 << 20;
 const LINE_BYTES: usize = 64;
 
@@ -18,13 +19,13 @@ const LINE_BYTES: usize = 64;
 #[expect(unsafe_code, reason = "the clock of a thread is behind a C call")]
 fn cpu_ns() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is valid and nobody else's; the clock of the calling thread is always there.
+    // SAFETY: `time` is valid and not aliased; the calling thread's clock always exists.
     let failed = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
     assert_eq!(failed, 0);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Cache lines in one ring, in no order, on huge pages where the system gives them.
+/// Cache lines linked into one cycle in random order, on huge pages if available.
 struct Chase {
     lines: Vec<[u64; LINE_BYTES / 8]>,
     at: usize,
@@ -41,7 +42,7 @@ impl Chase {
         // SAFETY: the range is ours, and nobody has written to it yet; the call is advice and changes no content.
         let _ = unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_HUGEPAGE) };
         lines.extend((0..count as u64).map(|i| [i; LINE_BYTES / 8]));
-        // Sattolo's shuffle: one ring through all.
+        // Sattolo's shuffle: a single cycle through all lines.
         let mut random = Random(7);
         for i in (1..count).rev() {
             let other = (random.next() % i as u64) as usize;
@@ -51,7 +52,7 @@ impl Chase {
         Self { lines, at: 0 }
     }
 
-    /// Loads of which each tells where the next one is.
+    /// Dependent loads: each yields the address of the next.
     fn dependent(&mut self, loads: usize) {
         for _ in 0..loads {
             self.at = self.lines[self.at][0] as usize;
@@ -67,7 +68,7 @@ impl Chase {
     }
 }
 
-/// Keys of the rounds, so many that they aren't in a cache when they come again.
+/// Keys for the rounds; enough of them to fall out of the cache before they repeat.
 struct Rounds {
     plan: Plan,
     at: usize,

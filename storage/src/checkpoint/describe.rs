@@ -1,4 +1,4 @@
-//! What the files of a checkpoint hold, for `tiderace inspect`.
+//! Describes the files of a checkpoint, for `tiderace inspect`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ pub(crate) struct Described {
     pub(crate) blocks: Vec<DescribedBlock>,
 }
 
-/// A block's place, and which vnode it belongs to.
+/// A block's location, and which vnode it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DescribedBlock {
     pub(crate) bytes: u64,
-    /// `None`: of ordered tables.
+    /// `None` for blocks of ordered tables.
     pub(crate) vnode: Option<u32>,
 }
 
@@ -83,8 +83,8 @@ pub(crate) fn manifest(device: &mut (impl Device + ?Sized), version: u64) -> Res
 /// A problem: file, offset, description.
 pub(crate) type DataProblem = (FileName, u64, String);
 
-/// Calls `f` with table, whether it is a point table, key and value of each readable record of the checkpoint; the problems. Takes memory
-/// for the largest part of the state.
+/// Calls `f(table, is_point_table, key, value)` for each readable record of the checkpoint, and returns the problems found.
+/// Memory use is proportional to the largest part of the state.
 pub(crate) fn data(
     device: &mut (impl Device + ?Sized),
     version: u64,

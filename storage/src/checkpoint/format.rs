@@ -1,4 +1,4 @@
-//! Bytes of checkpoints; `docs/storage-format.md` is their reference.
+//! The on-disk format of checkpoints, specified in `docs/storage-format.md`.
 //!
 //! ```text
 //! data file shard-<version, 20 digits>.data: blocks, one behind the other
@@ -34,7 +34,7 @@ pub(crate) enum SectionKind {
     Ordered = 1,
     /// Removed keys of a point table.
     Removed = 2,
-    /// The table was cleared in this vnode: earlier blocks don't count. Has no records.
+    /// The table was cleared in this vnode: earlier blocks are ignored. Has no records.
     Cleared = 3,
 }
 
@@ -47,7 +47,7 @@ impl SectionKind {
 pub(super) const BLOCK_HEADER_BYTES: usize = 12;
 const SECTION_BYTES: usize = 20;
 const FRAME: Frame = Frame { magic: *b"TRMANIFE", format: 2, oldest_format: 1, name: "a manifest" };
-/// Bytes of a block in a manifest, and of one of format 1.
+/// Size of a block's manifest entry, in the current format and in format 1.
 const PLACE_BYTES: usize = 24;
 const PLACE_BYTES_1: usize = 20;
 const ORDERED: u32 = u32::MAX;
@@ -85,14 +85,14 @@ pub(super) fn role(name: &FileName) -> Option<Role> {
     }
 }
 
-/// Makes the payload of one block.
+/// Builds the payload of one block.
 #[derive(Debug, Default)]
 pub(crate) struct SectionWriter {
     bytes: Vec<u8>,
     /// The open section: where it begins, and its table.
     section: Option<(usize, TableId, SectionKind)>,
     count: u32,
-    /// Length of the previous payload: the next one gets as much room at once.
+    /// Length of the previous payload, used to preallocate the next one.
     last_bytes: usize,
 }
 
@@ -154,14 +154,14 @@ impl SectionWriter {
         &self.bytes
     }
 
-    /// The writer is empty again, and keeps its memory.
+    /// Empties the writer but keeps its allocation.
     pub(super) fn clear(&mut self) {
         self.section = None;
         self.count = 0;
         self.bytes.clear();
     }
 
-    /// The payload; the writer is empty again.
+    /// Returns the payload and resets the writer.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         self.end_section();
         self.last_bytes = self.bytes.len();
@@ -199,7 +199,7 @@ pub(super) struct BlockRecord<'a> {
     pub(super) value: &'a [u8],
 }
 
-/// Calls `f` for each record of a payload, and once for a section that clears a table; `None` when the bytes are no payload.
+/// Calls `f` for each record of a payload, and once for a section that clears a table; `None` when the payload is malformed.
 pub(super) fn read_payload<'p>(mut payload: &'p [u8], mut f: impl FnMut(BlockRecord<'p>)) -> Option<()> {
     let bytes = &mut payload;
     while !bytes.is_empty() {
@@ -232,13 +232,13 @@ pub(super) fn first_entry(mut payload: &[u8]) -> Option<(TableId, &[u8])> {
     (count > 0).then(|| take(bytes, key)).flatten().map(|key| (table, key))
 }
 
-/// Where a block is.
+/// The location of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BlockPlace {
-    /// The version whose data file has it.
+    /// The version whose data file contains the block.
     pub(super) file: u64,
     pub(super) offset: u64,
-    /// With its header.
+    /// Length including the header.
     pub(super) bytes: u32,
     pub(super) part: Part,
     pub(super) crc: u32,
@@ -268,7 +268,7 @@ pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part,
     BlockPlace { file: version, offset, bytes: u32::from_le_bytes(length(payload.len() + BLOCK_HEADER_BYTES)), part, crc }
 }
 
-/// The payload of a block; `None` when it isn't the block that is meant.
+/// The payload of a block; `None` when it isn't the expected block.
 pub(super) fn open_block<'a>(bytes: &'a [u8], place: &BlockPlace) -> Option<&'a [u8]> {
     let mut rest = bytes;
     let (length, crc, part) = (take_u32(&mut rest)?, take_u32(&mut rest)?, take_u32(&mut rest)?);
@@ -284,7 +284,7 @@ pub(super) struct DataFile {
     pub(super) bytes: u64,
 }
 
-/// What a checkpoint consists of.
+/// The files and blocks of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ManifestBody {
     pub(super) version: u64,

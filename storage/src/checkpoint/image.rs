@@ -103,7 +103,8 @@ impl Image {
         image
     }
 
-    /// Joins the images of several shards, which have the same number of vnodes and none in common; `None` for none.
+    /// Merges the images of several shards, which must have the same vnode count and disjoint vnodes; `None` if `images` is
+    /// empty.
     #[must_use]
     pub fn join(images: Vec<Self>) -> Option<Self> {
         let mut images = images.into_iter();
@@ -129,7 +130,7 @@ impl Image {
         Self::filtered(shard, vnode_count, |vnode| vnodes.contains(&vnode), has_ordered)
     }
 
-    /// Puts all its records into a shard, replacing values of the same keys; how many.
+    /// Puts all its records into a shard, replacing values of the same keys; returns the count.
     pub fn put_into(&self, shard: &mut Shard) -> u64 {
         let mut count = 0;
         for block in &self.blocks {
@@ -144,7 +145,7 @@ impl Image {
         count
     }
 
-    /// The memory it takes, which is about what it will take on the device.
+    /// The size in memory, which approximates the size on the device.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.blocks.iter().map(|b| b.payload.len()).sum()
@@ -189,7 +190,7 @@ impl<'p> Restorer<'p> {
         Self { batch }
     }
 
-    /// One record; the last ones are put by [`finish`](Self::finish).
+    /// Adds a record; [`finish`](Self::finish) flushes the last batch.
     pub(super) fn push(&mut self, shard: &mut Shard, r: &BlockRecord<'p>) {
         let batches = r.kind == SectionKind::Point && r.value.len() == r.value_width && !r.value.is_empty();
         let full = self.batch.hashes.len() >= SCAN_ROWS || self.batch.bytes.len() > BLOCK_BYTES;
@@ -217,7 +218,7 @@ impl<'p> Restorer<'p> {
         }
     }
 
-    /// Puts the gathered records.
+    /// Applies the buffered records.
     pub(super) fn finish(&mut self, shard: &mut Shard) {
         let Batch { table, value_width, bytes, offsets, hashes, values, entries } = &mut self.batch;
         if hashes.is_empty() {
@@ -235,7 +236,7 @@ impl<'p> Restorer<'p> {
                 others.push(i);
             }
         }
-        // An older layer had a value of another length, so the record moves. References from before aren't used any more.
+        // An older layer had a value of another length, so the record moves. Earlier references are no longer used.
         for i in others {
             table.put(hashes[i], &bytes[offsets[i] as usize..offsets[i + 1] as usize], values[i]);
         }

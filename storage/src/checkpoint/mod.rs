@@ -1,12 +1,12 @@
-//! Checkpoints of one shard in one directory: a data file each, then a manifest, which alone makes it a checkpoint.
+//! Checkpoints of one shard in one directory. Each writes a data file, then a manifest, which commits it.
 //!
 //! ```text
 //! data file: create, write, sync ─▶ directory sync ─▶ manifest under a temporary name: write, sync ─▶ rename ─▶ directory sync = committed
 //!   ─▶ manifests of old versions: remove, directory sync ─▶ data files that no manifest names any more: remove
 //! ```
-//! A data file holds a part of the state either whole, or as the changes since the previous checkpoint. In the second case the manifest
-//! names the previous checkpoint's blocks, too, in reading order. Blocks of ordered tables don't overlap: the manifest names old blocks
-//! whose entries are unchanged.
+//! A data file holds a part of the state either whole, or as the changes since the previous checkpoint. In the second case the
+//! manifest references the previous checkpoint's blocks, too, in reading order. Blocks of ordered tables don't overlap: the
+//! manifest references old blocks whose entries are unchanged.
 
 pub(crate) mod describe;
 mod format;
@@ -34,14 +34,14 @@ pub(crate) use format::{SectionKind, SectionWriter};
 pub use image::{Image, Part, vnode_of};
 pub use writer::CheckpointWriter;
 
-/// Most reads under way at once.
+/// Maximum number of reads in flight at once.
 const READS_MAX: usize = 8;
 /// Longest note.
 const NOTE_BYTES_MAX: usize = 16 << 20;
 /// Longest manifest that is read.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
-/// What goes wrong with checkpoints.
+/// A checkpoint error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckpointError {
@@ -56,12 +56,12 @@ pub enum CheckpointError {
     /// The directory is of another kind.
     #[error("{file}: the directory holds {holds}: open it as that, or name another")]
     Foreign {
-        /// A file that shows it.
+        /// A file that identifies the kind.
         file: FileName,
         /// What the directory holds.
         holds: &'static str,
     },
-    /// A newer version of this software has written the file.
+    /// The file was written by a newer version of this software.
     #[error("{file}: {because}; open it with the version that wrote it, or a newer one")]
     Unsupported {
         /// The file.
@@ -72,15 +72,15 @@ pub enum CheckpointError {
     /// A new checkpoint must have a higher version than all before.
     #[error("version {version} is not above {newest}, the newest checkpoint's")]
     NotNewer {
-        /// Asked for.
+        /// The requested version.
         version: u64,
-        /// There is.
+        /// The newest existing version.
         newest: u64,
     },
     /// There is no checkpoint of this version.
     #[error("there is no checkpoint of version {version}")]
     NoSuchVersion {
-        /// Asked for.
+        /// The requested version.
         version: u64,
     },
     /// The note is too long.
@@ -103,19 +103,19 @@ pub enum CheckpointError {
     /// The device of a shard's pages has failed.
     #[error(transparent)]
     Store(#[from] crate::page_store::StoreError),
-    /// One checkpoint at a time.
+    /// Another checkpoint is in progress.
     #[error("checkpoint {version} is still being written")]
     InProgress {
-        /// Which.
+        /// The version in progress.
         version: u64,
     },
     /// A shard can't be cut while operations are pending.
     #[error("{count} operations are pending: complete them, then cut")]
     OperationsPending {
-        /// How many.
+        /// The number of pending operations.
         count: usize,
     },
-    /// The shard was made without a device for checkpoints.
+    /// The shard was created without a device for checkpoints.
     #[error("the shard keeps no checkpoints: make it with Shard::open")]
     NotDurable,
     /// The shard has a device, so its pages are its checkpoints: use `cut`.
@@ -177,7 +177,7 @@ pub struct Checkpoints<D> {
     device: D,
     /// Ascending.
     versions: Vec<u64>,
-    /// The data files that the manifest of each version names; `None` when it can't be read.
+    /// The data files that the manifest of each version references; `None` when it can't be read.
     named: BTreeMap<u64, Option<Vec<u64>>>,
     /// The data files in the directory.
     data_files: BTreeSet<u64>,
@@ -191,7 +191,7 @@ pub struct Checkpoints<D> {
 }
 
 impl<D: Device> Checkpoints<D> {
-    /// Lists the checkpoints and removes what unfinished ones left. `keep`: how many are kept, at least 2.
+    /// Lists the checkpoints and removes leftovers of unfinished ones. `keep`: how many are kept, at least 2.
     pub fn open(device: D, keep: usize) -> Result<Self, CheckpointError> {
         let mut opened = Self {
             device,
@@ -229,7 +229,8 @@ impl<D: Device> Checkpoints<D> {
         Ok(opened)
     }
 
-    /// Removes data files that no manifest names. While a manifest can't be read, only files newer than all manifests are removed.
+    /// Removes data files that no manifest references. While a manifest can't be read, only files newer than all manifests are
+    /// removed.
     fn remove_unnamed(&mut self) -> Result<(), DeviceError> {
         let all_known = self.named.values().all(Option::is_some);
         let named: BTreeSet<u64> = self.named.values().flatten().flatten().copied().collect();
@@ -243,7 +244,7 @@ impl<D: Device> Checkpoints<D> {
         Ok(())
     }
 
-    /// Counts in `blocks_read` each block that is read from now on, to show progress while much state is loaded.
+    /// Increments `blocks_read` for each block read from now on, to report progress while loading large state.
     pub fn count_blocks_in(&mut self, blocks_read: Arc<AtomicU64>) {
         self.blocks_read = blocks_read;
     }
@@ -254,8 +255,8 @@ impl<D: Device> Checkpoints<D> {
         &self.versions
     }
 
-    /// Removes checkpoints newer than `version`. For an owner of several directories that wrote a checkpoint here, but didn't commit it
-    /// over all of them.
+    /// Removes checkpoints newer than `version`. For an owner of several directories that wrote a checkpoint here, but didn't
+    /// commit it across all of them.
     pub fn forget_newer(&mut self, version: u64) -> Result<(), CheckpointError> {
         if let Some(because) = &self.poisoned {
             return Err(CheckpointError::Poisoned { because: because.clone() });
@@ -264,7 +265,7 @@ impl<D: Device> Checkpoints<D> {
         if first == self.versions.len() {
             return Ok(());
         }
-        // The newest first: after a crash the rest is a state that was committed.
+        // Newest first, so that a crash leaves a previously committed state.
         for version in self.versions[first..].iter().rev() {
             self.device.execute(DeviceOp::Remove { file: manifest_name(*version) })?;
             self.device.execute(DeviceOp::SyncDir)?;
@@ -277,8 +278,8 @@ impl<D: Device> Checkpoints<D> {
         Ok(())
     }
 
-    /// The newest checkpoint; `None` when there has never been one. An unreadable one is an error: go back to an older one only by
-    /// [`load`](Self::load), knowingly.
+    /// The newest checkpoint; `None` when there has never been one. An unreadable one is an error: falling back to an older one
+    /// requires an explicit [`load`](Self::load).
     pub fn newest(&mut self) -> Result<Option<Checkpoint>, CheckpointError> {
         self.versions.last().copied().map(|version| self.load(version)).transpose()
     }
@@ -299,8 +300,8 @@ impl<D: Device> Checkpoints<D> {
         Ok(Checkpoint { body })
     }
 
-    /// Writes an image and commits it as checkpoint `version`, with a note of the owner's. When this returns, the checkpoint survives any
-    /// crash; when it fails, the version may or may not be there after the next start, and nothing more is accepted here.
+    /// Writes an image and commits it as checkpoint `version`, with the owner's note. When this returns, the checkpoint survives
+    /// any crash; when it fails, the version may or may not exist after a restart, and further writes are rejected.
     pub fn commit(&mut self, version: u64, image: &Image, note: &[u8]) -> Result<Checkpoint, CheckpointError> {
         if note.len() > NOTE_BYTES_MAX {
             return Err(CheckpointError::NoteTooLong { size_bytes: note.len(), limit_bytes: NOTE_BYTES_MAX });
@@ -313,7 +314,7 @@ impl<D: Device> Checkpoints<D> {
         writer.commit(image.records, note)
     }
 
-    /// Removes old manifests after a commit, and the data files that only they name.
+    /// Removes old manifests after a commit, and the data files that only they reference.
     fn committed(&mut self, body: ManifestBody) -> Result<(), DeviceError> {
         let files: Vec<u64> = body.files.iter().map(|f| f.version).collect();
         self.data_files.extend(files.iter().copied().filter(|file| *file == body.version));
@@ -334,8 +335,9 @@ impl<D: Device> Checkpoints<D> {
         self.remove_unnamed()
     }
 
-    /// Puts the point records of `vnodes` and the entries of ordered tables that `keep_ordered` accepts into a shard, which has none of
-    /// them. Reads no other vnode's blocks. After an error the shard must be dropped. How many records it has put there.
+    /// Puts the point records of `vnodes` and the entries of ordered tables that `keep_ordered` accepts into a shard, which must
+    /// not contain any of them. Reads no other vnode's blocks. After an error the shard must be dropped. Returns the number of
+    /// records restored.
     pub fn restore(
         &mut self,
         checkpoint: &Checkpoint,
@@ -380,7 +382,7 @@ impl<D: Device> Checkpoints<D> {
             return self.read_blocks(places, |place, payload| restore.apply(shard, place, payload, &mut 0, &HashMap::new()));
         }
         let skipped = if bugs::is_on(Bug::ForgetsBase) { places.partition_point(|p| p.file == places[0].file) } else { 0 };
-        // Earlier records of a table that a later layer clears don't count, so the clears are found first.
+        // A layer that clears a table invalidates its earlier records, so find the clears first.
         let mut payloads = Vec::with_capacity(places.len());
         let (mut at, mut cleared) = (0_u64, HashMap::new());
         self.read_blocks(&places[skipped..], |place, payload| {
@@ -475,7 +477,8 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
         Self { vnode_count, shapes: HashMap::new(), ordered_read: 0, ordered_kept: 0, keep_ordered }
     }
 
-    /// Puts the records of a block into a shard. `at` counts records; `cleared` has, by table, the count at which it was cleared last.
+    /// Puts the records of a block into a shard. `at` counts records; `cleared` maps each table to the count at which it was last
+    /// cleared.
     fn apply(
         &mut self,
         shard: &mut Shard,

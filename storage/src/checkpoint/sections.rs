@@ -23,7 +23,7 @@ impl OpenSections {
     ) -> Result<(), E> {
         self.by_vnode.resize_with(vnode_count as usize, SectionWriter::default);
         let (id, width, pieces) = match &block.content {
-            // This concerns the manifest alone.
+            // Only affects the manifest.
             CapturedContent::Kept { .. } => return Ok(()),
             CapturedContent::Ordered(payload) if payload.len() >= BLOCK_BYTES => return full(Part::Ordered, payload),
             CapturedContent::Ordered(payload) => {

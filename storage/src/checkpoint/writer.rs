@@ -14,16 +14,16 @@ use crate::shard::{CaptureKind, CapturedBlock, CapturedContent, Shard, ShardOpti
 
 /// Data is written in pieces of about this size.
 const WRITE_BYTES: usize = 1 << 20;
-/// Most writes under way at once.
+/// Maximum number of writes in flight at once.
 const WRITES_MAX: usize = 8;
-/// Bytes that [`CheckpointWriter::compact`] reads at least when there is need, and how many times the captured bytes it may read.
+/// The minimum read budget of [`CheckpointWriter::compact`], and its budget as a multiple of the captured bytes.
 const COMPACTED_BYTES_MIN: u64 = 32 << 20;
 const COMPACTED_TIMES: u64 = 4;
 /// Blocks of ordered tables that are moved together.
 const MOVED_AT_ONCE: usize = 32;
 
-/// A checkpoint that is being written. It counts once [`commit`](Self::commit) has succeeded; the file of one that was dropped is removed
-/// at the next start.
+/// A checkpoint that is being written. It takes effect once [`commit`](Self::commit) has succeeded; the file of a dropped writer
+/// is removed at the next start.
 #[derive(Debug)]
 pub struct CheckpointWriter<'c, D: Device> {
     of: &'c mut Checkpoints<D>,
@@ -40,7 +40,7 @@ pub struct CheckpointWriter<'c, D: Device> {
     out: DataOut,
 }
 
-/// The blocks of one part: a whole one, and later changes to it.
+/// The blocks of one part: a full copy, and later changes to it.
 #[derive(Clone, Copy, Debug)]
 struct Layers {
     first: u64,
@@ -59,13 +59,13 @@ impl Layers {
         layers
     }
 
-    /// Whether the changes take more than half of the whole. Blocks of ordered tables don't overlap, so they never do.
+    /// Whether the changes exceed half the size of the full copy. Blocks of ordered tables don't overlap, so they never do.
     fn is_outgrown(&self, part: Part) -> bool {
         part != Part::Ordered && self.change_bytes > self.whole_bytes / 2
     }
 }
 
-/// Whether little of data files of this length is still used.
+/// Whether `blocks` use only a small share of `data_bytes`.
 fn is_sparse(blocks: &[BlockPlace], data_bytes: u64) -> bool {
     let used: u64 = blocks.iter().map(|block| u64::from(block.bytes)).sum();
     data_bytes > 2 * used + WRITE_BYTES as u64
@@ -76,7 +76,7 @@ fn is_sparse(blocks: &[BlockPlace], data_bytes: u64) -> bool {
 struct DataOut {
     version: u64,
     blocks: Vec<BlockPlace>,
-    /// Bytes of ordered tables.
+    /// The first entry of each block of ordered tables.
     first_entries: Vec<(BlockKey, FirstEntry)>,
     is_created: bool,
     written_bytes: u64,
@@ -116,13 +116,13 @@ impl<D: Device> Checkpoints<D> {
         })
     }
 
-    /// The version that changes may be relative to: the newest checkpoint, if it can be read and has as many vnodes.
+    /// The version that changes may be relative to: the newest checkpoint, if it can be read and has the same vnode count.
     pub fn base(&mut self, vnode_count: u32) -> Option<u64> {
         self.newest_body().filter(|body| body.vnode_count == vnode_count).map(|body| body.version)
     }
 
-    /// Parts that the next checkpoint should hold whole: those whose changes take more than half of the whole, and those that keep an old,
-    /// mostly unused data file alive.
+    /// Parts that the next checkpoint should write in full: those whose changes exceed half the size of the full copy, and those
+    /// that keep an old, mostly unused data file alive.
     pub fn parts_to_rewrite(&mut self) -> HashSet<Part> {
         let Some(body) = self.newest_body() else { return HashSet::new() };
         let is_sparse = is_sparse(&body.blocks, body.data_bytes());
@@ -145,7 +145,7 @@ impl<D: Device> Checkpoints<D> {
         Ok(())
     }
 
-    /// Remembers the first entries of the blocks of ordered tables that the new checkpoint names, and forgets others.
+    /// Remembers the first entries of the blocks of ordered tables that the new checkpoint references, and forgets others.
     fn know_first_entries(&mut self, new: Vec<(BlockKey, FirstEntry)>, body: &ManifestBody) {
         self.first_entries.extend(new);
         if !self.first_entries.is_empty() {
@@ -163,21 +163,21 @@ impl<D: Device> Checkpoints<D> {
 }
 
 impl<D: Device> CheckpointWriter<'_, D> {
-    /// Declares whether a part's blocks will be all of it, or changes to the previous checkpoint. Must be called for every part, also for
-    /// those without blocks.
+    /// Declares whether a part's blocks will be a full copy, or changes to the previous checkpoint. Must be called forevery part,
+    /// also for those without blocks.
     pub fn begin_part(&mut self, part: Part, kind: CaptureKind) {
         assert!(kind == CaptureKind::Whole || self.base.is_some(), "changes need a checkpoint that they are changes to");
         self.kinds.insert(part, kind);
     }
 
-    /// The same for all parts of a shard's capture. Ordered tables say it in their blocks.
+    /// The same for all parts of a shard's capture. Ordered tables record this in their blocks.
     pub fn begin_all(&mut self, kind: CaptureKind) {
         (0..self.vnode_count).for_each(|vnode| self.begin_part(Part::Vnode(vnode), kind));
         self.begin_part(Part::Ordered, CaptureKind::Whole);
     }
 
-    /// Adds a block; blocks of a shard come in the order of their capture. Records are sorted by vnode, which takes 64 to 128 KiB of memory
-    /// a vnode. May wait for the device.
+    /// Adds a block; blocks of a shard come in the order of their capture. Records are sorted by vnode, which takes 64 to 128 KiB
+    /// of memory per vnode. May wait for the device.
     pub fn push(&mut self, block: &CapturedBlock) -> Result<(), CheckpointError> {
         if let CapturedContent::Kept { table, first, last } = &block.content {
             assert!(self.base.is_some(), "what counts on needs a checkpoint that has it");
@@ -188,12 +188,12 @@ impl<D: Device> CheckpointWriter<'_, D> {
         self.poison(result)
     }
 
-    /// Merges parts whose changes take more than half of the whole, and moves the rest out of data files that are mostly unused, so that
-    /// checkpoints stay in proportion to the state. Reads these parts from the files and writes them as a whole: the worst first, and not
-    /// much more than was captured. Takes memory for one vnode's records.
+    /// Merges parts whose changes exceed half the size of the full copy, and moves live blocks out of data files that are mostly
+    /// unused, so that checkpoints stay in proportion to the state. Reads these parts from the files and rewrites them in full,
+    /// worst first, and not much more than was captured. Takes memory for one vnode's records.
     ///
-    /// Call it after the last block and before [`commit`](Self::commit). When a block can't be read, the old files stay in use; the next
-    /// capture should be whole then.
+    /// Call it after the last block and before [`commit`](Self::commit). When a block can't be read, the old files stay in use;
+    /// the next capture should then be a full one.
     pub fn compact(&mut self) -> Result<(), CheckpointError> {
         self.finish_blocks()?;
         let Some(retained) = self.retained.clone().filter(|retained| !retained.is_empty()) else { return Ok(()) };
@@ -215,7 +215,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
             }
             left = left.saturating_sub(of.whole_bytes + of.change_bytes);
             let places: Vec<BlockPlace> = all.iter().filter(|block| block.part == part).copied().collect();
-            self.put_together(part, &places)?;
+            self.merge_blocks(part, &places)?;
         }
         let moved: Vec<BlockPlace> =
             retained.iter().filter(|b| b.part == Part::Ordered && Some(b.file) == oldest).copied().collect();
@@ -231,14 +231,14 @@ impl<D: Device> CheckpointWriter<'_, D> {
             }
             count += places.len();
         }
-        // No entry may stand in two blocks.
+        // No entry may appear in two blocks.
         let copied: HashSet<(u64, u64)> = moved[..count].iter().map(|block| (block.file, block.offset)).collect();
         self.retained.iter_mut().for_each(|retained| retained.retain(|block| !copied.contains(&(block.file, block.offset))));
         result
     }
 
     /// Merges these blocks of a vnode and writes the result.
-    fn put_together(&mut self, part: Part, places: &[BlockPlace]) -> Result<(), CheckpointError> {
+    fn merge_blocks(&mut self, part: Part, places: &[BlockPlace]) -> Result<(), CheckpointError> {
         self.await_writes()?;
         let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut restore = Restore::new(self.vnode_count, |_: TableId, _: &[u8]| true);
@@ -262,7 +262,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
         payloads.iter().try_for_each(|payload| self.push_payload(Part::Ordered, payload))
     }
 
-    /// Waits for the writes under way: reading would take their completions.
+    /// Waits for in-flight writes, because a read would consume their completions.
     fn await_writes(&mut self) -> Result<(), CheckpointError> {
         let mut result = Ok(());
         while result.is_ok() && self.out.on_their_way > 0 {
@@ -271,7 +271,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
         self.poison(result)
     }
 
-    /// Writes what is gathered after the last push, and finds the previous checkpoint's blocks that stay valid.
+    /// Flushes buffered data after the last push, and finds the previous checkpoint's blocks that stay valid.
     fn finish_blocks(&mut self) -> Result<(), CheckpointError> {
         let (out, device, kinds) = (&mut self.out, &mut self.of.device, &self.kinds);
         let result = self.open.close(|part, payload| out.push(device, kinds, part, payload)).and_then(|()| out.flush(device));
@@ -312,8 +312,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
         self.poison(result)
     }
 
-    /// Writes the manifest. When this returns, the checkpoint survives any crash; when it fails, the version may or may not be there after the
-    /// next start, and nothing more is accepted here. `records`: how many the checkpoint holds, with those before it that count.
+    /// Writes the manifest. When this returns, the checkpoint survives any crash; when it fails, the version may or may not exist
+    /// after a restart, and further writes are rejected. `records`: the checkpoint's record count, including records inherited
+    /// from earlier ones.
     pub fn commit(mut self, records: u64, note: &[u8]) -> Result<Checkpoint, CheckpointError> {
         if note.len() > NOTE_BYTES_MAX {
             return Err(CheckpointError::NoteTooLong { size_bytes: note.len(), limit_bytes: NOTE_BYTES_MAX });
@@ -363,7 +364,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
 }
 
 impl DataOut {
-    /// Adds a block, and starts a write when enough is gathered.
+    /// Adds a block, and starts a write when enough is buffered.
     fn push(
         &mut self,
         device: &mut impl Device,
@@ -382,7 +383,7 @@ impl DataOut {
         if self.piece.len() >= WRITE_BYTES { self.flush(device) } else { Ok(()) }
     }
 
-    /// Begins to write what is gathered.
+    /// Starts writing the buffered data.
     fn flush(&mut self, device: &mut impl Device) -> Result<(), DeviceError> {
         let data = std::mem::take(&mut self.piece);
         if data.is_empty() {

@@ -1,9 +1,9 @@
-//! A directory of a file system as a checkpoint store: of one machine, or shared by several (`ReadWriteMany`).
+//! A checkpoint store in a directory, either local or shared between machines (`ReadWriteMany`).
 //!
-//! `object_store`'s local file system isn't used: it doesn't sync, so what it has made may be gone after a crash.
+//! `object_store`'s local file system isn't used: it doesn't sync, so its files may be lost in a crash.
 //!
-//! On a file system that can neither rename without replacing nor make hard links, only one process at a time may create files; a job's
-//! lock sees to that.
+//! On a file system that can neither rename without replacing nor make hard links, only one process at a time may create files; a
+//! job's lock ensures this.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -25,11 +25,11 @@ pub struct DirectoryStore {
     temporary: AtomicU64,
 }
 
-/// Age at which what an interrupted `create` left is removed.
+/// Age at which leftovers of an interrupted `create` are removed.
 const LEFTOVER_SECONDS: u64 = 86_400;
 
 impl DirectoryStore {
-    /// Opens a directory, makes it where there is none.
+    /// Opens a directory, creating it if missing.
     pub fn open(directory: &Path) -> Result<Self, CheckpointStoreError> {
         let store = Self { directory: directory.to_owned(), temporary: AtomicU64::new(0) };
         let failed = |e: io::Error| failed("open", directory, &e);
@@ -49,7 +49,7 @@ impl DirectoryStore {
         self.directory.join(file.as_str())
     }
 
-    /// Whether this call made the file; otherwise it was there.
+    /// Returns `true` if this call created the file, `false` if it already existed.
     fn create_file(&self, file: &FileName, data: &[u8]) -> io::Result<bool> {
         let path = self.path(file);
         if path.try_exists()? {
@@ -65,11 +65,11 @@ impl DirectoryStore {
     }
 
     fn write(&self, temporary: &Path, path: &Path, data: &[u8]) -> io::Result<bool> {
-        // A leftover of a process with the same number is overwritten: no other process uses this name.
+        // A leftover of a process with the same PID is overwritten: no other process uses this name.
         let mut open = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         open.write_all(data)?;
         open.sync_all()?;
-        // Only one of several callers succeeds, and the file is whole by then.
+        // Only one of several callers succeeds, and the file is complete by then.
         let made = match rename_first(temporary, path) {
             Ok(()) => true,
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => false,
@@ -102,7 +102,7 @@ impl DirectoryStore {
             match fs::metadata(entry.path()) {
                 Ok(metadata) if metadata.is_file() => files.push((name, metadata.len())),
                 Ok(_) => {}
-                // Removed since it was named; a link that leads nowhere is an error.
+                // Removed since it was listed; a dangling link is an error.
                 Err(e) if e.kind() == io::ErrorKind::NotFound && !entry.file_type()?.is_symlink() => {}
                 Err(e) => return Err(e),
             }
@@ -130,7 +130,7 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> CheckpointStoreError {
     CheckpointStoreError::Failed { what: format!("{what} {}", path.display()), because: error.to_string(), is_transient }
 }
 
-/// Runs blocking calls on tokio's threads for that, if there are any.
+/// Runs a blocking call without stalling the tokio runtime, where possible.
 fn block<T: Send>(f: impl FnOnce() -> T + Send) -> T {
     match tokio::runtime::Handle::try_current().map(|h| h.runtime_flavor()) {
         Ok(tokio::runtime::RuntimeFlavor::MultiThread) => tokio::task::block_in_place(f),

@@ -1,4 +1,4 @@
-//! Stores for checkpoints that must outlive their machine: files are created once, whole and durable, and never changed.
+//! Stores for checkpoints that must outlive their machine: files are created once, atomically and durably, and never changed.
 //!
 //! A checkpoint's data goes first and its manifest last ([`publish`]). Creating the manifest commits the version; of two processes that
 //! try, exactly one succeeds.
@@ -16,17 +16,17 @@ use crate::device::FileName;
 pub use directory::DirectoryStore;
 pub use object::ObjectCheckpointStore;
 
-/// Longest file: what S3 takes in one request.
+/// Maximum file size: S3's limit for a single request.
 pub const STORED_FILE_BYTES_MAX: u64 = 5 << 30;
-/// Most files that a listing gives.
+/// Maximum number of files in a listing.
 const LISTED_MAX: usize = 1_000_000;
 
 /// The result of creating a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Created {
-    /// It was made by this call.
+    /// It was created by this call.
     Now,
-    /// It was there with the same content: the answer to an earlier attempt was lost, or another process made the same file.
+    /// The file already existed with the same content: an earlier attempt's response was lost, or another process created it.
     Before,
 }
 
@@ -34,7 +34,7 @@ pub enum Created {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckpointStoreError {
-    /// Another process has made this file, with other content.
+    /// Another process has created this file with different content.
     #[error("{file}: it exists with other content: another process has made it")]
     Exists {
         /// The file.
@@ -46,7 +46,7 @@ pub enum CheckpointStoreError {
         /// The file.
         file: FileName,
     },
-    /// More than a store takes, or than was asked for.
+    /// The file exceeds the store's or the caller's size limit.
     #[error("{file} has {size_bytes} B, the limit is {limit_bytes} B")]
     TooLarge {
         /// The file.
@@ -61,10 +61,10 @@ pub enum CheckpointStoreError {
     Invalid {
         /// The setting.
         what: String,
-        /// Why not.
+        /// The reason.
         because: String,
     },
-    /// The network, the service or the disk.
+    /// The network, the service or the disk failed.
     #[error("{what}: {because}")]
     Failed {
         /// What was tried.
@@ -76,10 +76,10 @@ pub enum CheckpointStoreError {
     },
 }
 
-/// Files that are created once and never changed, all below one place.
+/// Files that are created once and never changed, all under one location.
 pub trait CheckpointStore: fmt::Debug + Send + Sync {
-    /// Makes a file that is durable, whole and visible to all when this succeeds. Never changes a file. After
-    /// [`CheckpointStoreError::Failed`] the file may exist or not; calling again finds out.
+    /// Creates a file that is durable, complete and visible to all when this succeeds. Never changes a file. After
+    /// [`CheckpointStoreError::Failed`] the file may or may not exist; retry to find out.
     fn create<'a>(&'a self, file: &'a FileName, data: Bytes) -> BoxFuture<'a, Result<Created, CheckpointStoreError>>;
 
     /// The whole content, if it is not longer than `limit_bytes`.
@@ -89,15 +89,15 @@ pub trait CheckpointStore: fmt::Debug + Send + Sync {
     fn read_part<'a>(&'a self, file: &'a FileName, offset: u64, len: usize)
     -> BoxFuture<'a, Result<Bytes, CheckpointStoreError>>;
 
-    /// All files whose names begin with `prefix`, with their lengths, by name.
+    /// All files whose names begin with `prefix`, with their lengths, sorted by name.
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<(FileName, u64)>, CheckpointStoreError>>;
 
     /// Removes a file; nothing happens when it isn't there.
     fn remove<'a>(&'a self, file: &'a FileName) -> BoxFuture<'a, Result<(), CheckpointStoreError>>;
 }
 
-/// Creates files and, when all are there, `manifest`: the checkpoint counts from that moment on. [`CheckpointStoreError::Exists`] of the
-/// manifest says that another one has committed this version.
+/// Creates the files and then `manifest`, which commits the checkpoint. [`CheckpointStoreError::Exists`] for the manifest means
+/// that another process has committed this version.
 pub async fn publish(
     store: &dyn CheckpointStore,
     files: &[(FileName, Bytes)],
@@ -109,7 +109,7 @@ pub async fn publish(
     store.create(manifest.0, manifest.1).await
 }
 
-/// Whether the file that is there is the one that was to be made.
+/// Checks that the existing file contains `data`.
 async fn compare(store: &dyn CheckpointStore, file: &FileName, data: &Bytes) -> Result<Created, CheckpointStoreError> {
     match store.read(file, data.len() as u64).await {
         Ok(found) if found == *data => Ok(Created::Before),

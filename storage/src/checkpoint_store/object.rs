@@ -13,11 +13,11 @@ use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, P
 use super::{CheckpointStore, CheckpointStoreError, Created, LISTED_MAX, STORED_FILE_BYTES_MAX, check_size, compare};
 use crate::device::FileName;
 
-/// How often a create is retried when the service says that the name is taken, though there is no such file. S3 answers so (409
-/// `ConditionalRequestConflict`) while another request for the name is under way.
+/// How many times a create is retried when the service reports that the name is taken, though there is no such file. S3 does this
+/// (409 `ConditionalRequestConflict`) while another request for the name is in flight.
 const CONFLICTS_MAX: u32 = 10;
 
-/// Objects below one prefix of a bucket. Needs conditional writes (`If-None-Match: *`) of the service.
+/// Objects below one prefix of a bucket. The service must support conditional writes (`If-None-Match: *`).
 #[derive(Clone, Debug)]
 pub struct ObjectCheckpointStore {
     store: Arc<dyn ObjectStore>,
@@ -31,14 +31,14 @@ impl ObjectCheckpointStore {
         Self { store, prefix: Path::from(prefix) }
     }
 
-    /// Memory: for tests.
+    /// An in-memory store, for tests.
     #[must_use]
     pub fn in_memory() -> Self {
         Self::new(Arc::new(InMemory::new()), "")
     }
 
-    /// A bucket of S3 or of a service like it. `url`: `s3://bucket/prefix`. `settings` by the names that the AWS tools give them
-    /// (`aws_access_key_id`, `aws_endpoint`, `aws_allow_http`, …); what isn't set comes from the environment.
+    /// A bucket of an S3-compatible service. `url`: `s3://bucket/prefix`. `settings` use the AWS tools' names
+    /// (`aws_access_key_id`, `aws_endpoint`, `aws_allow_http`, …); unset values come from the environment.
     pub fn s3<'a>(url: &str, settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, CheckpointStoreError> {
         let invalid = |what: &str, because: String| CheckpointStoreError::Invalid { what: what.to_owned(), because };
         let place = url.strip_prefix("s3://").ok_or_else(|| invalid(url, "it doesn't begin with s3://".to_owned()))?;
@@ -65,7 +65,7 @@ impl ObjectCheckpointStore {
             error => CheckpointStoreError::Failed {
                 what: format!("{what} {file}"),
                 because: error.to_string(),
-                // The client has tried again what it may; what is left is the service's own word, or no answer.
+                // The client has exhausted its retries, so this is either the service's own error or no response.
                 is_transient: matches!(error, object_store::Error::Generic { .. }),
             },
         }
@@ -139,7 +139,7 @@ impl CheckpointStore for ObjectCheckpointStore {
             let mut found = self.store.list((!self.prefix.as_ref().is_empty()).then_some(&self.prefix));
             while let Some(object) = found.try_next().await.map_err(|e| failed(e.to_string()))? {
                 let mut parts = object.location.prefix_match(&self.prefix).into_iter().flatten();
-                // Only what is directly below the prefix is ours.
+                // Only objects directly below the prefix are ours.
                 if let (Some(name), None) = (parts.next(), parts.next())
                     && let Some(name) = FileName::new(name.as_ref()).filter(|n| n.as_str().starts_with(prefix))
                 {

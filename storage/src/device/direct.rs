@@ -1,7 +1,7 @@
-//! I/O around the system's cache (`O_DIRECT`): where it is possible, and for what.
+//! Direct I/O (`O_DIRECT`): detects support and decides when to use it.
 //!
-//! It helps where a process has its own idea of what stays in memory: pages of tables larger than their budget. Logs and manifests are
-//! written once, in lengths of any kind, and read at a start alone: they go through the cache.
+//! It helps where the process does its own caching: pages of tables larger than their budget. Logs and manifests use the page
+//! cache, as they are written once, in arbitrary lengths, and read only at startup.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,12 +11,12 @@ use std::path::Path;
 use crate::raw::Buffer;
 
 const PROBE_FILE: &str = ".direct-probe";
-/// Alignment that devices want for offsets, lengths and memory.
+/// Alignment that devices require for offsets, lengths and memory.
 const ALIGNMENTS: [usize; 2] = [512, 4096];
 /// Shorter operations go through the cache: a copy is cheaper than a trip to the disk.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
 
-/// Opens a file to go around the cache.
+/// Opens a file to bypass the cache.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(path)
 }
@@ -30,7 +30,7 @@ pub(super) fn suits(alignment_bytes: usize, offset: u64, len: usize) -> bool {
 pub(super) fn probe(directory: &Path) -> Result<usize, String> {
     let path = directory.join(PROBE_FILE);
     let result = try_alignments(&path);
-    // Left behind it would do no harm: its name is none of a device's.
+    // A leftover probe file is harmless: devices never use this name.
     let _ = fs::remove_file(&path);
     result
 }

@@ -1,4 +1,4 @@
-//! A directory by plain system calls: `submit` performs the operation before it returns.
+//! A device that uses plain system calls: `submit` performs the operation before it returns.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -18,10 +18,10 @@ use crate::raw::Buffer;
 const LOCK_FILE: &str = ".lock";
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 1 << 20;
-/// Most files kept open.
+/// Maximum number of files kept open.
 const OPEN_FILES_MAX: usize = 256;
 
-/// A directory by `pread`, `pwrite` and `fdatasync`. Holds the directory's lock file while it lives.
+/// A device that uses `pread`, `pwrite` and `fdatasync`. Holds the directory's lock file until dropped.
 #[derive(Debug)]
 pub struct FileDevice {
     directory: PathBuf,
@@ -39,14 +39,14 @@ pub struct FileDevice {
 /// A file for one operation.
 #[derive(Clone, Debug)]
 pub(super) struct OpenFile {
-    /// Through the system's cache.
+    /// Through the page cache.
     pub(super) file: Arc<File>,
-    /// Direct, if the operation should be tried so first.
+    /// The direct I/O handle, if the operation should try it first.
     pub(super) direct: Option<Arc<File>>,
 }
 
 impl FileDevice {
-    /// Opens a directory, makes it where there is none, and locks it.
+    /// Opens a directory, creates it if missing, and locks it.
     pub fn open(directory: &Path) -> Result<Self, DeviceError> {
         let failed = |e: &io::Error| DeviceError::Io { what: format!("open {}", directory.display()), message: e.to_string() };
         create_directory(directory).map_err(|e| failed(&e))?;
@@ -70,7 +70,7 @@ impl FileDevice {
         })
     }
 
-    /// Allows direct I/O for large aligned reads and writes: the alignment, or why it isn't possible.
+    /// Enables direct I/O for large aligned reads and writes. Returns the alignment, or why it isn't possible.
     pub(super) fn allow_direct(&mut self) -> Result<usize, String> {
         let found = direct::probe(&self.directory);
         self.direct_alignment_bytes = found.as_ref().ok().copied();
@@ -180,7 +180,7 @@ impl FileDevice {
                 let mut files = Vec::new();
                 for entry in fs::read_dir(&self.directory)? {
                     let entry = entry?;
-                    // Files with names that this crate never gives aren't ours.
+                    // Files with names that this crate never generates aren't ours.
                     if let Some(name) = entry.file_name().to_str().and_then(FileName::new)
                         && let Some(len) = listed_bytes(&entry)?
                     {
@@ -195,8 +195,8 @@ impl FileDevice {
     }
 }
 
-/// The length of a directory entry; `None` when it has gone meanwhile. Links are followed. What is no file, or a broken link, has length 0:
-/// reading it is an error, so it is never taken for absent.
+/// The length of a directory entry; `None` when it was removed meanwhile. Links are followed. A non-file or a broken link has
+/// length 0: reading it is an error, so it is never mistaken for absent.
 pub(super) fn listed_bytes(entry: &fs::DirEntry) -> io::Result<Option<u64>> {
     match fs::metadata(entry.path()) {
         Ok(metadata) => Ok(Some(if metadata.is_file() { metadata.len() } else { 0 })),
@@ -255,7 +255,7 @@ fn read_up_to(open: &OpenFile, offset: u64, len: usize) -> io::Result<Vec<u8>> {
             Ok(filled) => return Ok(buffer.bytes()[..filled].to_vec()),
         }
     }
-    // Bounds the allocation by the file's length, as a damaged length may have been asked for.
+    // Bounds the allocation by the file's length, as the requested length may be corrupt.
     let rest = usize::try_from(open.file.metadata()?.len().saturating_sub(offset)).unwrap_or(usize::MAX);
     let mut data = vec![0; rest.min(len)];
     let filled = read_exactly(&open.file, &mut data, offset)?;
@@ -263,7 +263,7 @@ fn read_up_to(open: &OpenFile, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     Ok(data)
 }
 
-/// Reads until the memory is full or the file ends; how much.
+/// Reads until the buffer is full or the file ends; returns the bytes read.
 fn read_exactly(file: &File, into: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < into.len() {

@@ -1,12 +1,13 @@
-//! Files of one directory, used by submitted operations: all that logs and checkpoints know of disks.
+//! Asynchronous access to the files of one directory: the only disk interface of logs and checkpoints.
 //!
-//! Every device promises:
+//! Every device guarantees:
 //! - Operations may take effect and complete in any order. To order two, wait for the first one's completion.
-//! - What a completed `Write`, `Allocate` or `Truncate` changed is durable once a `Sync` (or `WriteSync`) of that file that was submitted
-//!   afterwards has completed well. Before that a crash may keep any sectors of it.
-//! - What a completed `Create`, `Rename` or `Remove` changed is durable once a `SyncDir` that was submitted afterwards has completed well.
+//! - The effect of a completed `Write`, `Allocate` or `Truncate` is durable once a `Sync` (or `WriteSync`) of that file that was
+//!   submitted afterwards has succeeded. Before that a crash may keep any sectors of it.
+//! - The effect of a completed `Create`, `Rename` or `Remove` is durable once a `SyncDir` that was submitted afterwards has
+//!   succeeded.
 //! - After a failed `Sync` the state of earlier writes is unknown, and trying again proves nothing (see "Can Applications Recover
-//!   from fsync Failures?", ATC 2020). Whoever uses the file must stop and recover.
+//!   from fsync Failures?", ATC 2020). The caller must stop and recover.
 
 mod direct;
 mod files;
@@ -31,7 +32,7 @@ pub use uring::UringDevice;
 pub struct FileName(std::sync::Arc<str>);
 
 impl FileName {
-    /// The name, if it is one.
+    /// Returns `None` if `name` isn't a valid file name.
     #[must_use]
     pub fn new(name: &str) -> Option<Self> {
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
@@ -57,14 +58,14 @@ impl fmt::Display for FileName {
     }
 }
 
-/// Names a submitted operation until it completes; never given out twice by one device.
+/// Identifies a submitted operation until it completes. A device never reuses a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
-/// Something to do. Offsets and lengths are in bytes.
+/// A device operation. Offsets and lengths are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeviceOp {
-    /// Makes an empty file; fails where there is one.
+    /// Creates an empty file; fails if it exists.
     Create {
         /// The file.
         file: FileName,
@@ -73,27 +74,27 @@ pub enum DeviceOp {
     Write {
         /// The file.
         file: FileName,
-        /// Where.
+        /// The file offset.
         offset: u64,
-        /// What.
+        /// The bytes to write.
         data: Vec<u8>,
     },
-    /// `Write`, and when that is done `Sync`: one trip.
+    /// `Write` followed by `Sync`, in one round trip.
     WriteSync {
         /// The file.
         file: FileName,
-        /// Where.
+        /// The file offset.
         offset: u64,
-        /// What.
+        /// The bytes to write.
         data: Vec<u8>,
     },
     /// Reads up to `len` bytes; fewer only at the end of the file.
     Read {
         /// The file.
         file: FileName,
-        /// From where.
+        /// The file offset.
         offset: u64,
-        /// How much.
+        /// The maximum number of bytes.
         len: usize,
     },
     /// Makes the file's content and length durable.
@@ -101,9 +102,9 @@ pub enum DeviceOp {
         /// The file.
         file: FileName,
     },
-    /// Makes the directory durable: which names there are, and what they name.
+    /// Makes the directory's entries durable.
     SyncDir,
-    /// Lengthens the file to `len` with zeros that take up space, so that later writes inside need no more of it.
+    /// Extends the file to `len` with allocated zeros, so that later writes within it need no more space.
     Allocate {
         /// The file.
         file: FileName,
@@ -117,7 +118,7 @@ pub enum DeviceOp {
         /// The new length.
         len: u64,
     },
-    /// Gives a file another name, replacing what had it.
+    /// Renames a file, replacing any existing target.
     Rename {
         /// The old name.
         from: FileName,
@@ -129,15 +130,15 @@ pub enum DeviceOp {
         /// The file.
         file: FileName,
     },
-    /// Lists all files with their lengths; links are followed. What has a file's name and is no file (a directory, a broken link)
-    /// is listed with length 0: reading it is an error.
+    /// Lists all files with their lengths; links are followed. An entry that isn't a file (a directory, a broken link) is listed
+    /// with length 0: reading it is an error.
     List,
 }
 
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Done {
-    /// It is done.
+    /// Success without data.
     Nothing,
     /// What was read.
     Data(Vec<u8>),
@@ -164,7 +165,7 @@ pub enum DeviceError {
         /// The file.
         file: FileName,
     },
-    /// `Create` of a file that is there.
+    /// `Create` of a file that already exists.
     #[error("{file}: the file exists")]
     Exists {
         /// The file.
@@ -176,18 +177,18 @@ pub enum DeviceError {
         /// The file.
         file: FileName,
     },
-    /// Another process has the directory.
+    /// Another process has locked the directory.
     #[error("{directory}: in use by another process")]
     Locked {
         /// The directory.
         directory: String,
     },
-    /// Whatever else the system says.
+    /// Any other system error.
     #[error("{what}: {message}")]
     Io {
         /// Which operation, on which file.
         what: String,
-        /// The system's words.
+        /// The system's error message.
         message: String,
     },
     /// A simulated machine is off.
@@ -197,16 +198,16 @@ pub enum DeviceError {
 
 /// Files of one directory.
 pub trait Device: fmt::Debug {
-    /// Begins an operation. Never fails: errors come with the completion.
+    /// Starts an operation. Never fails: errors come with the completion.
     fn submit(&mut self, op: DeviceOp) -> Token;
 
-    /// Appends what has completed since to `done`; doesn't block.
+    /// Appends new completions to `done` without blocking.
     fn poll(&mut self, done: &mut Vec<Completion>);
 
-    /// Blocks until [`poll`](Self::poll) has something, nothing is under way, or the time is over.
+    /// Blocks until [`poll`](Self::poll) has a completion, nothing is in flight, or the timeout expires.
     fn wait(&mut self, timeout: Duration);
 
-    /// Performs one operation and waits for it. For recovery and other places where nothing else is under way.
+    /// Performs one operation and waits for it. For recovery and other places where nothing else is in flight.
     fn execute(&mut self, op: DeviceOp) -> Result<Done, DeviceError> {
         let token = self.submit(op);
         let mut done = Vec::new();
@@ -220,7 +221,7 @@ pub trait Device: fmt::Debug {
         }
     }
 
-    /// Performs one [`DeviceOp::WriteSync`] like [`execute`](Self::execute), and returns its memory where possible, to be reused.
+    /// Performs one [`DeviceOp::WriteSync`] like [`execute`](Self::execute), and returns its buffer for reuse where possible.
     fn write_sync(&mut self, file: FileName, offset: u64, data: Vec<u8>) -> (Result<(), DeviceError>, Vec<u8>) {
         (self.execute(DeviceOp::WriteSync { file, offset, data }).map(|_| ()), Vec::new())
     }
@@ -289,7 +290,7 @@ impl DeviceOp {
         }
     }
 
-    /// The file it is about.
+    /// The file that the operation targets.
     pub(crate) fn file(&self) -> Option<&FileName> {
         match self {
             Self::Create { file }

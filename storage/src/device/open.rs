@@ -1,4 +1,4 @@
-//! Chooses the device of a directory by what the system allows.
+//! Chooses a device implementation based on what the system supports.
 
 use std::path::Path;
 
@@ -7,9 +7,9 @@ use super::threads::ThreadsDevice;
 use super::uring::UringDevice;
 use super::{Device, DeviceError};
 
-/// Threads of a device without io_uring, unless told otherwise.
+/// Default thread count of a device without io_uring.
 const THREADS: usize = 4;
-/// Most threads of one device.
+/// Maximum number of threads of one device.
 const THREADS_MAX: usize = 64;
 
 /// How a directory is opened.
@@ -17,8 +17,8 @@ const THREADS_MAX: usize = 64;
 pub struct DeviceOptions {
     /// Whether io_uring is tried. Default: true.
     pub io_uring: bool,
-    /// Whether large aligned reads and writes go around the system's cache where the file system lets them. For tables larger than memory,
-    /// which have a cache of their own; logs gain nothing by it. Default: false.
+    /// Whether large aligned reads and writes bypass the page cache where the file system allows it. For tables larger than
+    /// memory, which have a cache of their own; logs gain nothing. Default: false.
     pub direct_io: bool,
     /// Threads that read and write where io_uring isn't used, 1 to 64. Default: 4.
     pub threads: usize,
@@ -30,53 +30,53 @@ impl Default for DeviceOptions {
     }
 }
 
-/// How a device reaches the disk.
+/// The I/O backend of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backend {
-    /// By io_uring.
+    /// Uses io_uring.
     IoUring {
-        /// Features that this kernel's io_uring lacks, and that are done without.
+        /// Optional io_uring features that this kernel lacks.
         without: Vec<String>,
     },
-    /// By `pread`, `pwrite` and `fdatasync` on threads.
+    /// Uses `pread`, `pwrite` and `fdatasync` on threads.
     Threads {
-        /// How many.
+        /// The number of threads.
         threads: usize,
-        /// Why not by io_uring.
+        /// Why io_uring isn't used.
         because: String,
     },
 }
 
-/// Whether a device goes around the system's cache.
+/// Whether a device bypasses the page cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DirectIo {
-    /// Nobody asked for it.
+    /// Not requested.
     Off,
     /// Large aligned reads and writes are direct.
     On {
-        /// What offsets and lengths are multiples of.
+        /// Required alignment of offsets and lengths.
         alignment_bytes: usize,
     },
-    /// It was asked for, and everything goes through the cache.
+    /// Requested but unavailable: all I/O goes through the cache.
     Refused {
-        /// Why.
+        /// The reason.
         because: String,
     },
 }
 
-/// An open directory, and how it is reached.
+/// An open device and its I/O configuration.
 #[derive(Debug)]
 pub struct Opened {
     /// The device.
     pub device: Box<dyn Device + Send>,
-    /// How it reaches the disk.
+    /// The I/O backend.
     pub backend: Backend,
-    /// Whether it goes around the system's cache.
+    /// Whether it bypasses the page cache.
     pub direct_io: DirectIo,
 }
 
-/// Opens a directory, makes it where there is none, and locks it. Where something that was asked for isn't possible the next best is taken;
-/// the answer and the log say so.
+/// Opens a directory, creates it if missing, and locks it. Unavailable options fall back to the next best, which is logged and
+/// reported in the result.
 pub fn open_device_with(directory: &Path, options: &DeviceOptions) -> Result<Opened, DeviceError> {
     let mut files = FileDevice::open(directory)?;
     let shown = directory.display();
@@ -114,7 +114,8 @@ pub fn open_device_with(directory: &Path, options: &DeviceOptions) -> Result<Ope
     Ok(Opened { device: Box::new(device), backend, direct_io })
 }
 
-/// Opens a directory by io_uring where the system allows it, else by threads, and says which. `allow_io_uring = false` asks for the latter.
+/// Opens a directory with io_uring if available, otherwise with threads, and reports which. `allow_io_uring = false` forces
+/// threads.
 pub fn open_device(directory: &Path, allow_io_uring: bool) -> Result<(Box<dyn Device + Send>, Backend), DeviceError> {
     let opened = open_device_with(directory, &DeviceOptions { io_uring: allow_io_uring, ..DeviceOptions::default() })?;
     Ok((opened.device, opened.backend))

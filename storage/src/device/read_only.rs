@@ -1,4 +1,4 @@
-//! A directory for reading alone: takes no lock, makes nothing, changes nothing.
+//! Read-only access to a directory: takes no lock and creates or modifies nothing.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Completion, Device, DeviceError, DeviceOp, Done, FileName, Token};
 
-/// A directory by `pread` alone, usable while another process writes it. Every other operation fails.
+/// A device that only uses `pread`, usable while another process writes to the directory. Every other operation fails.
 #[derive(Debug)]
 pub struct ReadOnlyDevice {
     directory: PathBuf,
@@ -34,7 +34,7 @@ impl ReadOnlyDevice {
             Some((name, open)) if name == *file => open,
             _ => File::open(self.directory.join(file.as_str()))?,
         };
-        // Never more memory than the file has bytes, whatever length was asked for.
+        // Bounds the allocation by the file's length, whatever length was requested.
         let rest = open.metadata()?.len().saturating_sub(offset);
         let mut data = vec![0; usize::try_from(rest).unwrap_or(usize::MAX).min(len)];
         let mut filled = 0;

@@ -1,26 +1,26 @@
 //! A disk in memory that can be switched off at any moment; deterministic, from a seed.
 //!
-//! Every file has the content that the system shows and, separately, what the disk surely has: the content at the last successful sync and
-//! all writes since, of which a crash keeps any sectors, each in any of its versions, whatever the order of the writes. The directory too:
-//! of the changes since the last `SyncDir` a crash keeps any subset. Files are found by their directory entry alone.
+//! Each file has visible content and, separately, on-disk content: the state at the last successful sync plus all later writes. A
+//! crash keeps any subset of the sectors of those writes, each in any of its versions, regardless of write order. Likewise, it
+//! keeps any subset of the directory changes since the last `SyncDir`. Files are reachable only through their directory entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Completion, Device, DeviceError, DeviceOp, Done, FileName, Token};
 
-/// What a crash keeps or loses as one piece.
+/// The unit that a crash keeps or loses atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// A fault of one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It fails with an I/O error. A failed write may have changed any of its sectors. After a failed sync what was written before is lost
-    /// at a crash, even if a later sync succeeds.
+    /// It fails with an I/O error. A failed write may have changed any of its sectors. After a failed sync, earlier writes are
+    /// lost in a crash, even if a later sync succeeds.
     Io,
-    /// No space is left; the first part of a write may be there.
+    /// No space is left; the first part of a write may be applied.
     NoSpace,
-    /// The machine goes off: this operation's effects may be there in part, nothing later happens.
+    /// Power is lost: this operation may be partially applied, and later ones have no effect.
     PowerOff,
     /// A write reports success, but its data goes elsewhere in the same file: this many bytes further on.
     Misdirected(u64),
@@ -40,11 +40,11 @@ enum Change {
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    /// What the system shows.
+    /// The content that reads see.
     shown: Vec<u8>,
-    /// What is surely on the disk.
+    /// The content known to be on disk.
     durable: Vec<u8>,
-    /// What may be on the disk, too.
+    /// Unsynced changes that may also be on disk.
     pending: Vec<Change>,
 }
 
@@ -55,7 +55,7 @@ enum NameChange {
     Unset { file: FileName },
 }
 
-/// A disk in memory. Operations complete late and out of order, as its seed says; see [`SimDevice::crash`].
+/// A disk in memory. Operations complete late and out of order, as determined by the seed; see [`SimDevice::crash`].
 #[derive(Debug)]
 pub struct SimDevice {
     inodes: Vec<Inode>,
@@ -93,7 +93,7 @@ impl SimDevice {
         self.faults.insert(number, fault);
     }
 
-    /// Lets writes beyond this sum of file lengths fail for want of space.
+    /// Makes writes fail with no space once the total file length would exceed this.
     pub fn set_capacity_bytes(&mut self, capacity_bytes: u64) {
         self.capacity_bytes = capacity_bytes;
     }
@@ -110,13 +110,13 @@ impl SimDevice {
         self.off
     }
 
-    /// The file as the system shows it.
+    /// The content that a read would see.
     #[must_use]
     pub fn content(&self, file: &FileName) -> Option<&[u8]> {
         self.names.get(file).map(|inode| self.inodes[*inode].shown.as_slice())
     }
 
-    /// Corrupts a durable file: flips the bits of `mask` in the byte at `offset`. Whether there is such a byte.
+    /// Corrupts a durable file: flips the bits of `mask` in the byte at `offset`. Returns whether there is such a byte.
     pub fn corrupt(&mut self, file: &FileName, offset: usize, mask: u8) -> bool {
         let Some(inode) = self.names.get(file).map(|inode| &mut self.inodes[*inode]) else { return false };
         for content in [&mut inode.shown, &mut inode.durable] {
@@ -128,7 +128,7 @@ impl SimDevice {
         true
     }
 
-    /// Removes a durable file without an operation; whether it was there.
+    /// Removes a durable file without an operation; returns whether it existed.
     pub fn lose(&mut self, file: &FileName) -> bool {
         self.durable_names.remove(file);
         self.names.remove(file).is_some()
@@ -142,11 +142,11 @@ impl SimDevice {
         x ^ (x >> 31)
     }
 
-    /// The disk that the next start finds when the machine goes off now. This one stays as it is, so that many seeds can be tried.
+    /// Returns the disk as a restart would find it after a power loss now. `self` is unchanged, so that many seeds can be tried.
     #[must_use]
     pub fn crash(&self, seed: u64) -> Self {
         let mut after = Self::new(seed);
-        // What was submitted and hasn't completed may have had its effect, or a part of it.
+        // In-flight operations may have been fully or partially applied.
         let mut before = Self {
             inodes: self.inodes.clone(),
             names: self.names.clone(),
@@ -226,7 +226,7 @@ impl SimDevice {
         content
     }
 
-    /// Notes the effects of an operation as ones that a crash may keep.
+    /// Records the effects of an operation as ones that a crash may keep.
     fn may_happen(&mut self, op: &DeviceOp) {
         match op {
             DeviceOp::Write { file, offset, data } | DeviceOp::WriteSync { file, offset, data } => {
@@ -272,7 +272,7 @@ impl SimDevice {
                 if let DeviceOp::Sync { file } | DeviceOp::WriteSync { file, .. } = op
                     && let Some(inode) = self.names.get(file).copied()
                 {
-                    // What was dirty counts as clean now; some of it may have been written before the error, the rest never is.
+                    // Dirty data is now marked clean; some of it may have been written before the error, the rest never is.
                     if self.random().is_multiple_of(2) {
                         self.may_happen(op);
                     }
@@ -404,7 +404,7 @@ impl SimDevice {
         Ok(Done::Nothing)
     }
 
-    /// Makes durable what the file's changes made of it. After a failed sync that isn't what is shown.
+    /// Applies the pending changes to the durable content, which may differ from the visible content after a failed sync.
     fn sync(&mut self, inode: usize) {
         let inode = &mut self.inodes[inode];
         for change in std::mem::take(&mut inode.pending) {

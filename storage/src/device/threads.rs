@@ -1,4 +1,4 @@
-//! A directory by `pread` and `pwrite` on a few threads: what io_uring does, where the system doesn't allow that.
+//! A device that runs `pread` and `pwrite` on a thread pool: the fallback when io_uring is unavailable.
 //!
 //! ```text
 //! submit ─▶ queue (bounded; what doesn't fit is done at once) ─▶ thread ─▶ done ─▶ poll
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::files::{FileDevice, OpenFile, error, perform_on};
 use super::{Completion, Device, DeviceError, DeviceOp, Done, FileName, Token};
 
-/// Operations that may be on their way at once; more are done within `submit`.
+/// Maximum number of operations in flight; further ones run synchronously in `submit`.
 const IN_FLIGHT_MAX: usize = 256;
 
 /// An operation on an open file.
@@ -21,9 +21,9 @@ type Task = (Token, OpenFile, DeviceOp);
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    /// There is something to do, or the device is going.
+    /// Signalled when a task is queued or the device is shutting down.
     work: Condvar,
-    /// Something was done.
+    /// Signalled when a task completes.
     done: Condvar,
 }
 
@@ -38,7 +38,7 @@ struct State {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Pushes and pops of whole tasks: a panic elsewhere leaves nothing half done.
+        // Poisoning is harmless: tasks are only pushed and popped whole.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -63,7 +63,7 @@ impl Shared {
     }
 }
 
-/// A directory by threads; [`open_device`](super::open_device) makes one. Dropping it waits for what is on its way.
+/// A thread-pool device; [`open_device`](super::open_device) creates one. Dropping it waits for in-flight operations.
 #[derive(Debug)]
 pub struct ThreadsDevice {
     files: FileDevice,
@@ -72,7 +72,7 @@ pub struct ThreadsDevice {
 }
 
 impl ThreadsDevice {
-    /// A device with so many threads, at least one; fewer where the system gives fewer, an error where it gives none.
+    /// Starts up to `threads` threads, at least one. Fails only if no thread can be spawned.
     pub(super) fn new(files: FileDevice, threads: usize) -> Result<Self, DeviceError> {
         let shared = Arc::new(Shared::default());
         let mut started = Vec::new();
@@ -100,7 +100,7 @@ impl Device for ThreadsDevice {
     fn submit(&mut self, op: DeviceOp) -> Token {
         let token = self.files.token();
         let file = match &op {
-            // What may take long: of a removal it is giving back the file's space, and its pages of the system's cache.
+            // Potentially slow operations. A removal has to free the file's space and its cached pages.
             DeviceOp::Write { .. }
             | DeviceOp::WriteSync { .. }
             | DeviceOp::Read { .. }
@@ -149,7 +149,7 @@ impl Device for ThreadsDevice {
     }
 
     fn execute(&mut self, op: DeviceOp) -> Result<Done, DeviceError> {
-        // Nothing else is on its way: a hand-over to a thread would gain nothing.
+        // Nothing else is in flight: a hand-over to a thread would gain nothing.
         self.files.execute(op)
     }
 
@@ -163,7 +163,7 @@ impl Drop for ThreadsDevice {
         self.shared.lock().is_closing = true;
         self.shared.work.notify_all();
         for thread in self.threads.drain(..) {
-            // A thread that panicked has nothing more on its way.
+            // A thread that panicked has nothing more in flight.
             let _ = thread.join();
         }
     }

@@ -1,4 +1,4 @@
-//! A directory by io_uring: reads, writes, syncs and removals go through a ring of the device's own, everything else by plain calls.
+//! An io_uring device: reads, writes, syncs and removals go through the device's own ring, everything else through system calls.
 
 use std::ffi::CString;
 use std::io;
@@ -13,23 +13,23 @@ use super::{Completion, Device, DeviceError, DeviceOp, Done, FileName, Token};
 use crate::durable_names::synced;
 use crate::raw::{Ended, Ring, RingFile, RingOp};
 
-/// Operations that may be on their way at once; more are done by plain calls.
+/// Maximum number of operations in flight; further ones use plain system calls.
 const ENTRIES: u32 = 256;
 
-/// A directory by io_uring; [`open_device`](super::open_device) makes one.
+/// An io_uring device; [`open_device`](super::open_device) creates one.
 #[derive(Debug)]
 pub struct UringDevice {
     files: FileDevice,
     ring: Ring,
-    /// Operations on their way, without their data, and their files.
+    /// Operations in flight, without their data, and their files.
     ops: HashMap<u64, (DeviceOp, OpenFile)>,
     ended: Vec<Ended>,
-    /// Memory of the write that ended last, while somebody waits to have it back.
+    /// The buffer of the last completed write, if a caller is waiting to reuse it.
     returned: Option<Vec<u8>>,
 }
 
 impl UringDevice {
-    /// A ring for a device, or why there is none: EPERM (seccomp, sysctl), ENOSYS (old kernel), a missing feature.
+    /// Creates a ring. Fails on EPERM (seccomp, sysctl), ENOSYS (old kernel) or a missing feature.
     pub(super) fn ring() -> io::Result<Ring> {
         Ring::new(ENTRIES)
     }
@@ -38,13 +38,13 @@ impl UringDevice {
         Self { files, ring, ops: HashMap::new(), ended: Vec::new(), returned: None }
     }
 
-    /// What the kernel's io_uring wouldn't do, and is done without.
+    /// Optional io_uring features that the kernel refused.
     #[must_use]
     pub fn refused(&self) -> &[String] {
         self.ring.refused()
     }
 
-    /// The operation for the ring, and the operation without its data; or the whole back, when the ring isn't for it.
+    /// Splits `op` into a ring operation and a copy without its data. Returns `op` as the error if the ring can't run it.
     fn for_ring(op: DeviceOp, open: &OpenFile) -> Result<(RingOp, DeviceOp), DeviceOp> {
         match op {
             DeviceOp::Write { file, offset, data } if fits(data.len()) => {
@@ -59,11 +59,11 @@ impl UringDevice {
             DeviceOp::SyncDir => Ok((RingOp::Sync { with_metadata: true }, DeviceOp::SyncDir)),
             DeviceOp::Remove { file } => match CString::new(file.as_str()) {
                 Ok(name) => Ok((RingOp::Remove { name }, DeviceOp::Remove { file })),
-                // No file has such a name, as the plain call will say.
+                // No file can have this name; the plain system call reports the error.
                 Err(_) => Err(DeviceOp::Remove { file }),
             },
             DeviceOp::Read { file, offset, len } => {
-                // Never more memory than the file has bytes, whatever length was asked for.
+                // Bounds the allocation by the file's length, whatever length was requested.
                 let rest = open.file.metadata().map_or(0, |m| m.len().saturating_sub(offset));
                 let len_now = usize::try_from(rest).unwrap_or(usize::MAX).min(len);
                 let op = DeviceOp::Read { file, offset, len };
@@ -79,7 +79,7 @@ impl UringDevice {
         RingFile { file, direct: open.direct.is_some() }
     }
 
-    /// What came of an operation; what the ring left undone is done by plain calls.
+    /// The result of an operation. Finishes partial operations with plain system calls.
     fn result(op: &DeviceOp, open: &OpenFile, ended: Ended, returned: Option<&mut Vec<u8>>) -> Result<Done, DeviceError> {
         let failed = |e: &io::Error| error(op, e);
         let refused = |e: &io::Error| open.direct.is_some() && e.kind() == io::ErrorKind::InvalidInput;
@@ -107,7 +107,7 @@ impl UringDevice {
             RingOp::Read { data, .. } => match ended.result {
                 Ok(read) if read == ended.len => Ok(Done::Data(data)),
                 Err(e) if !refused(&e) => Err(failed(&e)),
-                // A short read: the file ends earlier by now, or the kernel felt like it. The plain call goes on to the end.
+                // A short read: the file has shrunk, or the kernel returned early. The plain system call reads to the end.
                 _ => perform_on(&through_cache, op).map_err(|e| failed(&e)),
             },
             RingOp::Sync { with_metadata: true } => {
@@ -118,7 +118,7 @@ impl UringDevice {
     }
 }
 
-/// Whether the ring takes so much at once.
+/// Whether this length fits in one ring operation.
 fn fits(bytes: usize) -> bool {
     bytes > 0 && bytes <= 1 << 30
 }
@@ -155,7 +155,7 @@ impl Device for UringDevice {
                         self.ops.insert(token.0, (rest, open));
                         return token;
                     }
-                    // The ring is full, or can't do that.
+                    // The ring is full, or doesn't support the operation.
                     Err(back) => match (back, rest) {
                         (RingOp::Write { data, .. }, DeviceOp::Write { file, offset, .. }) => {
                             DeviceOp::Write { file, offset, data }

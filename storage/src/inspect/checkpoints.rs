@@ -1,4 +1,4 @@
-//! Checkpoints: manifests and the data that they name.
+//! Checkpoints: manifests and the data that they reference.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::{InspectError, Problem};
 use crate::checkpoint::{Described, describe};
 use crate::device::{Device, DeviceOp, Done};
 
-/// What one table has in a checkpoint.
+/// Statistics of one table in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TableReport {
     /// Its number.
@@ -34,7 +34,7 @@ pub struct CheckpointReport {
     pub vnodes: u32,
     /// Records.
     pub records: u64,
-    /// Length of the data file that the manifest tells.
+    /// Length of the data file according to the manifest.
     pub data_bytes: u64,
     /// Blocks of the data.
     pub blocks: u64,
@@ -42,9 +42,9 @@ pub struct CheckpointReport {
     pub ordered_blocks: u64,
     /// Bytes of the owner's note.
     pub note_bytes: u64,
-    /// Bytes of blocks by vnode: the vnodes with most of them, largest first.
+    /// The largest vnodes with their block bytes, largest first.
     pub largest_vnodes: Vec<(u32, u64)>,
-    /// Tables, where the data was read.
+    /// Tables, if the data was read.
     pub tables: Vec<TableReport>,
     /// Whether all data was read and compared with its checksums.
     pub is_verified: bool,
@@ -52,7 +52,7 @@ pub struct CheckpointReport {
     pub problems: Vec<Problem>,
 }
 
-/// Vnodes that are named.
+/// Number of vnodes listed in a report.
 const LARGEST_VNODES: usize = 10;
 
 /// All checkpoints of a directory, ascending; `reads_data`: read all data and verify it.

@@ -34,7 +34,7 @@ pub struct KvReport {
 pub fn inspect_kv(device: &mut (impl Device + ?Sized), version: Option<u64>, reads_data: bool) -> Result<KvReport, InspectError> {
     let checkpoint = inspect_checkpoint(device, version, reads_data)?;
     let mut report = KvReport { value_bytes: 0, next_session: 0, sessions: Vec::new(), checkpoint };
-    // A manifest that can't be read is among the problems already.
+    // An unreadable manifest has already been reported as a problem.
     if let Ok(described) = describe::manifest(device, report.checkpoint.version)? {
         match SessionTable::decode(&described.note) {
             Ok(table) => {

@@ -1,6 +1,6 @@
 //! Reads files of logs and checkpoints without changing or locking them: statistics, entries, damage.
 //!
-//! Reports are plain values that serialize to JSON; field names and meanings stay.
+//! Reports are plain values that serialize to JSON; field names and meanings are stable.
 
 mod checkpoints;
 mod kv;
@@ -18,12 +18,12 @@ pub use pages::{PagesManifestReport, PagesReport, PagesSegmentReport, PagesTable
 pub use repair::{SetAsideReport, set_damaged_checkpoints_aside, set_damaged_pages_aside};
 pub use segments::{CommitReport, EntryReport, SegmentReport, SegmentsReport, inspect_log, inspect_wal};
 
-/// Something that is wrong.
+/// A problem found in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// The file.
     pub file: String,
-    /// The offset, if it is at one place.
+    /// The offset, if the problem has one.
     pub offset: Option<u64>,
     /// The description.
     pub what: String,
@@ -33,13 +33,13 @@ pub struct Problem {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InspectError {
-    /// The directory has nothing of the kind.
+    /// The directory has nothing of the requested kind.
     #[error("there is no {what} here")]
     Nothing {
         /// What was looked for.
         what: String,
     },
-    /// A newer version of this software has written the file.
+    /// The file was written by a newer version of this software.
     #[error("{file}: {because}; repair it with the version that wrote it, or a newer one")]
     Unsupported {
         /// The file.

@@ -19,17 +19,17 @@ pub struct PagesTableReport {
     pub table: u64,
     /// `point` or `ordered`.
     pub kind: &'static str,
-    /// Bytes of the values that it makes.
+    /// The width of new values in bytes.
     pub value_width: u32,
     /// Its pages.
     pub pages: u64,
     /// Bytes of their frames.
     pub bytes: u64,
-    /// Of a table whose data was read: keys that live.
+    /// Live keys, if the data was read.
     pub live_records: Option<u64>,
-    /// Of a table whose data was read: records on its pages, including replaced ones.
+    /// Records on the pages, including superseded ones, if the data was read.
     pub written_records: Option<u64>,
-    /// Of a point table whose data was read: tombstones.
+    /// Tombstones of a point table, if the data was read.
     pub tombstones: Option<u64>,
 }
 
@@ -57,9 +57,9 @@ pub struct PagesSegmentReport {
     pub file: String,
     /// Its length.
     pub file_bytes: u64,
-    /// Bytes of frames that manifests name, each once.
+    /// Bytes of frames that manifests reference, each once.
     pub named_bytes: u64,
-    /// Manifests that name pages in it.
+    /// Manifests that reference pages in it.
     pub manifests: u64,
 }
 
@@ -68,7 +68,7 @@ pub struct PagesSegmentReport {
 pub struct PagesReport {
     /// Manifests that can be read, ascending.
     pub manifests: Vec<PagesManifestReport>,
-    /// Segments, ascending. Opening the shard removes those that no manifest names.
+    /// Segments, ascending. Opening the shard removes those that no manifest references.
     pub segments: Vec<PagesSegmentReport>,
     /// What is damaged.
     pub problems: Vec<Problem>,
@@ -149,7 +149,7 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
             manifests,
         });
     }
-    // A page that several manifests name is reported once.
+    // A page that several manifests reference is reported once.
     report.problems.sort_by(|a, b| (&a.file, a.offset, &a.what).cmp(&(&b.file, b.offset, &b.what)));
     report.problems.dedup();
     Ok(report)
@@ -180,7 +180,7 @@ fn table_report(
     if !reads_data {
         return Ok(report);
     }
-    // Of each key the page with its newest record, as a recovery finds them.
+    // Maps each key to the page with its newest record, as recovery would.
     let mut live: HashMap<Vec<u8>, u64> = HashMap::new();
     let (mut written, mut tombstones) = (0, 0);
     for page in &table.pages {

@@ -8,22 +8,22 @@ use crate::device::{Device, DeviceError, DeviceOp, Done, FileName};
 use crate::framed_file::FrameError;
 use crate::shard::manifest as pages;
 
-/// Most copies of one file that repairs leave.
+/// Maximum number of backup copies of one file.
 const COPIES_MAX: usize = 1000;
 
 /// What a repair of checkpoints did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SetAsideReport {
-    /// The newest checkpoint that is whole: it opens now.
+    /// The newest intact checkpoint, which will now be opened.
     pub kept: u64,
     /// Newer ones that are damaged, newest first, and what is wrong with them.
     pub set_aside: Vec<(u64, String)>,
-    /// Under which names their manifests are kept.
+    /// The new names of their manifests.
     pub copies: Vec<String>,
 }
 
-/// Renames the manifests of the newest checkpoints of a directory, up to the first that is whole; each is read in full. Where none is whole
-/// nothing is changed, and that is an error. Nothing is removed, but the next commit removes data that no manifest names: copy the
+/// Renames the manifests of the newest checkpoints of a directory, up to the first intact one; each is read in full. Fails
+/// without changes if none is intact. Nothing is removed, but the next commit removes data that no manifest references: copy the
 /// directory first if it may be needed.
 pub fn set_damaged_checkpoints_aside(device: &mut (impl Device + ?Sized)) -> Result<SetAsideReport, InspectError> {
     let versions = versions(device, describe::manifest_version)?;
@@ -80,7 +80,7 @@ fn unsupported(file: &FileName, because: String) -> InspectError {
     InspectError::Unsupported { file: file.as_str().to_owned(), because }
 }
 
-/// Whether a manifest names anything that is damaged.
+/// Whether a manifest references anything that is damaged.
 fn damage_of(
     device: &mut (impl Device + ?Sized),
     version: u64,
@@ -117,7 +117,7 @@ fn set_aside(
 ) -> Result<SetAsideReport, InspectError> {
     let Some(kept) = whole else { return Err(InspectError::Nothing { what: format!("{what} that is whole") }) };
     let mut copies = Vec::new();
-    // The newest first: if this is interrupted, the newest manifest is still one that was there.
+    // The newest first: if this is interrupted, the newest manifest is still one that existed before.
     for (version, _) in &damaged {
         let from = manifest_file(*version);
         let to = free_name(device, &from)?;

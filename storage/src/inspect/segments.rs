@@ -23,15 +23,15 @@ pub struct SegmentReport {
     pub file_bytes: u64,
     /// Position of its first record.
     pub base: u64,
-    /// Position behind its last record.
+    /// Position after its last record.
     pub end: u64,
-    /// Records of the owner's.
+    /// The number of user records.
     pub records: u64,
-    /// Their payloads.
+    /// Their total payload size.
     pub payload_bytes: u64,
-    /// Records of the log's own.
+    /// The number of the log's own control records.
     pub control_records: u64,
-    /// Of the newest segment: bytes that an interrupted write left after its last record.
+    /// Newest segment only: bytes that an interrupted write left after its last record.
     pub torn_bytes: u64,
     /// Its salt, in hexadecimal.
     pub salt: String,
@@ -44,7 +44,7 @@ pub struct CommitReport {
     pub epoch: u64,
     /// The watermark.
     pub watermark_us: Option<i64>,
-    /// Source, partition and offset, as text where they are that, else in hexadecimal.
+    /// Source, partition and offset, as text if printable, otherwise in hexadecimal.
     pub offsets: Vec<(u32, String, String)>,
 }
 
@@ -57,7 +57,7 @@ pub struct EntryReport {
     pub kind: &'static str,
     /// Bytes of its payload.
     pub bytes: usize,
-    /// The beginning of its payload, as text where it is that, else in hexadecimal.
+    /// The beginning of its payload, as text if printable, otherwise in hexadecimal.
     pub preview: String,
 }
 
@@ -68,19 +68,19 @@ pub struct SegmentsReport {
     pub kind: &'static str,
     /// All segments whose headers can be read, in order.
     pub segments: Vec<SegmentReport>,
-    /// Records of the owner's in all.
+    /// The total number of user records.
     pub records: u64,
-    /// Of a log: the first position that can be read.
+    /// Logs only: the first position that can be read.
     pub begin: u64,
-    /// Position behind the last record.
+    /// Position after the last record.
     pub end: u64,
-    /// Of a write-ahead log: how many commit records, and the newest.
+    /// Write-ahead logs only: the number of commit records.
     pub commits: u64,
     /// The newest commit record.
     pub last_commit: Option<CommitReport>,
-    /// Of a log: named iterators.
+    /// Logs only: named iterators.
     pub iterators: Vec<(String, u64)>,
-    /// The entries that were asked for, from the first position that can be read on.
+    /// The requested entries, starting at the first readable position.
     pub entries: Vec<EntryReport>,
     /// What is damaged.
     pub problems: Vec<Problem>,
@@ -142,7 +142,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
     let mut entries = Vec::new();
     for (base, file, len) in &names {
         let bytes = read(device, file, 0, (*len).min(SEGMENT_BYTES_MAX) as usize)?;
-        // The problems below say what is wrong.
+        // The damage is reported below.
         let Ok(header) = SegmentHeader::decode(&bytes, kind) else { continue };
         if header.base != *base {
             continue;
@@ -184,7 +184,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
                 bytes: entry.payload.len(),
                 preview: readable(entry.payload, PREVIEW_BYTES),
             });
-            // Records before the log's begin are dropped once the begin is known.
+            // Records before the log's start position are dropped once that is known.
             if entries.len() > entries_max.saturating_mul(2).saturating_add(64) {
                 entries.retain(|e| e.position >= report.begin);
                 entries.truncate(entries_max);

@@ -26,7 +26,7 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 }
 
 impl KvKeys {
-    /// Adds a key. All keys of a batch together have less than 4 GiB; whether there was room.
+    /// Adds a key. Returns `false` if it doesn't fit: the keys of a batch must total less than 4 GiB.
     #[inline]
     pub fn push(&mut self, key: &[u8]) -> bool {
         self.push_hashed(hash(key), key)
@@ -42,7 +42,7 @@ impl KvKeys {
         true
     }
 
-    /// Forgets all keys, keeps the memory.
+    /// Removes all keys but keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.offsets.truncate(1);
@@ -55,13 +55,13 @@ impl KvKeys {
         self.longest_bytes
     }
 
-    /// How many keys.
+    /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
@@ -92,12 +92,12 @@ impl<K: AsRef<[u8]>> FromIterator<K> for KvKeys {
     }
 }
 
-/// The place of a value that a read-modify-write changes.
+/// The value that a read-modify-write changes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum KvSlot<'a> {
-    /// The key is new, its value zeros.
+    /// The key is new, and its value is zeroed.
     Initial(&'a mut [u8]),
-    /// The value as it is.
+    /// The existing value.
     InPlace(&'a mut [u8]),
 }
 
@@ -111,7 +111,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Groups keys by shard, in their order within each.
+    /// Groups keys by shard, preserving their order within each.
     pub(super) fn of(&mut self, hashes: &[u64], shards: u32) {
         self.starts.clear();
         self.starts.resize(shards as usize + 1, 0);
@@ -125,7 +125,7 @@ impl Groups {
         }
         self.order.clear();
         self.order.resize(hashes.len(), 0);
-        // Each start is moved to its group's end on the way; it is the next group's start then.
+        // Each start advances to its group's end, which is the next group's start.
         for (i, shard) in self.shards.iter().enumerate() {
             let at = &mut self.starts[usize::from(*shard)];
             self.order[*at as usize] = i as u32;
@@ -133,7 +133,7 @@ impl Groups {
         }
     }
 
-    /// Each shard that has keys, with their numbers.
+    /// Each shard that has keys, with their indices.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &[u32])> {
         let ends = &self.starts[..self.starts.len().saturating_sub(1)];
         ends.iter().enumerate().filter_map(|(shard, end)| {

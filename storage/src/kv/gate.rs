@@ -1,15 +1,15 @@
 //! Assigns operations to checkpoint versions, across threads.
 //!
-//! A batch of a session belongs to one version as a whole. It announces the version before it begins, and a shard is cut for version `v`
-//! only when all batches of older versions have ended. So each shard's cut falls between the same two batches of a session. Idle and
-//! dropped sessions are never waited for: the checkpoint notes their serials itself.
+//! A batch of a session belongs to one version as a whole. It announces the version before it begins, and a shard is cut for
+//! version `v` only when all batches of older versions have ended. So each shard's cut falls between the same two batches of a
+//! session. Idle and dropped sessions are never waited for: the checkpoint records their serials itself.
 
 use std::time::{Duration, Instant};
 
 use crate::bugs::{self, Bug};
 use crate::sync::{Arc, AtomicU64, Mutex, MutexGuard, Ordering, PoisonError, thread};
 
-/// Outside of batches.
+/// No batch is running.
 const OUTSIDE: u64 = 0;
 
 /// A session's last serial before a cut.
@@ -21,13 +21,13 @@ pub(super) struct CutSerial {
     pub(super) before: u64,
 }
 
-/// A session as others see it.
+/// The part of a session that other threads can see.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) id: u64,
-    /// The version of the batch that runs, or [`OUTSIDE`].
+    /// The version of the running batch, or [`OUTSIDE`].
     active: AtomicU64,
-    /// The serial of the last operation of the last batch that has ended. Written by the session alone, inside of its batch.
+    /// The serial of the last operation of the last completed batch. Written only by the session, inside its batch.
     serial: AtomicU64,
     /// The last serial that is in a committed checkpoint.
     pub(super) durable: AtomicU64,
@@ -50,12 +50,12 @@ impl Slot {
     }
 
     fn at_cut(&self) -> MutexGuard<'_, CutSerial> {
-        // Two numbers, written together by code that doesn't panic.
+        // Poisoning is harmless: two numbers, written together by code that doesn't panic.
         self.at_cut.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes the session's last serial before the cut for `version`, unless that is done. Called by the session in its first batch of the
-    /// version, or by the checkpoint once all older batches have ended.
+    /// Records the session's last serial before the cut for `version`, unless already recorded. Called by the session in its
+    /// first batch of the version, or by the checkpoint once all older batches have ended.
     fn cut_for(&self, version: u64) -> CutSerial {
         let mut at_cut = self.at_cut();
         if at_cut.version < version {
@@ -68,14 +68,14 @@ impl Slot {
 /// The versions of a store, and its sessions.
 #[derive(Debug)]
 pub(super) struct Gate {
-    /// The version of batches that begin now; from 1 on.
+    /// The version of new batches; starts at 1.
     version: AtomicU64,
-    /// No batch of a version below this one runs.
+    /// All batches of lower versions have ended.
     drained: AtomicU64,
     slots: Mutex<Vec<Arc<Slot>>>,
 }
 
-/// A batch that runs. Ends when it is dropped; counts when [`complete`](Batch::complete) has been called.
+/// A running batch. Ends when it is dropped; counts only if [`complete`](Batch::complete) has been called.
 #[derive(Debug)]
 pub(super) struct Batch<'a> {
     slot: &'a Slot,
@@ -83,7 +83,7 @@ pub(super) struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// The batch has done so many operations.
+    /// Completes the batch with this many operations.
     pub(super) fn complete(self, operations: u64) {
         self.slot.serial.store(self.slot.serial.load(Ordering::Relaxed) + operations, Ordering::Release);
     }
@@ -106,12 +106,12 @@ impl Gate {
 
     /// All sessions, live ones and dropped ones alike, until they are forgotten.
     pub(super) fn slots(&self) -> MutexGuard<'_, Vec<Arc<Slot>>> {
-        // A list that is changed by single pushes and removals.
+        // Poisoning is harmless: the list only changes by single pushes and removals.
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a batch. `known`: the newest version whose cut the session has noted. `None` when batches of an older version don't end in
-    /// time.
+    /// Begins a batch. `known`: the newest version whose cut the session has recorded. `None` when batches of an older version
+    /// don't end in time.
     pub(super) fn enter<'a>(&self, slot: &'a Slot, known: &mut u64, timeout: Duration) -> Option<Batch<'a>> {
         let mut version = self.version.load(Ordering::Relaxed);
         loop {
@@ -133,7 +133,7 @@ impl Gate {
         Some(batch)
     }
 
-    /// Raises the version; batches that begin from now on are of the new one.
+    /// Increments the version; new batches belong to the new one.
     pub(super) fn raise(&self) -> u64 {
         self.version.fetch_add(1, Ordering::SeqCst) + 1
     }

@@ -5,8 +5,8 @@
 //! checkpoint ──▶ raise the version ──▶ older batches end ──▶ cut each shard, divide each session
 //!   ──▶ slices of each shard in turn, sessions in between ──▶ CheckpointWriter ──▶ manifest
 //! ```
-//! Sessions number their changes: serial 1, 2, 3, … A checkpoint holds, of each session, exactly the changes up to one serial, and names
-//! it; a batch is in it as a whole or not at all. After a recovery a session continues with the next serial.
+//! Sessions number their changes: serial 1, 2, 3, … For each session, a checkpoint holds exactly the changes up to one serial,
+//! which it records; batches are included atomically. After a recovery a session continues with the next serial.
 
 mod batch;
 mod gate;
@@ -31,11 +31,11 @@ pub use batch::{KvKeys, KvSlot};
 pub use session::Session;
 
 const TABLE: TableId = TableId(0);
-/// Most sessions that a store remembers, dropped ones included.
+/// Maximum number of sessions that a store remembers, dropped ones included.
 const SESSIONS_MAX: usize = 65_536;
-/// A checkpoint locks a shard for this many bytes of records at a time: some microseconds.
+/// A checkpoint locks a shard for this many bytes of records at a time: a few microseconds.
 const SLICE_BYTES: usize = 8 << 10;
-/// Longest that a batch waits for batches of an older version.
+/// Maximum time that a batch waits for batches of an older version.
 const BATCH_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Longest key.
@@ -53,21 +53,21 @@ fn check_value(size_bytes: usize) -> Result<(), KvError> {
     if size_bytes > limit_bytes { Err(KvError::TooLarge { what: "value", size_bytes, limit_bytes }) } else { Ok(()) }
 }
 
-/// How a store is made.
+/// Options of a store.
 #[derive(Clone, Debug)]
 pub struct KvOptions {
-    /// Shards, 1 to 65 535: 4 to 8 for each core. A recovered store has as many as it was made with.
+    /// Shards, 1 to 65 535: 4 to 8 for each core. A recovered store keeps its original count.
     pub shards: u32,
-    /// Bytes of the values that [`Session::rmw_batch`] makes, and which are changed in place.
+    /// Bytes of the values that [`Session::rmw_batch`] creates, and which are changed in place.
     pub value_bytes: usize,
-    /// Most memory of all shards; batches that would add beyond are refused.
+    /// Memory budget of all shards; batches that would exceed it are rejected.
     pub budget_bytes: usize,
     /// Committed checkpoints that are kept, at least 2.
     pub keep: usize,
 }
 
 impl KvOptions {
-    /// Shards for so many cores, values of 8 bytes, no bound to memory.
+    /// Defaults for this many cores: 8-byte values and no memory limit.
     #[must_use]
     pub fn new(cores: usize) -> Self {
         let shards = (cores * 8).next_power_of_two().clamp(1, 1024) as u32;
@@ -82,9 +82,9 @@ pub enum KvError {
     /// The memory limit is reached.
     #[error("the store holds {used_bytes} B, its budget is {budget_bytes} B")]
     Full {
-        /// What it holds.
+        /// The memory in use.
         used_bytes: usize,
-        /// What it may.
+        /// The memory budget.
         budget_bytes: usize,
     },
     /// A key or a value is too long. Nothing was changed.
@@ -103,10 +103,10 @@ pub enum KvError {
     /// Another checkpoint is being taken.
     #[error("a checkpoint is being taken")]
     Busy,
-    /// Batches that began before didn't end in time. The version stays raised; the next checkpoint holds all.
+    /// Earlier batches didn't end in time. The version stays raised; the next checkpoint includes all changes.
     #[error("batches that began before have not ended after {waited_ms} ms")]
     Timeout {
-        /// How long was waited.
+        /// The time waited.
         waited_ms: u64,
     },
     /// There is no such session, or it was forgotten.
@@ -121,14 +121,14 @@ pub enum KvError {
         /// Its number.
         session: u64,
     },
-    /// The serial would leave out changes, or repeat them.
+    /// The serial would skip or repeat changes.
     #[error("session {session} goes on with serial {expected}, not {got}")]
     SerialGap {
         /// Its number.
         session: u64,
         /// The serial of its next change.
         expected: u64,
-        /// What was asked for.
+        /// The requested serial.
         got: u64,
     },
     /// Too many sessions: forget some.
@@ -140,7 +140,7 @@ pub enum KvError {
     /// The store on the device is of another kind.
     #[error("checkpoint {version}: {because}")]
     Foreign {
-        /// Of the checkpoint.
+        /// The checkpoint's version.
         version: u64,
         /// What is different.
         because: String,
@@ -157,7 +157,7 @@ pub struct KvCheckpoint {
     pub version: u64,
     /// Records in it.
     pub records: u64,
-    /// Session and its last serial in it, by session.
+    /// Each session and its last included serial, sorted by session.
     pub serials: Vec<(u64, u64)>,
 }
 
@@ -185,7 +185,7 @@ struct Inner {
     capturing: AtomicU64,
     /// The version that the capture's changes are relative to; 0 for none.
     base: AtomicU64,
-    /// Parts that the capture is to hold whole.
+    /// Parts that must be captured in full.
     rewrites: Mutex<HashSet<Part>>,
     used_bytes: AtomicUsize,
     sessions: Mutex<Sessions>,
@@ -202,7 +202,7 @@ impl Inner {
         vnode_of(hash, self.options.shards) as usize
     }
 
-    /// Locks a shard for changes and reads of version `version`, and cuts it before if that isn't done.
+    /// Locks a shard for changes and reads of version `version`, and cuts it first if necessary.
     fn lock(&self, shard: usize, version: u64) -> Result<MutexGuard<'_, Locked>, KvError> {
         let mut locked = self.shards[shard].lock().map_err(|_| KvError::Poisoned)?;
         if locked.version < version {
@@ -324,7 +324,7 @@ impl<D: Device> ShardedKv<D> {
         Ok(Self { inner: Arc::new(inner), checkpoints: Mutex::new(checkpoints) })
     }
 
-    /// A session with a number that was never given out before.
+    /// Starts a session with a new, never reused number.
     pub fn start_session(&self) -> Result<Session, KvError> {
         let mut sessions = self.inner.sessions();
         let mut slots = self.inner.gate.slots();
@@ -377,8 +377,8 @@ impl<D: Device> ShardedKv<D> {
         if slots.len() == before { Err(KvError::UnknownSession { session: id }) } else { Ok(()) }
     }
 
-    /// Takes a checkpoint while sessions go on, and makes it durable. `timeout` bounds the wait for batches that run when it begins:
-    /// sessions that are idle or dropped aren't waited for.
+    /// Takes a checkpoint while sessions continue, and makes it durable. `timeout` bounds the wait for running batches: sessions
+    /// that are idle or dropped aren't waited for.
     pub fn checkpoint(&self, timeout: Duration) -> Result<KvCheckpoint, KvError> {
         let mut checkpoints = match self.checkpoints.try_lock() {
             Ok(checkpoints) => checkpoints,
@@ -400,7 +400,7 @@ impl<D: Device> ShardedKv<D> {
         Ok(KvCheckpoint { version: checkpoint.version(), records: checkpoint.records(), serials })
     }
 
-    /// The checkpoint and its serials. After an error captures may be left.
+    /// Returns the checkpoint and its serials. An error may leave captures unfinished.
     fn cut_and_write(
         inner: &Inner,
         checkpoints: &mut Checkpoints<D>,
@@ -409,7 +409,7 @@ impl<D: Device> ShardedKv<D> {
         let count = inner.options.shards;
         inner.base.store(checkpoints.base(count).unwrap_or(0), Ordering::SeqCst);
         *inner.rewrites.lock().unwrap_or_else(PoisonError::into_inner) = checkpoints.parts_to_rewrite();
-        // From here on a batch of the new version that comes to a shard cuts it first.
+        // From here on a batch of the new version that reaches a shard cuts it first.
         let next = inner.gate.version() + 1;
         inner.capturing.store(next, Ordering::SeqCst);
         let version = inner.gate.raise();
@@ -485,7 +485,7 @@ impl<D: Device> ShardedKv<D> {
         Ok(sum)
     }
 
-    /// Whether there is no key.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> Result<bool, KvError> {
         self.len().map(|keys| keys == 0)
     }
@@ -496,7 +496,7 @@ impl<D: Device> ShardedKv<D> {
         self.inner.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// How many shards.
+    /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.inner.options.shards

@@ -12,8 +12,8 @@ use super::{BATCH_WAIT_MAX, Inner, KvError, TABLE, check_key, check_value};
 
 /// A numbered sequence of changes, made by one thread at a time. A dropped session is remembered with its last serial and can be resumed.
 ///
-/// Every change of a key has a serial, counted from 1 on; those of a batch in the order of its keys. A batch that returns an error has
-/// changed nothing, except after [`KvError::Poisoned`].
+/// Every change of a key has a serial, starting at 1; within a batch, serials follow the order of the keys. A batch that returns
+/// an error has changed nothing, except after [`KvError::Poisoned`].
 pub struct Session {
     inner: Arc<Inner>,
     slot: Arc<Slot>,
@@ -37,7 +37,7 @@ impl Session {
         Self { inner, slot, known: 0, wait: BATCH_WAIT_MAX, groups, group, entries: Vec::new(), found: Vec::new() }
     }
 
-    /// Its number, to resume it by.
+    /// The number with which the session can be resumed.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.slot.id
@@ -76,7 +76,7 @@ impl Session {
         Ok(f(locked.shard.point(TABLE, self.inner.options.value_bytes).get(hash, key)))
     }
 
-    /// Sets the value of a key, of any length up to 1 GiB; of the key, below 64 MiB.
+    /// Sets the value of a key. Values may be up to 1 GiB; keys must be shorter than 64 MiB.
     pub fn upsert(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
         self.inner.has_room()?;
         check_key(key.len())?;
@@ -92,7 +92,8 @@ impl Session {
         Ok(())
     }
 
-    /// Changes the value of a key as `f` says: `None` in and out is no value. `f` must not use the store.
+    /// Replaces the value of a key with the result of `f`; `None` means absent, as argument and as result. `f` must not use the
+    /// store.
     pub fn rmw(&mut self, key: &[u8], f: impl FnOnce(Option<&[u8]>) -> Option<Vec<u8>>) -> Result<(), KvError> {
         self.inner.has_room()?;
         check_key(key.len())?;
@@ -118,7 +119,7 @@ impl Session {
         Ok(())
     }
 
-    /// Removes a key; whether it was there.
+    /// Removes a key; returns whether it existed.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, KvError> {
         let hash = hash(key);
         let batch = Self::enter(&self.inner, &self.slot, &mut self.known, self.wait)?;
@@ -140,7 +141,7 @@ impl Session {
         }
     }
 
-    /// Calls `f` with each key's number and value, shard by shard: not in the order of the keys. `f` must not use the store.
+    /// Calls `f` with each key's index and value, shard by shard: not in the order of the keys. `f` must not use the store.
     pub fn read_batch(&mut self, keys: &KvKeys, mut f: impl FnMut(usize, Option<&[u8]>)) -> Result<(), KvError> {
         let Self { inner, slot, known, wait, groups, group, found, .. } = self;
         groups.of(keys.hashes(), inner.options.shards);
@@ -193,8 +194,9 @@ impl Session {
         Ok(())
     }
 
-    /// Changes the value of each key in place, or makes it: `f` gets the key's number and the value, which has the store's `value_bytes`
-    /// unless it was set with another length. Keys that stand twice are changed twice, in their order; `f` must not use the store.
+    /// Changes the value of each key in place, or creates it: `f` gets the key's index and the value, which has the store's
+    /// `value_bytes` unless it was set with another length. Duplicate keys are updated once per occurrence, in order; `f` must
+    /// not use the store.
     pub fn rmw_batch(&mut self, keys: &KvKeys, mut f: impl FnMut(usize, KvSlot<'_>)) -> Result<(), KvError> {
         let Self { inner, slot, known, wait, groups, group, entries, .. } = self;
         inner.has_room()?;
@@ -218,7 +220,7 @@ impl Session {
         Ok(())
     }
 
-    /// Removes each key; how many were there.
+    /// Removes each key; returns how many existed.
     pub fn delete_batch(&mut self, keys: &KvKeys) -> Result<usize, KvError> {
         let Self { inner, slot, known, wait, groups, .. } = self;
         groups.of(keys.hashes(), inner.options.shards);

@@ -1,4 +1,4 @@
-//! The sessions of a checkpoint, in its note.
+//! The session table, stored in a checkpoint's note.
 //!
 //! Little endian: `TRKVSESS` (8 bytes), version 1 (4), value bytes (4), next session (8), number of sessions (4), then for each, by its
 //! number: session (8), last serial in the checkpoint (8).
@@ -30,7 +30,7 @@ impl SessionTable {
         bytes
     }
 
-    /// The table, or what is wrong with it.
+    /// Decodes the table; the error describes the damage.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Err("it is too short".to_owned()) };
         let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);

@@ -1,4 +1,4 @@
-//! A log without I/O and without threads: a [`Writer`] plus the log's begin and its named iterators.
+//! A log without I/O and without threads: a [`Writer`] plus the log's start position and its named iterators.
 
 use crate::device::{Device, DeviceError};
 use crate::segment::format::CONTROL;
@@ -16,7 +16,7 @@ pub(crate) struct LogCore {
 }
 
 impl LogCore {
-    /// Recovers the log in the device's directory, or begins one.
+    /// Recovers the log in the device's directory, or creates one.
     pub(crate) fn open(device: &mut (impl Device + ?Sized), options: LogOptions) -> Result<Self, LogError> {
         let (mut state, mut unknown) = (None, None);
         let recovered = recovery::recover(device, SegmentKind::Log, &mut |lsn, entry| {
@@ -144,7 +144,7 @@ impl LogCore {
     }
 }
 
-/// Each segment repeats begin and iterators, so they may take a quarter of one at most.
+/// Each segment repeats the start position and iterators, so they may take a quarter of one at most.
 fn state_bytes_max(options: &LogOptions) -> usize {
     (options.segment_bytes as usize / 4).min(options.pending_bytes_max / 4).min(1 << 20)
 }

@@ -1,4 +1,4 @@
-//! A log for many appenders and readers: append, commit in groups, scan, follow, read by position, give space back.
+//! A log for many appenders and readers: append, commit in groups, scan, follow, read by position, reclaim space.
 //!
 //! ```text
 //! appenders ──lock, copy──▶ core ──task──▶ the log's thread ──▶ device (write + fdatasync)
@@ -40,11 +40,11 @@ pub type OpenForReading = dyn Fn() -> Result<Box<dyn Device + Send>, DeviceError
 pub struct LogRecord<'a> {
     /// Where it begins.
     pub lsn: Lsn,
-    /// What was appended.
+    /// The appended bytes.
     pub payload: &'a [u8],
 }
 
-/// A log that is open for writing. All calls take `&self`; only those that say so wait for the disk.
+/// A log that is open for writing. All calls take `&self`; only those documented to do so wait for the disk.
 pub struct Log {
     shared: Arc<Shared>,
     open_for_reading: Box<OpenForReading>,
@@ -58,7 +58,7 @@ impl std::fmt::Debug for Log {
 }
 
 impl Log {
-    /// Opens the log in a directory of the file system, or begins one; by io_uring where that is allowed and there.
+    /// Opens the log in a directory of the file system, or creates one. Uses io_uring if allowed and available.
     pub fn open_directory(directory: &Path, options: LogOptions, allow_io_uring: bool) -> Result<Self, LogError> {
         let (device, _) = open_device(directory, allow_io_uring)?;
         let directory = directory.to_owned();
@@ -66,7 +66,7 @@ impl Log {
         Self::open(device, Box::new(for_reading), options)
     }
 
-    /// Opens the log in the device's directory, or begins one. `open_for_reading` opens the same directory for each scan.
+    /// Opens the log in the device's directory, or creates one. `open_for_reading` opens the same directory for each scan.
     pub fn open(
         mut device: impl Device + Send + 'static,
         open_for_reading: Box<OpenForReading>,
@@ -85,17 +85,18 @@ impl Log {
         repair::repair(device, SegmentKind::Log, policy, apply)
     }
 
-    /// Appends a record: durable once [`durable`](Self::durable) is above the position returned. [`LogError::Full`] when too much waits.
+    /// Appends a record: durable once [`durable`](Self::durable) is above the position returned. [`LogError::Full`] when too much
+    /// data is pending.
     pub fn append(&self, payload: &[u8]) -> Result<Lsn, LogError> {
         self.shared.append(&[payload])
     }
 
-    /// Appends records of which a crash keeps all or none, and between which no other thread's come. The position of the first.
+    /// Appends records atomically and contiguously: a crash keeps all or none. Returns the position of the first.
     pub fn append_batch(&self, payloads: &[&[u8]]) -> Result<Lsn, LogError> {
         self.shared.append(payloads)
     }
 
-    /// As [`append_batch`](Self::append_batch), but waits for room, for `timeout` at most.
+    /// As [`append_batch`](Self::append_batch), but waits for buffer space, for at most `timeout`.
     pub fn append_or_wait(&self, payloads: &[&[u8]], timeout: Duration) -> Result<Lsn, LogError> {
         self.shared.append_or_wait(payloads, timeout)
     }
@@ -105,7 +106,7 @@ impl Log {
         self.shared.commit()
     }
 
-    /// Waits until everything below `until` is durable, for `timeout` at most. Doesn't request it.
+    /// Waits until everything below `until` is durable, for at most `timeout`. Doesn't request a commit.
     pub fn wait_for_commit(&self, until: Lsn, timeout: Duration) -> Result<(), LogError> {
         self.shared.wait(until, timeout)
     }
@@ -123,7 +124,7 @@ impl Log {
         self.shared.bounds().map(|(begin, ..)| begin)
     }
 
-    /// All below is durable.
+    /// Everything below this position is durable.
     pub fn durable(&self) -> Result<Lsn, LogError> {
         self.shared.bounds().map(|(_, durable, _)| durable)
     }
@@ -149,17 +150,17 @@ impl Log {
         Ok(self.shared.state()?.iterators.into_iter().map(|(name, at)| (name, Lsn(at))).collect())
     }
 
-    /// Sets a named iterator, and makes it where there is none. It survives once all below the position returned is durable.
+    /// Sets a named iterator, and creates it if missing. The change is durable once the returned position is.
     pub fn set_iterator(&self, name: &str, position: Lsn) -> Result<Lsn, LogError> {
         self.shared.change(|core| core.set_iterator(name, position))
     }
 
-    /// Forgets a named iterator. The position to wait for.
+    /// Removes a named iterator; returns the position to wait for.
     pub fn remove_iterator(&self, name: &str) -> Result<Lsn, LogError> {
         self.shared.change(|core| core.remove_iterator(name))
     }
 
-    /// A scan that begins with the first record at or behind `from`.
+    /// A scan that begins with the first record at or after `from`.
     pub fn scan(&self, from: Lsn) -> Result<LogScan, LogError> {
         let reader = Reader::new((self.open_for_reading)()?);
         Ok(LogScan { shared: Arc::clone(&self.shared), reader, position: from.0, aligned: false, lost_bytes: 0, found: None })
@@ -178,7 +179,7 @@ impl Log {
     fn end(&mut self) -> Result<(), LogError> {
         self.shared.stop();
         if self.thread.is_some() && !self.shared.wait_ended(CLOSE_WAIT_MAX) {
-            // A device that doesn't answer must not block the caller for ever; records that aren't durable by now may never be.
+            // An unresponsive device must not block the caller forever; records that aren't durable by now may never be.
             self.thread = None;
             let (_, lsn, _) = self.shared.bounds()?;
             return Err(LogError::Timeout { lsn, waited_ms: CLOSE_WAIT_MAX.as_millis() as u64 });
@@ -192,7 +193,7 @@ impl Log {
 }
 
 impl Drop for Log {
-    /// Like [`Log::close`], without its result.
+    /// Like [`Log::close`], but ignores the result.
     fn drop(&mut self) {
         if let Err(error) = self.end() {
             tracing::error!(%error, "a log was dropped and could not make its end durable");
@@ -200,7 +201,7 @@ impl Drop for Log {
     }
 }
 
-/// Reads durable records in order, beside appenders and truncation. May outlive its log.
+/// Reads durable records in order, concurrently with appends and truncation. May outlive its log.
 #[derive(Debug)]
 pub struct LogScan {
     shared: Arc<Shared>,
@@ -219,7 +220,7 @@ impl LogScan {
         Lsn(self.position)
     }
 
-    /// Bytes in the scanned range that a repair has left out.
+    /// Bytes in the scanned range that a repair has skipped.
     #[must_use]
     pub fn lost_bytes(&self) -> u64 {
         self.lost_bytes
@@ -260,14 +261,14 @@ impl LogScan {
         }
     }
 
-    /// As [`next`](Self::next), but waits at the end until more is durable, for `timeout` at most.
+    /// As [`next`](Self::next), but waits at the end until more is durable, for at most `timeout`.
     pub fn next_or_wait(&mut self, timeout: Duration) -> Result<Option<LogRecord<'_>>, LogError> {
         let start = Instant::now();
         loop {
             let left = timeout.saturating_sub(start.elapsed());
             let durable = self.shared.wait_progress(Lsn(self.position), left)?;
             let is_over = durable.0 <= self.position;
-            // The new records may be the log's own.
+            // The new records may be control records.
             if is_over || self.advance()?.is_some() {
                 return Ok(self.found.take().map(|(lsn, range)| LogRecord { lsn, payload: self.reader.payload(&range) }));
             }

@@ -1,4 +1,4 @@
-//! A log with one owner, who drives it: no lock and no thread.
+//! A log driven by a single owner, without locks or threads.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use crate::segment::{LogError, LogOptions, Lsn, Pump};
 
 use super::core::LogCore;
 
-/// A log for one owner, who says when time has passed. Its files are those of a [`Log`](super::Log); it is read by a
+/// A log for a single owner, which supplies the time. Its files are those of a [`Log`](super::Log); it is read by a
 /// [`ReadOnlyLog`](super::ReadOnlyLog).
 #[derive(Debug)]
 pub struct OwnedLog<D> {
@@ -16,25 +16,25 @@ pub struct OwnedLog<D> {
 }
 
 impl<D: Device> OwnedLog<D> {
-    /// Opens the log in the device's directory, or begins one.
+    /// Opens the log in the device's directory, or creates one.
     pub fn open(mut device: D, options: LogOptions) -> Result<Self, LogError> {
         let core = LogCore::open(&mut device, options)?;
         Ok(Self { pump: Pump::new(device), core })
     }
 
-    /// Appends records of which a crash keeps all or none. The position of the first. Never blocks.
+    /// Appends records atomically: a crash keeps all or none. Returns the position of the first. Never blocks.
     pub fn append_batch(&mut self, payloads: &[&[u8]]) -> Result<Lsn, LogError> {
         self.core.append(payloads)
     }
 
-    /// Asks for all that was appended to be made durable; the position to wait for.
+    /// Requests that all appended records become durable; returns the position to wait for.
     pub fn commit(&mut self) -> Result<Lsn, LogError> {
         let until = self.core.commit()?;
         self.advance()?;
         Ok(until)
     }
 
-    /// Takes completions and begins what is due at `now_us`, a clock of the caller's that never goes back.
+    /// Processes completions and starts the work due at `now_us`, the caller's monotonic time.
     pub fn poll(&mut self, now_us: u64) -> Result<(), LogError> {
         self.core.set_now(now_us);
         self.advance()
@@ -53,7 +53,7 @@ impl<D: Device> OwnedLog<D> {
         Ok(())
     }
 
-    /// Waits until all below `until` is durable, for `timeout` at most. Does not ask for it.
+    /// Waits until everything below `until` is durable, for at most `timeout`. Does not request a commit.
     pub fn wait_for_commit(&mut self, until: Lsn, timeout: Duration) -> Result<(), LogError> {
         let start = Instant::now();
         loop {
@@ -89,7 +89,7 @@ impl<D: Device> OwnedLog<D> {
         self.core.remove_iterator(name)
     }
 
-    /// Where a named iterator stands.
+    /// The position of a named iterator.
     #[must_use]
     pub fn iterator(&self, name: &str) -> Option<Lsn> {
         self.core.state().iterators.get(name).copied().map(Lsn)
@@ -101,7 +101,7 @@ impl<D: Device> OwnedLog<D> {
         self.core.begin()
     }
 
-    /// All below is durable.
+    /// Everything below this position is durable.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.core.writer().durable()
@@ -113,13 +113,13 @@ impl<D: Device> OwnedLog<D> {
         self.core.writer().tail()
     }
 
-    /// Whether nothing is on its way and nothing waits to be.
+    /// Whether no write is in flight or pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.pump.is_free() && self.core.writer().is_idle()
     }
 
-    /// The device; a log that is dropped leaves what is on its way to it.
+    /// Returns the device, which may still have operations in flight.
     pub fn into_device(self) -> D {
         self.pump.into_device()
     }

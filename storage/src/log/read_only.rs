@@ -1,4 +1,4 @@
-//! A log as another process writes it.
+//! Read-only access to a log that another process may be writing.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use super::LogRecord;
 use super::reader::Reader;
 use super::state::LogState;
 
-/// How often a tailing scan looks whether the writer has written more.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// How often a tailing scan polls for new records.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A log opened for reading alone, beside its writer or without one: takes no lock and changes nothing.
+/// A log opened read-only, with or without a concurrent writer: takes no lock and changes nothing.
 ///
-/// It shows whole groups that have been written. The last of them, from [`durable_at_least`](Self::durable_at_least) to [`end`](Self::end),
-/// may not be durable yet: if the writer's machine crashes now, the log may continue without them.
+/// It exposes completely written groups. The last of them, from [`durable_at_least`](Self::durable_at_least) to
+/// [`end`](Self::end), may not be durable yet: if the writer's machine crashes now, the log may continue without them.
 #[derive(Debug)]
 pub struct ReadOnlyLog<D> {
     reader: Reader<D>,
@@ -38,7 +38,7 @@ impl<D: Device> ReadOnlyLog<D> {
     fn restart(&mut self) -> Result<(), LogError> {
         let bases = self.reader.bases()?;
         let Some(first) = bases.first() else { return Ok(()) };
-        // Every segment's first record says where the log begins, but the newest may not have one yet.
+        // Every segment's first record holds the log's start position, but the newest may not have one yet.
         for base in bases.iter().rev().take(2) {
             self.end = *base;
             if self.follow()? {
@@ -49,7 +49,7 @@ impl<D: Device> ReadOnlyLog<D> {
         Ok(())
     }
 
-    /// Updates begin, end and iterators.
+    /// Updates the start position, end position and iterators.
     pub fn refresh(&mut self) -> Result<(), LogError> {
         match self.follow() {
             // The writer has truncated everything that was known: start again at its newest segment.
@@ -58,7 +58,7 @@ impl<D: Device> ReadOnlyLog<D> {
         }
     }
 
-    /// Reads on from the known end; whether begin and iterators were read on the way.
+    /// Reads forward from the known end; returns whether it found the start position and iterators.
     fn follow(&mut self) -> Result<bool, LogError> {
         let (mut position, mut found, mut pending) = (self.end, false, None);
         while let Some(step) = self.reader.step(position)? {
@@ -95,25 +95,25 @@ impl<D: Device> ReadOnlyLog<D> {
         Lsn(self.state.begin)
     }
 
-    /// Behind the last whole group that has been written, as of the last [`refresh`](Self::refresh).
+    /// The end of the last completely written group, as of the last [`refresh`](Self::refresh).
     #[must_use]
     pub fn end(&self) -> Lsn {
         Lsn(self.end)
     }
 
-    /// All below is surely durable.
+    /// Everything below this position is known to be durable.
     #[must_use]
     pub fn durable_at_least(&self) -> Lsn {
         Lsn(self.durable_at_least)
     }
 
-    /// Where a named iterator of the writer's stands.
+    /// The position of one of the writer's named iterators.
     #[must_use]
     pub fn iterator(&self, name: &str) -> Option<Lsn> {
         self.state.iterators.get(name).copied().map(Lsn)
     }
 
-    /// Bytes that repair has left out of what was scanned.
+    /// Bytes in the scanned range that a repair has skipped.
     #[must_use]
     pub fn lost_bytes(&self) -> u64 {
         self.lost_bytes
@@ -136,7 +136,7 @@ impl<D: Device> ReadOnlyLog<D> {
         if lsn < begin { Err(LogError::Truncated { lsn, begin }) } else { Ok(()) }
     }
 
-    /// The first record at or behind `cursor`, and moves the cursor behind it; `None` at the end that is known.
+    /// Returns the first record at or after `cursor` and advances the cursor past it; `None` at the known end.
     pub fn next(&mut self, cursor: &mut Lsn) -> Result<Option<LogRecord<'_>>, LogError> {
         self.check(*cursor)?;
         let mut position = self.reader.align(cursor.0, self.end)?;
@@ -150,7 +150,7 @@ impl<D: Device> ReadOnlyLog<D> {
         if self.refresh().is_ok() && lsn < self.begin() { LogError::Truncated { lsn, begin: self.begin() } } else { error }
     }
 
-    /// As [`next`](Self::next), but waits at the end until the writer has written more, for `timeout` at most.
+    /// As [`next`](Self::next), but waits at the end until the writer has written more, for at most `timeout`.
     pub fn next_or_wait(&mut self, cursor: &mut Lsn, timeout: Duration) -> Result<Option<LogRecord<'_>>, LogError> {
         let start = Instant::now();
         while cursor.0 >= self.end {
@@ -162,7 +162,7 @@ impl<D: Device> ReadOnlyLog<D> {
             if left.is_zero() {
                 return Ok(None);
             }
-            std::thread::sleep(LOOK_EVERY.min(left));
+            std::thread::sleep(POLL_INTERVAL.min(left));
         }
         self.next(cursor)
     }

@@ -9,10 +9,10 @@ use crate::segment::{LogError, Lsn, SegmentKind};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
-/// A file may be removed between being listed and being read; then the directory is listed again, so often at most.
+/// A file may be removed between being listed and being read; then the directory is listed again, at most this many times.
 const LOOKS_MAX: usize = 8;
 
-/// What is at a position.
+/// The record at a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Step {
     /// The payload, in the reader's buffer.
@@ -22,7 +22,7 @@ pub(super) struct Step {
     pub(super) is_last: bool,
     /// Where the write of this record began: everything before was durable then.
     pub(super) batch_start: u64,
-    /// Position of what follows.
+    /// Position of the next record.
     pub(super) next: u64,
 }
 
@@ -85,7 +85,7 @@ impl<D: Device> Reader<D> {
         Ok(recovery::list(&mut self.device, SegmentKind::Log)?.into_iter().map(|(base, ..)| base).collect())
     }
 
-    /// Finds the segment that holds a position; whether there is one.
+    /// Finds the segment that holds a position; returns whether there is one.
     pub(super) fn locate(&mut self, position: u64) -> Result<bool, LogError> {
         let names = recovery::list(&mut self.device, SegmentKind::Log)?;
         if let Some((first, ..)) = names.first()
@@ -93,7 +93,7 @@ impl<D: Device> Reader<D> {
         {
             return Err(LogError::Truncated { lsn: Lsn(position), begin: Lsn(*first) });
         }
-        // The newest may not have its header yet; what is written is in the one before then.
+        // The newest segment may not have its header yet; the written records are then in the previous one.
         for (base, file, _) in names.into_iter().rev().filter(|(base, ..)| *base <= position).take(2) {
             let bytes = recovery::read(&mut self.device, &file, 0, HEADER_BYTES)?;
             match SegmentHeader::decode(&bytes, SegmentKind::Log) {
@@ -157,7 +157,7 @@ impl<D: Device> Reader<D> {
         Ok(())
     }
 
-    /// The first position at or behind `from`, and before `end`, at which a record begins.
+    /// The first position at or after `from`, and before `end`, at which a record begins.
     pub(super) fn align(&mut self, from: u64, end: u64) -> Result<u64, LogError> {
         if from >= end || self.step(from)?.is_some() {
             return Ok(from);
@@ -177,8 +177,8 @@ impl<D: Device> Reader<D> {
         LogError::Damaged { file, offset, because: format!("no valid record is at position {position}") }
     }
 
-    /// The next record of the owner's at or behind `position` and before `end`; moves the position behind it. Adds bytes that a repair has
-    /// left out to `lost_bytes`.
+    /// The next user record at or after `position` and before `end`; advances the position past it. Adds bytes that a repair has
+    /// skipped to `lost_bytes`.
     pub(super) fn next(
         &mut self,
         position: &mut u64,

@@ -1,7 +1,7 @@
 //! A log that many threads append to: the core behind a lock, and a thread that owns the device.
 //!
-//! Copying a record under the lock is cheaper than reserving space and marking it complete, and leaves no race: records in the core are
-//! always whole. Checksums and I/O happen outside of the lock, on the log's own thread.
+//! Copying a record under the lock is cheaper than reserving space and marking it complete, and leaves no race: records in the
+//! core are always complete. Checksums and I/O happen outside of the lock, on the log's own thread.
 
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,12 @@ struct Inner {
     ended: bool,
 }
 
-/// What appenders, waiters, readers and the log's thread share.
+/// State shared by appenders, waiters, readers and the log's thread.
 pub(super) struct Shared {
     inner: Mutex<Inner>,
-    /// There is something to do for the log's thread.
+    /// Signalled when the log's thread has work.
     work: Condvar,
-    /// Something became durable, or the log is poisoned.
+    /// Signalled when the durable position advances or the log is poisoned.
     progress: Condvar,
     started: Instant,
 }
@@ -62,12 +62,12 @@ impl Shared {
         self.append_or_durable(payloads).map_err(|(error, _)| error)
     }
 
-    /// On error: what was durable at that moment.
+    /// An error includes the durable position at that moment.
     fn append_or_durable(&self, payloads: &[&[u8]]) -> Result<Lsn, (LogError, Lsn)> {
         let mut inner = self.lock().map_err(|e| (e, Lsn(0)))?;
         let is_first = inner.core.writer().due_us().is_none();
         if is_first {
-            // The waiting time counts from now on.
+            // The commit interval is measured from now.
             inner.core.set_now(self.now_us());
         }
         let lsn = match inner.core.append(payloads) {
@@ -80,7 +80,7 @@ impl Shared {
         Ok(lsn)
     }
 
-    /// Waits until there is room for the records, for `timeout` at most.
+    /// Waits until there is buffer space for the records, for at most `timeout`.
     pub(super) fn append_or_wait(&self, payloads: &[&[u8]], timeout: Duration) -> Result<Lsn, LogError> {
         // Read the clock only when there is something to wait for.
         let mut start = None;
@@ -107,7 +107,7 @@ impl Shared {
         Ok(lsn)
     }
 
-    /// Changes begin or iterators; the position to wait for.
+    /// Changes the start position or iterators; returns the position to wait for.
     pub(super) fn change(&self, change: impl FnOnce(&mut LogCore) -> Result<Lsn, LogError>) -> Result<Lsn, LogError> {
         let mut inner = self.lock()?;
         let until = change(&mut inner.core)?;
@@ -115,7 +115,7 @@ impl Shared {
         Ok(until)
     }
 
-    /// Waits until all below `lsn` is durable.
+    /// Waits until everything below `lsn` is durable.
     pub(super) fn wait(&self, lsn: Lsn, timeout: Duration) -> Result<(), LogError> {
         let start = Instant::now();
         let mut inner = self.lock()?;
@@ -136,7 +136,7 @@ impl Shared {
         }
     }
 
-    /// Waits until more than `durable` is durable, or the time is over; what is durable then.
+    /// Waits until the durable position passes `durable` or the timeout expires; returns the durable position.
     pub(super) fn wait_progress(&self, durable: Lsn, timeout: Duration) -> Result<Lsn, LogError> {
         let start = Instant::now();
         let mut inner = self.lock()?;
@@ -152,7 +152,7 @@ impl Shared {
         }
     }
 
-    /// Begin, durable, tail.
+    /// The start, durable and tail positions.
     pub(super) fn bounds(&self) -> Result<(Lsn, Lsn, Lsn), LogError> {
         let inner = self.lock()?;
         Ok((inner.core.begin(), inner.core.writer().durable(), inner.core.writer().tail()))
@@ -162,7 +162,7 @@ impl Shared {
         Ok(self.lock()?.core.state().clone())
     }
 
-    /// Asks the thread to commit what is there, and to end.
+    /// Signals the thread to commit pending records and exit.
     pub(super) fn stop(&self) {
         if let Ok(mut inner) = self.inner.lock() {
             inner.stops = true;
@@ -170,7 +170,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the thread has ended; whether it has.
+    /// Waits until the thread has ended; returns whether it has.
     pub(super) fn wait_ended(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         let Ok(mut inner) = self.inner.lock() else { return true };
@@ -187,7 +187,7 @@ impl Shared {
         true
     }
 
-    /// What the log's thread does until it is stopped or the log is poisoned.
+    /// The loop of the log's thread. Runs until it is stopped or the log is poisoned.
     pub(super) fn run(self: &Arc<Self>, device: &mut impl Device) -> Result<(), LogError> {
         let _guard = Ending(self);
         loop {

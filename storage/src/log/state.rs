@@ -1,13 +1,14 @@
-//! A log's begin and its named iterators.
+//! A log's start position and its named iterators.
 //!
-//! Payload of a control record, little endian: kind 3 (1 byte), version 1 (1), zero (2), number of iterators (4), begin (8), then for each
-//! iterator, by name: position (8), name bytes (4), name in UTF-8. The newest one in the log counts; every segment begins with one.
+//! Payload of a control record, little endian: kind 3 (1 byte), version 1 (1), zero (2), number of iterators (4), begin (8), then
+//! for each iterator, by name: position (8), name bytes (4), name in UTF-8. The newest one in the log applies; every segment
+//! begins with one.
 
 use std::collections::BTreeMap;
 
 use crate::segment::{LogError, Lsn};
 
-/// Most iterators of a log.
+/// Maximum number of iterators of a log.
 pub const ITERATORS_MAX: usize = 64;
 /// Longest name of an iterator, in bytes.
 pub const ITERATOR_NAME_BYTES_MAX: usize = 128;
@@ -17,7 +18,7 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const ITERATOR_BYTES: usize = 12;
 
-/// Begin and iterators.
+/// The start position and the iterators.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct LogState {
     pub(crate) begin: u64,
@@ -25,7 +26,7 @@ pub(crate) struct LogState {
 }
 
 impl LogState {
-    /// The same with an iterator set.
+    /// A copy with an iterator set.
     pub(super) fn with_iterator(&self, name: &str, position: Lsn) -> Result<Self, LogError> {
         let refused = |because: String| Err(LogError::Iterator { name: name.to_owned(), because });
         if name.is_empty() || name.len() > ITERATOR_NAME_BYTES_MAX {
@@ -51,7 +52,7 @@ impl LogState {
         bytes
     }
 
-    /// `None` when it is none.
+    /// Returns `None` if the payload isn't a valid state record.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
         let (header, mut rest) = payload.split_at_checked(HEADER_BYTES)?;
         let count = u32::from_le_bytes(header[4..8].try_into().ok()?) as usize;

@@ -1,4 +1,4 @@
-//! A block of an ordered table: some keys with values, sorted, in memory or on the device alone.
+//! A block of an ordered table: sorted key-value pairs, in memory or only on the device.
 //!
 //! ```text
 //! unwritten ─▶ written: has a frame ─▶ durable, so its body may go: the first key stays ─▶ read again by who needs it
@@ -25,9 +25,9 @@ pub(super) struct BlockFrame {
 
 #[derive(Debug)]
 pub(super) struct Block {
-    /// The first eight bytes of the first key, zero behind a shorter one's end, most significant first.
+    /// The first eight bytes of the first key, big endian and zero-padded.
     fence: u64,
-    /// The first key of a block that was evicted once; else the body has it.
+    /// The first key, once the block has been evicted; until then it is only in the body.
     first: Option<Box<[u8]>>,
     /// Entries in it.
     len: usize,
@@ -38,15 +38,15 @@ pub(super) struct Block {
     frame: OnceLock<BlockFrame>,
     /// How many more passes of the eviction the block survives; [`USED`] after each use.
     passes_left: AtomicU8,
-    /// Bytes that are accounted for it.
+    /// Bytes charged to the memory account.
     charged: AtomicUsize,
     memory: Arc<BlockMemory>,
 }
 
-/// A used block survives two passes of the eviction, so that what was fetched can be used.
+/// A used block survives two eviction passes, so that a fetched block can be used.
 const USED: u8 = 3;
 
-/// What an `Arc` adds to its content.
+/// The overhead of an `Arc`.
 const ARC_BYTES: usize = 16;
 
 /// The first eight bytes of a key as a number that sorts like them.
@@ -79,7 +79,7 @@ impl Drop for Block {
 }
 
 impl Block {
-    /// A block that isn't written. It has an entry, or gets one at once.
+    /// An unwritten block. It must have an entry, or get one immediately.
     pub(super) fn of_body(memory: &Arc<BlockMemory>, body: Body) -> Self {
         memory.count_unwritten(true);
         let mut block = Self {
@@ -144,7 +144,7 @@ impl Block {
         self.body.get().is_some()
     }
 
-    /// The entries. Those of an evicted block are read and waited for; there are none when that fails, and the page store has the error.
+    /// The entries. Blocks to read them if evicted; if the read fails, the body is empty and the page store records the error.
     #[inline(always)]
     pub(super) fn body(&self) -> &Body {
         match self.body.get() {
@@ -169,7 +169,7 @@ impl Block {
         self.install(read.unwrap_or_default())
     }
 
-    /// Puts the entries back that were read.
+    /// Installs entries that were read from the device.
     pub(super) fn install(&self, body: Body) -> &Body {
         self.touch();
         let body = self.body.get_or_init(|| {
@@ -180,7 +180,7 @@ impl Block {
         body
     }
 
-    /// Evicts a durable block; how many bytes that frees.
+    /// Evicts a durable block; returns the bytes freed.
     pub(super) fn evict(&mut self) -> usize {
         let Some(body) = self.body.take() else { return 0 };
         if self.first.is_none() && body.len() > 0 {
@@ -198,7 +198,7 @@ impl Block {
         self.passes_left.store(USED, Atomic::Relaxed);
     }
 
-    /// Whether it was used lately.
+    /// Whether it was used recently.
     pub(super) fn is_in_use(&self) -> bool {
         self.passes_left.load(Atomic::Relaxed) > 0
     }
@@ -213,7 +213,7 @@ impl Block {
         self.frame.get()
     }
 
-    /// Sets where the block was written to, unless it has a place.
+    /// Records the block's location on the device, unless it already has one.
     pub(super) fn written(&self, frame: BlockFrame) {
         if self.frame.set(frame).is_ok() {
             self.memory.count_unwritten(false);
@@ -297,7 +297,7 @@ impl Block {
         self.change(|body, _| *body = body.part(0, body.len(), spare_bytes));
     }
 
-    /// Keeps the entries below `slot`; a block of the others.
+    /// Keeps the entries below `slot`; returns the rest as a new block.
     pub(super) fn split_off(&mut self, slot: usize) -> Self {
         let upper = self.body().part(slot, self.body().len(), 0);
         let upper = Self::of_body(&self.memory, upper);
@@ -319,7 +319,7 @@ impl Block {
         });
     }
 
-    /// The slot at which about half of the bytes are before it; never 0 with two entries or more.
+    /// The slot that splits the bytes roughly in half; never 0 with two entries or more.
     pub(super) fn middle(&self) -> usize {
         let (body, mut bytes) = (self.body(), 0);
         for slot in 0..body.len() {

@@ -27,7 +27,7 @@ impl fmt::Debug for BlockMemory {
     }
 }
 
-// All relaxed: counts of one writer, which order nothing.
+// All relaxed: single-writer counters that need no ordering.
 impl BlockMemory {
     pub(super) fn new(shard: Arc<AtomicUsize>, store: Option<(StoreHandle, TableId)>) -> Arc<Self> {
         Arc::new(Self { own: AtomicUsize::new(0), shard, evicted: AtomicUsize::new(0), unwritten: AtomicUsize::new(0), store })
@@ -68,7 +68,7 @@ impl BlockMemory {
         self.unwritten.fetch_add(if is_unwritten { 1 } else { usize::MAX }, Ordering::Relaxed);
     }
 
-    /// Reads a block and waits for it. On failure the page store has the error.
+    /// Reads a block and waits for it. On failure the page store records the error.
     pub(super) fn read_now(&self, number: u64, place: FramePlace) -> Option<Body> {
         let (store, table) = self.store.as_ref()?;
         let mut store = store.lock();

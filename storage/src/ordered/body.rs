@@ -1,7 +1,7 @@
 //! The entries of a block.
 //!
-//! They lie in order of arrival, `key length u32 | value length u32 | key | value`; `slots` has the offset of each, in key order. So an
-//! insertion moves four bytes for each following entry, not the entries. On the device they lie in key order.
+//! Entries are stored in order of arrival, `key length u32 | value length u32 | key | value`; `slots` has the offset of each, in
+//! key order. So an insertion moves four bytes for each following entry, not the entries. On the device they are in key order.
 
 const ENTRY_HEADER_BYTES: usize = 8;
 
@@ -15,7 +15,7 @@ pub(super) fn entry_bytes(key: &[u8], value: &[u8]) -> usize {
     ENTRY_HEADER_BYTES + key.len() + value.len()
 }
 
-/// The first of encoded entries: key, value, and the rest. `None` when the bytes are invalid.
+/// Splits off the first encoded entry: key, value, and the rest. `None` when the bytes are invalid.
 pub(super) fn split_entry(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (lengths, rest) = bytes.split_first_chunk::<ENTRY_HEADER_BYTES>()?;
     let length = |at: usize| Some(u32::from_le_bytes(lengths[at..at + 4].try_into().ok()?) as usize);
@@ -42,7 +42,7 @@ impl Body {
         let mut rest = bytes.as_slice();
         let mut previous: Option<&[u8]> = None;
         while !rest.is_empty() {
-            // Both fit: the rest is no longer than all.
+            // Both fit: the rest is no longer than the total.
             slots.push(total - rest.len() as u32);
             let (key, _, behind) = split_entry(rest)?;
             if previous.is_some_and(|previous| previous >= key) {
@@ -153,7 +153,7 @@ impl Body {
         part
     }
 
-    /// Adds the entries from `from` to `to` of another one; its keys are above all of this one's.
+    /// Adds the entries from `from` to `to` of `other`, whose keys must be above all of this one's.
     pub(super) fn append(&mut self, other: &Self, from: usize, to: usize) {
         for slot in from..to {
             let at = other.slots[slot] as usize;
@@ -178,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    /// Bytes that may be entries in part: lengths that fit about, so that walking gets somewhere.
+    /// Partly valid entries: plausible lengths let the decoder get past the first checks.
     fn nearly_entries() -> impl Strategy<Value = Vec<u8>> {
         let entry = (0_u32..12, 0_u32..12, prop::collection::vec(any::<u8>(), 0..24));
         prop::collection::vec(entry, 0..12).prop_map(|entries| {
@@ -192,7 +192,7 @@ mod tests {
         fn anything_decodes_without_a_panic_and_only_ascending_entries_do(
             bytes in prop_oneof![prop::collection::vec(any::<u8>(), 0..200), nearly_entries()],
         ) {
-            // The reference: entries one behind the other, each key above the one before.
+            // The reference: consecutive entries with strictly ascending keys.
             let (mut rest, mut keys, mut whole) = (bytes.as_slice(), Vec::new(), true);
             while whole && !rest.is_empty() {
                 let length = |at: usize| rest.get(at..at + 4).map(|b| u32::from_le_bytes(b.try_into().unwrap()) as u64);

@@ -1,4 +1,4 @@
-//! Eviction of an ordered table's blocks, and their way back into memory.
+//! Eviction and reloading of an ordered table's blocks.
 //!
 //! A CLOCK algorithm with two hands: one evicts durable blocks that weren't used for some rounds, the other writes changed blocks that weren't
 //! used. A call moves each by a bounded number of blocks.
@@ -11,10 +11,10 @@ use super::body::{Body, entry_bytes};
 use super::{OrderedTable, SPARE_BYTES};
 use crate::page_store::{FramePlace, frame_bytes};
 
-/// Most blocks that a hand passes in a call.
+/// Maximum number of blocks that a hand passes in a call.
 const STEPS: usize = 2048;
 
-/// A block that is on the device alone.
+/// A block that is only on the device.
 #[derive(Clone, Debug)]
 pub(crate) struct EvictedBlock {
     /// Its first key.
@@ -26,16 +26,16 @@ pub(crate) struct EvictedBlock {
 /// What [`OrderedTable::mark_blocks_of`] found.
 #[derive(Debug, Default)]
 pub(crate) struct MarkedBlocks {
-    /// Blocks in memory that will be written anew.
+    /// Blocks in memory that will be rewritten.
     pub(crate) blocks: u64,
-    /// Blocks that have to be read for that.
+    /// Blocks that have to be read before they can be rewritten.
     pub(crate) evicted: Vec<EvictedBlock>,
     /// The first key of the next block to look at.
     pub(crate) next: Option<Box<[u8]>>,
 }
 
 impl OrderedTable {
-    /// Blocks that are on the device alone.
+    /// Blocks that are only on the device.
     pub(crate) fn evicted_blocks(&self) -> usize {
         self.memory.evicted()
     }
@@ -50,11 +50,11 @@ impl OrderedTable {
         self.memory.unwritten()
     }
 
-    /// An upper bound, but for entries longer than a block, of the memory that putting so many entries takes; `bytes`: their keys and values
-    /// together. When their blocks are in memory: see [`Shard::fetch_range`](crate::Shard::fetch_range).
+    /// An upper bound on the memory needed to put this many entries, unless they are longer than a block. `bytes` is their total
+    /// key and value size. Assumes that their blocks are resident: see [`Shard::fetch_range`](crate::Shard::fetch_range).
     #[must_use]
     pub fn room_for(&self, entries: usize, bytes: usize) -> usize {
-        // A block that grows doubles at most, and one that is split becomes two; what is changed may be a checkpoint's too, and is copied.
+        // A block at most doubles or splits in two; one shared with a checkpoint is also copied.
         let entry_bytes = entry_bytes(&[], &[]) + size_of::<u32>() + SPARE_BYTES;
         let blocks = entries
             .min(1 + (bytes + entries * entry_bytes) / (self.block_bytes / 2) + self.memory.bytes() / self.block_bytes * 2);
@@ -62,8 +62,8 @@ impl OrderedTable {
         2 * (bytes + entries * entry_bytes) + blocks * (3 * self.block_bytes + 2 * size_of::<Block>()) + lists
     }
 
-    /// Evicts durable blocks that weren't used lately, until `wanted` bytes are free; how many were freed. `durable`: the newest durable batch.
-    /// `ages`: blocks that are passed over count as used less lately.
+    /// Evicts durable blocks that weren't used recently, until `wanted` bytes are free; returns how many were freed. `durable`:
+    /// the newest durable batch. `ages`: whether to age the blocks that are skipped.
     pub(crate) fn evict(&mut self, wanted: usize, durable: u64, ages: bool) -> usize {
         let (mut chunk, mut at) = self.evict_hand;
         let (mut freed, mut steps, mut begun) = (0, 0, 0);
@@ -110,7 +110,7 @@ impl OrderedTable {
         freed
     }
 
-    /// Gives changed blocks that weren't used lately to the page store, while `fits` says that there is room for a copy of so many bytes.
+    /// Passes dirty blocks that weren't used recently to the page store, while `fits` accepts a copy of this many bytes.
     /// `next_number` numbers them.
     pub(crate) fn write_unused(&mut self, next_number: &mut u64, mut fits: impl FnMut(usize) -> bool) {
         let Some((store, table)) = self.memory.store().cloned() else { return };
@@ -189,8 +189,8 @@ impl OrderedTable {
         evicted
     }
 
-    /// Loads a block that was read, unless it was changed or loaded meanwhile. `is_to_be_written`: it counts as changed, so that it is written
-    /// elsewhere. `None` when the bytes are no block.
+    /// Loads a block that was read, unless it was changed or loaded meanwhile. `is_to_be_written`: marks it dirty, so that it is
+    /// written elsewhere. `None` when the bytes aren't a valid block.
     pub(crate) fn install(&mut self, first: &[u8], number: u64, bytes: Vec<u8>, is_to_be_written: bool) -> Option<()> {
         if self.chunks.is_empty() {
             return Some(());
@@ -214,7 +214,8 @@ impl OrderedTable {
         Some(())
     }
 
-    /// Looks at `max` blocks, beginning with the one that has `from`, and marks those in `segments` (ascending) to be written elsewhere.
+    /// Examines `max` blocks, beginning with the one that contains `from`, and marks those in `segments` (ascending) to be
+    /// written elsewhere.
     pub(crate) fn mark_blocks_of(&mut self, from: &[u8], segments: &[u32], max: usize) -> MarkedBlocks {
         let mut found = MarkedBlocks::default();
         if self.chunks.is_empty() {
@@ -244,8 +245,9 @@ impl OrderedTable {
         found
     }
 
-    /// Appends a block that recovery has found at `place`, which was written as `number`; its last key. `None` when the bytes are no block, or
-    /// begin at or below `above`, the last key of the block before. `stays`: it stays in memory.
+    /// Appends a block that recovery has found at `place`, which was written as `number`; returns its last key. `None` when the
+    /// bytes aren't a valid block, or begin at or below `above`, the last key of the block before. `stays`: keeps the block in
+    /// memory.
     pub(crate) fn adopt(
         &mut self,
         bytes: Vec<u8>,

@@ -1,7 +1,7 @@
-//! Keys with values, in the order of the keys: timers, sessions, multisets, join sides.
+//! A sorted key-value table: timers, sessions, multisets, join sides.
 //!
-//! A tree of three levels: a list of chunks, each a list of blocks, each some kilobytes of sorted entries. No entry is an allocation of its
-//! own; a lookup compares first keys by their first eight bytes, then searches one block.
+//! A tree of three levels: a list of chunks, each a list of blocks, each a few kilobytes of sorted entries. Entries aren't
+//! allocated individually; a lookup compares first keys by their first eight bytes, then searches one block.
 //!
 //! In a shard with a device a table may be larger than memory: blocks that weren't used for a while are evicted, and only their first keys
 //! stay; see [`eviction`].
@@ -63,30 +63,31 @@ impl Blocks {
 /// Blocks, shared with snapshots until one is changed.
 type Chunk = Arc<Blocks>;
 
-/// Spare room of a new block beyond its first entries.
+/// Spare capacity of a new block beyond its first entries.
 const SPARE_BYTES: usize = 64;
 
-/// Keys with values, in the order of the keys' bytes. Keys and values are shorter than 4 GiB.
+/// A key-value table sorted by key bytes. Keys and values are shorter than 4 GiB.
 #[derive(Debug)]
 pub struct OrderedTable {
-    /// No chunk is empty, and no block in them.
+    /// Contains no empty chunks or blocks.
     chunks: Vec<Chunk>,
     len: usize,
     block_bytes: usize,
     chunk_blocks: usize,
     /// Memory of the lists of blocks.
     list_bytes: usize,
-    /// Accounts the lists; blocks account themselves.
+    /// Accounts for the lists; blocks account for themselves.
     account: Account,
     memory: Arc<BlockMemory>,
     /// Positions of the two hands of the eviction.
     evict_hand: (usize, usize),
     write_hand: (usize, usize),
-    /// Chunk and block of the last search, 32 bits each. Only a guess for the next one, so nothing keeps it up to date.
+    /// Chunk and block of the last search, 32 bits each. Only a hint for the next one, so nothing keeps it up to date.
     last_found: AtomicU64,
 }
 
-/// An entry's place: chunk, block, slot. One behind a block's last slot is the next block's first; the end is (number of chunks, 0, 0).
+/// An entry's position: chunk, block, slot. One past a block's last slot is the next block's first; the end is (number of chunks,
+/// 0, 0).
 type Place = (usize, usize, usize);
 
 impl Default for OrderedTable {
@@ -125,7 +126,7 @@ impl OrderedTable {
         self.account.settle(size_of::<Self>() + size_of::<BlockMemory>() + directory + self.list_bytes);
     }
 
-    /// The block that would have `key`: the last that begins at or below it, else the first. The table isn't empty.
+    /// The block that would contain `key`: the last that begins at or below it, else the first. The table isn't empty.
     #[inline(always)]
     fn block_of(&self, key: &[u8]) -> (usize, usize) {
         let prefix = key_prefix(key);
@@ -160,7 +161,7 @@ impl OrderedTable {
     fn chunk_mut(&mut self, chunk: usize) -> &mut Vec<Arc<Block>> {
         let before = self.chunk_bytes(chunk);
         let blocks = Arc::make_mut(&mut self.chunks[chunk]);
-        // A copy has no spare room.
+        // A copy has no spare capacity.
         self.list_bytes = self.list_bytes - before + blocks.list.capacity() * size_of::<Arc<Block>>();
         *blocks.is_warm.get_mut() = true;
         *blocks.is_captured.get_mut() = false;
@@ -270,7 +271,7 @@ impl OrderedTable {
             target.pack(size);
             target.insert(slot, key, value);
         } else if slot == len || slot == 0 {
-            // Keys that arrive in order fill block after block.
+            // Ascending inserts fill each block completely.
             let fresh = self.block_of_one(key, value);
             self.add_block(chunk, if slot == 0 { block } else { block + 1 }, fresh);
         } else {
@@ -295,7 +296,7 @@ impl OrderedTable {
         body.search(key).ok().map(|slot| body.entry(slot).1)
     }
 
-    /// Removes `key`; whether it was there.
+    /// Removes `key`; returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         if self.chunks.is_empty() {
             return false;
@@ -344,14 +345,14 @@ impl OrderedTable {
         }
     }
 
-    /// The place of the first entry at or above `key` (above it, if `above`).
+    /// The position of the first entry at or above `key` (above it, if `above`).
     fn place_of(&self, key: &[u8], above: bool) -> Place {
         if self.chunks.is_empty() {
             return (0, 0, 0);
         }
         let (chunk, block) = self.block_of(key);
         let found = self.block(chunk, block);
-        // The first keys decide whether it lies before or after a whole block, without loading the block.
+        // The first keys decide whether the key sorts before or after a whole block, without loading the block.
         if !found.is_resident() {
             match found.first_key().cmp(key) {
                 Ordering::Greater => return (chunk, block, 0),
@@ -366,7 +367,8 @@ impl OrderedTable {
         (chunk, block, slot)
     }
 
-    /// Entries between two keys, ascending; reversible. Empty when `from` is above `to`. Takes time for the entries that are returned.
+    /// Entries between two keys, ascending; reversible. Empty when `from` is above `to`. The cost is proportional to the entries
+    /// returned.
     pub fn range<'s>(&'s self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> OrderedRange<'s> {
         let front = match from {
             Bound::Included(key) => self.place_of(key, false),
@@ -381,7 +383,7 @@ impl OrderedTable {
         OrderedRange::new(self, front, back)
     }
 
-    /// Entries whose keys begin with `prefix`, ascending; reversible. Takes time for the entries that are returned.
+    /// Entries whose keys begin with `prefix`, ascending; reversible. The cost is proportional to the entries returned.
     pub fn prefix<'s>(&'s self, prefix: &[u8]) -> OrderedRange<'s> {
         let last = prefix.iter().rposition(|byte| *byte != 0xFF);
         match last {
@@ -394,7 +396,7 @@ impl OrderedTable {
         }
     }
 
-    /// Removes all keys below `end`; how many there were. Takes time for blocks, not for entries.
+    /// Removes all keys below `end`; returns how many there were. The cost is per block, not per entry.
     pub fn remove_below(&mut self, end: &[u8]) -> usize {
         if self.chunks.is_empty() {
             return 0;
@@ -419,13 +421,13 @@ impl OrderedTable {
         gone
     }
 
-    /// A snapshot of the table; takes time for chunks. Later changes of the table copy what they touch.
+    /// A snapshot of the table; the cost is per chunk. Later changes of the table copy what they touch.
     pub(crate) fn snapshot(&self) -> OrderedSnapshot {
         OrderedSnapshot::new(self.chunks.clone(), self.memory.store().map(|(store, _)| store.clone()))
     }
 
-    /// The same for a capture. Chunks that the previous capture has unchanged are represented by their first and last key alone, unless all
-    /// is wanted.
+    /// A snapshot for a capture. Unless `wants_whole`, chunks unchanged since the previous capture are represented only by their
+    /// first and last key.
     pub(crate) fn snapshot_to_capture(&self, wants_whole: bool) -> OrderedSnapshot {
         let mut snapshot = self.snapshot();
         let kept = self.chunks.iter().map(|blocks| blocks.is_captured.swap(true, Atomic::Relaxed) && !wants_whole);
@@ -443,19 +445,19 @@ impl OrderedTable {
         Some(())
     }
 
-    /// How many keys.
+    /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is no key.
+    /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The memory of the table, with blocks that only checkpoints under way still use.
+    /// The table's memory, including blocks held only by running checkpoints.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.account.used_bytes() + self.memory.bytes()
@@ -587,7 +589,7 @@ mod tests {
                         };
                         let expected: Vec<_> = model.iter().filter(|(k, _)| inside(k)).map(|(k, v)| (k.as_slice(), v.as_slice())).collect();
                         assert_eq!(table.range(borrowed(&from), borrowed(&to)).collect::<Vec<_>>(), expected);
-                        // From both ends in turn, as `picks` says.
+                        // `picks` chooses which end to take from.
                         let (mut ours, mut theirs) = (table.range(borrowed(&from), borrowed(&to)), expected.into_iter());
                         for front in &picks {
                             let (a, b) = if *front { (ours.next(), theirs.next()) } else { (ours.next_back(), theirs.next_back()) };
@@ -625,7 +627,7 @@ mod tests {
     }
 
     proptest! {
-        // What a checkpoint's block says is put in as far as it makes sense; the rest is told, and nothing panics.
+        // The valid prefix of a block is inserted, the rest is reported as invalid, and nothing panics.
         #[test]
         fn any_bytes_are_put_in_without_a_panic(
             bytes in prop::collection::vec(any::<u8>(), 0..200),
@@ -633,7 +635,7 @@ mod tests {
             block_bits in 6_u8..13,
         ) {
             let mut bytes = bytes;
-            // Lengths that fit about, so that reading gets somewhere.
+            // Plausible lengths let the decoder get past the first checks.
             for (at, key, value) in lengths {
                 if let Some(header) = bytes.get_mut(at..at + 8) {
                     header[..4].copy_from_slice(&key.to_le_bytes());

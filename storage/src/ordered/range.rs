@@ -7,7 +7,7 @@ use super::{OrderedTable, Place};
 pub struct OrderedRange<'s> {
     table: &'s OrderedTable,
     front: Place,
-    /// Behind the last.
+    /// One past the last entry.
     back: Place,
 }
 

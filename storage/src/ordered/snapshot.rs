@@ -4,20 +4,20 @@ use super::Chunk;
 use super::block::BlockFrame;
 use crate::page_store::{FramePlace, StoreHandle};
 
-/// Most blocks that are skipped in one call.
+/// Maximum number of blocks that are skipped in one call.
 const PASSED_MAX: usize = 4096;
 
-/// The blocks of a table at one moment, in order. The table goes on, and copies a block before it changes it.
+/// The blocks of a table at one moment, in order. The table stays writable, and copies a block before it changes it.
 ///
-/// Blocks that were processed are released; of written ones the place on the device is kept, and its space there.
+/// Processed blocks are released; written ones keep their location and space on the device.
 #[derive(Debug)]
 pub(crate) struct OrderedSnapshot {
     chunks: Vec<Chunk>,
-    /// Chunks that the previous capture has; `false` for those beyond the end.
+    /// Chunks unchanged since the previous capture; `false` for those beyond the end.
     kept: Vec<bool>,
     chunk: usize,
     block: usize,
-    /// The places of the processed blocks, in order.
+    /// The device locations of the processed blocks, in order.
     places: Vec<(u64, FramePlace)>,
     store: Option<StoreHandle>,
 }
@@ -43,7 +43,7 @@ impl OrderedSnapshot {
         self.kept = kept;
     }
 
-    /// Skips the next chunk if the previous capture has all of it; its first and its last key.
+    /// Skips the next chunk if it is unchanged since the previous capture; returns its first and last key.
     pub(crate) fn next_kept(&mut self) -> Option<(Vec<u8>, Vec<u8>)> {
         if self.block > 0 || !self.kept.get(self.chunk).is_some_and(|is_kept| *is_kept) {
             return None;
@@ -64,7 +64,8 @@ impl OrderedSnapshot {
         self.chunk >= self.chunks.len()
     }
 
-    /// Calls `f` with the entries of the next block, in order; whether there was one. Frees it unless the table shares it.
+    /// Calls `f` with the entries of the next block, in order; returns whether there was one. Frees it unless the table shares
+    /// it.
     pub(crate) fn take_block(&mut self, mut f: impl FnMut(&[u8], &[u8])) -> bool {
         let Some(blocks) = self.chunks.get(self.chunk) else { return false };
         if let Some(block) = blocks.list.get(self.block) {
@@ -112,7 +113,7 @@ impl OrderedSnapshot {
         }
     }
 
-    /// The places of all blocks, in order. All must be written.
+    /// The device locations of all blocks, in order. All must be written.
     pub(crate) fn places(&self) -> &[(u64, FramePlace)] {
         &self.places
     }

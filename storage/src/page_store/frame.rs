@@ -21,7 +21,7 @@ pub(crate) const TRAILER_BYTES: usize = 64;
 const MAGIC: [u8; 8] = *b"TRPAGE01";
 const FORMAT: u32 = 1;
 
-/// The place of a frame and its checksum, by which a lost, misdirected or replaced frame is noticed.
+/// A frame's location and checksum, which detects a lost, misdirected or replaced frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FramePlace {
     pub(crate) segment: u32,

@@ -4,9 +4,9 @@
 //! append(page) ─▶ gathering ─▶ [create segments] ─▶ [write pieces] ─▶ [sync each segment, sync directory] ─▶ durable, may be evicted
 //! release(place) ─▶ live bytes of its segment − n ─▶ 0, and no manifest names it: file removed
 //! ```
-//! Batches are gathered and written in pieces of [`PIECE_BYTES`], so that a caller with little time can write one piece at a time
-//! ([`PageStore::step_slice`]). A batch takes one data sync for each segment it touches. After a failed write the store accepts nothing
-//! more, as it is unknown what is durable.
+//! Batches are buffered and written in pieces of [`PIECE_BYTES`], so that a caller with little time can write one piece at a time
+//! ([`PageStore::step_slice`]). A batch takes one data sync for each segment it touches. After a failed write the store rejects
+//! further writes, as it is unknown what is durable.
 
 mod frame;
 
@@ -21,11 +21,11 @@ use crate::memory::Account;
 pub(crate) use frame::{FrameLabel, FramePlace, frame_bytes, open_frame, segment_name, segment_number};
 use frame::{SECTOR_BYTES, push_frame};
 
-/// How long a caller that needs a page waits for a device that doesn't answer.
+/// How long a caller that needs a page waits for an unresponsive device.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Most reads under way.
+/// Maximum number of reads in flight.
 pub(crate) const READS_MAX: usize = 256;
-/// Longest piece of gathered pages, unless one page is longer: the size of io_uring's registered buffers.
+/// Longest piece of buffered pages, unless one page is longer: the size of io_uring's registered buffers.
 const PIECE_BYTES: usize = 128 << 10;
 /// Bytes that one slice submits.
 const SLICE_BYTES: usize = 64 << 10;
@@ -51,7 +51,7 @@ impl Default for StoreOptions {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// A page isn't as it was written.
+    /// A page is corrupt.
     #[error("{file} at {offset}: the page there is damaged: {because}")]
     Damaged {
         /// The file.
@@ -70,7 +70,7 @@ pub enum StoreError {
         file: FileName,
         /// Where the page's frame begins.
         offset: u64,
-        /// The least `page_bits` for this page.
+        /// The minimum `page_bits` for this page.
         page_bits: u32,
     },
     /// The device failed.
@@ -79,17 +79,17 @@ pub enum StoreError {
     /// The budget of a shard with a device is too small for the pages it needs at once.
     #[error("a budget of {budget_bytes} B is too small for a shard with a device: it needs {least_bytes} B at least")]
     BudgetTooSmall {
-        /// What it was given.
+        /// The configured budget.
         budget_bytes: usize,
-        /// What it needs.
+        /// The minimum budget.
         least_bytes: usize,
     },
     /// The directory is of another kind.
     #[error("{file}: the directory holds {holds}: open it as that, or name another")]
     Foreign {
-        /// What tells.
+        /// A file that identifies the kind.
         file: FileName,
-        /// What is in it.
+        /// What the directory holds.
         holds: &'static str,
     },
     /// A waiting operation will never have enough memory.
@@ -98,7 +98,7 @@ pub enum StoreError {
     /// The device hasn't answered for a minute.
     #[error("the device hasn't answered for {seconds} s")]
     Silent {
-        /// How long.
+        /// The time waited.
         seconds: u64,
     },
 }
@@ -107,9 +107,9 @@ pub enum StoreError {
 struct Segment {
     sectors: u32,
     live_sectors: u64,
-    /// Manifests that name pages in it.
+    /// Manifests that reference pages in it.
     pins: u32,
-    /// Reads of it that are on their way.
+    /// Reads of it that are in flight.
     reads: u32,
 }
 
@@ -117,24 +117,24 @@ struct Segment {
 #[derive(Debug, Default)]
 struct Batch {
     number: u64,
-    /// Steps that remain, to be done one after the other; the operations of a step go out together. The first step is under way, and has
-    /// only the operations that weren't submitted yet.
+    /// Remaining steps, run in sequence; the operations of a step are submitted together. The first step is in progress and holds
+    /// only its unsubmitted operations.
     steps: VecDeque<VecDeque<DeviceOp>>,
     on_their_way: HashSet<Token>,
     bytes: usize,
 }
 
-/// What is gathered for a segment.
+/// Buffered pages of one segment.
 #[derive(Debug, Default)]
 struct Gathered {
-    /// Whether the file is to be made.
+    /// Whether the file must be created.
     is_new: bool,
-    /// Where in the file they go, and their bytes: one behind the other.
+    /// File offset and bytes of each piece; the pieces are contiguous.
     pieces: Vec<(u64, Vec<u8>)>,
 }
 
 impl Batch {
-    /// Submits operations of about `left` bytes, which it counts down; whether the step is complete.
+    /// Submits operations of about `left` bytes and subtracts them from `left`; returns whether the step is complete.
     fn advance(&mut self, device: &mut dyn Device, left: &mut usize) -> bool {
         while let Some(step) = self.steps.front_mut() {
             while *left > 0
@@ -171,13 +171,13 @@ pub struct StoreCounts {
     pub segments_removed: u64,
     /// Pages that compaction has emptied.
     pub pages_compacted: u64,
-    /// Those of them that were read from the device for it.
+    /// Compacted pages that had to be read from the device.
     pub pages_compacted_from_device: u64,
     /// Records and tombstones that compaction has copied to newer pages.
     pub records_compacted: u64,
 }
 
-/// A read that has been asked for.
+/// Identifies a requested read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ReadTicket(Token);
 
@@ -192,7 +192,7 @@ pub(crate) struct PageStore {
     /// The next batch, by segment.
     gathered: BTreeMap<u32, Gathered>,
     gathered_bytes: usize,
-    /// The number of the batch that is gathered.
+    /// The number of the batch being filled.
     batch_number: u64,
     writing: Option<Batch>,
     /// Steps of a manifest, independent of pages.
@@ -223,7 +223,7 @@ impl StoreHandle {
 }
 
 impl PageStore {
-    /// Opens a device for pages. Removes old segments that `keep` doesn't name, unless `keep_unnamed`.
+    /// Opens a device for pages. Removes old segments that `keep` doesn't list, unless `keep_unnamed`.
     pub(crate) fn open(
         mut device: Box<dyn Device + Send>,
         options: StoreOptions,
@@ -278,7 +278,7 @@ impl PageStore {
         &mut self.counts
     }
 
-    /// The error that made the store useless, if any.
+    /// The error that made the store unusable, if any.
     pub(crate) fn failed(&self) -> Option<&StoreError> {
         self.failed.as_ref()
     }
@@ -293,14 +293,14 @@ impl PageStore {
         self.account.settle(self.gathered_bytes + writing + reading + self.arrived_bytes);
     }
 
-    /// Bytes that are gathered or being written.
+    /// Bytes that are buffered or being written.
     pub(crate) fn unwritten_bytes(&self) -> usize {
         self.gathered_bytes + self.writing.as_ref().map_or(0, |b| b.bytes)
     }
 
-    // === pages to the device
+    // === writing pages
 
-    /// Adds a page to the current batch; its place and the batch.
+    /// Adds a page to the current batch; returns its location and the batch number.
     pub(crate) fn append(&mut self, table: crate::shard::TableId, page_number: u64, page: &[u8]) -> (FramePlace, u64) {
         let sectors_max = (self.options.segment_bytes / SECTOR_BYTES as u64).min(u64::from(u32::MAX / 2)) as u32;
         let tail = match self.tail {
@@ -343,7 +343,7 @@ impl PageStore {
         self.durable_batch
     }
 
-    /// The tables don't need the page any more.
+    /// Releases a page that the tables no longer need.
     pub(crate) fn release(&mut self, place: &FramePlace) {
         if let Some(segment) = self.segments.get_mut(&place.segment) {
             segment.live_sectors = segment.live_sectors.saturating_sub(u64::from(place.sectors));
@@ -357,14 +357,14 @@ impl PageStore {
         segment.sectors = segment.sectors.max(place.sector + place.sectors);
     }
 
-    /// A manifest names pages in these segments.
+    /// Pins segments that a manifest references.
     pub(crate) fn pin(&mut self, segments: &[u32]) {
         for number in segments {
             self.segments.entry(*number).or_default().pins += 1;
         }
     }
 
-    /// A manifest that named pages in these segments is durably removed.
+    /// Unpins the segments of a manifest that was durably removed.
     pub(crate) fn unpin(&mut self, segments: &[u32]) {
         for number in segments {
             if let Some(segment) = self.segments.get_mut(number) {
@@ -373,7 +373,7 @@ impl PageStore {
         }
     }
 
-    /// Starts writing the gathered batch, if no other is being written and it is full (or `all`).
+    /// Starts writing the buffered batch, if no other is being written and it is full (or `all`).
     fn begin_batch(&mut self, all: bool) {
         if self.writing.is_some() || self.gathered.is_empty() || !(all || self.gathered_bytes >= self.options.batch_bytes) {
             return;
@@ -440,22 +440,22 @@ impl PageStore {
         }
     }
 
-    /// The number of the newest batch that has anything.
+    /// The number of the newest non-empty batch.
     pub(crate) fn last_batch(&self) -> u64 {
         if self.gathered.is_empty() { self.batch_number - 1 } else { self.batch_number }
     }
 
-    /// A page with a valid checksum has invalid content.
+    /// Records the failure of a page with a valid checksum but invalid content.
     pub(crate) fn fail_page(&mut self, place: &FramePlace, because: &str) {
         self.fail(damaged(place, because.to_owned()));
     }
 
-    /// Takes completions and submits more; never blocks. `all`: also starts a batch that isn't full.
+    /// Processes completions and submits more; never blocks. `all`: also starts a batch that isn't full.
     pub(crate) fn step(&mut self, all: bool) -> Result<(), StoreError> {
         self.step_bounded(all, if all { usize::MAX } else { SLICE_BYTES }).map(|_| ())
     }
 
-    /// Like [`step`](Self::step) with `all`, but submits one piece of a batch at most; whether it submitted any.
+    /// Like [`step`](Self::step) with `all`, but submits one piece of a batch at most; returns whether it submitted any.
     pub(crate) fn step_slice(&mut self) -> Result<bool, StoreError> {
         self.step_bounded(true, SLICE_BYTES)
     }
@@ -519,7 +519,7 @@ impl PageStore {
         }
     }
 
-    /// Segments of which less than half is live, if they add up; ascending.
+    /// Segments of which less than half is live, if their total waste is significant; ascending.
     pub(crate) fn wasteful_segments(&self) -> Vec<u32> {
         let of_use = self.segments.iter().filter(|(number, s)| s.live_sectors > 0 && self.tail != Some(**number));
         let slack = (4 * self.options.segment_bytes) / SECTOR_BYTES as u64;
@@ -539,7 +539,7 @@ impl PageStore {
         self.device.wait(timeout);
     }
 
-    /// Whether anything is on its way.
+    /// Whether anything is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         self.writing.is_some() || self.side.is_some() || !self.reads.is_empty() || !self.removals.is_empty()
     }
@@ -553,9 +553,9 @@ impl PageStore {
         Ok(())
     }
 
-    // === pages from the device
+    // === reading pages
 
-    /// Begins to read a page; `None` when too many reads are under way.
+    /// Begins to read a page; `None` when too many reads are in flight.
     pub(crate) fn start_read(&mut self, table: crate::shard::TableId, page: u64, place: FramePlace) -> Option<ReadTicket> {
         if self.reads.len() >= READS_MAX {
             return None;

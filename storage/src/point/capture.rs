@@ -1,16 +1,17 @@
-//! Captures a table in memory as it was at a cut, piece by piece while the table goes on: all of it, or the changes since the previous cut.
+//! Captures a table in memory as it was at a cut, incrementally while the table stays writable: either in full, or the changes
+//! since the previous cut.
 //!
 //! ```text
 //! cut: the interval's bit flips, two lists are swapped: nothing is walked
 //! first change of a record after the cut ─▶ if the cut still wants it: its bytes are saved as they are ─▶ bit set, address noted
 //! slice ─▶ removals, saved records, then records where they lie (by a cursor over the old pages, or from the list of changed ones)
 //! ```
-//! Records are passed on in runs, as they lie on the page; another thread takes them apart.
+//! Records are passed on in runs, in their page layout; another thread decodes them.
 //!
-//! Two bits of a record's header say in which interval it was last changed: one for the current interval, one for the one that ended at the
-//! cut. Their roles swap at each cut. While no capture runs, no record has the older bit. A whole capture walks over the pages from before
-//! the cut and skips records with the newer bit, whose old bytes were saved when they changed. A capture of changes takes the listed
-//! records that still have the older bit. Removed keys are listed, as they are in no record.
+//! Two bits of a record's header indicate in which interval it was last changed: one for the current interval, one for the one
+//! that ended at the cut. Their roles swap at each cut. While no capture runs, no record has the older bit. A full capture walks
+//! over the pages from before the cut and skips records with the newer bit, whose old bytes were saved when they changed. An
+//! incremental capture takes the listed records that still have the older bit. Removed keys are listed, as no record holds them.
 //!
 //! Tables with a page store don't use this: their pages are their checkpoints.
 
@@ -23,15 +24,16 @@ const CHANGED_EVEN: u64 = 16;
 const CHANGED_ODD: u64 = 32;
 /// Both bits.
 pub(super) const CHANGED: u64 = CHANGED_EVEN | CHANGED_ODD;
-/// Changes are listed up to this many, plus one for each so many bytes of records. With more, a whole capture is better.
+/// The change list holds this many entries, plus one per `BYTES_PER_LISTED_CHANGE` bytes of records. Beyond that, a full capture is
+/// better.
 const LISTED_MIN: usize = 4096;
-const BYTES_A_LISTED: usize = 64;
-/// Looking at a record counts as this many bytes of a slice.
+const BYTES_PER_LISTED_CHANGE: usize = 64;
+/// Visiting a record counts as this many bytes of a slice.
 const LOOK_BYTES: usize = 16;
-/// Length of a run of records, about.
+/// Approximate length of a run of records.
 const RUN_BYTES: usize = 16 << 10;
 
-/// A record's place: address (40 bits) and the number of its page (56 bits), as slots are used again.
+/// A record's location: address (40 bits) and the number of its page (56 bits), as slots are reused.
 #[derive(Clone, Copy, Debug)]
 struct Noted([u32; 3]);
 
@@ -59,7 +61,7 @@ impl Removals {
         self.0.push(&[&hash.to_ne_bytes(), &len.to_ne_bytes(), key]);
     }
 
-    /// Some of them, of about `bytes` together; empty when there are none.
+    /// The next removals, about `bytes` in total; empty if there are none.
     fn run(&self, bytes: usize) -> &[u8] {
         let front = self.0.front();
         let mut end = 0;
@@ -103,7 +105,7 @@ fn run_of_records(bytes: &[u8], limit: usize) -> &[u8] {
 /// The changes since a table's last cut, and the running capture.
 #[derive(Debug)]
 pub(super) struct Track {
-    /// The bit of the current interval.
+    /// Records changed in the current interval.
     changed: Stack<Noted>,
     removed: Removals,
     /// Lists that aren't needed any more; they are freed piece by piece.
@@ -134,7 +136,7 @@ impl Track {
         Self { changed: Stack::default(), removed: Removals::default(), stale, is_cleared: false, is_overflowed: false, capture }
     }
 
-    /// Notes a change in the interval that runs; `live_bytes`: of the table.
+    /// Records a change in the current interval. `live_bytes` is the table's live size.
     #[inline(always)]
     fn list_change(&mut self, address: u64, number: u64, live_bytes: usize) {
         self.stale.free_piece();
@@ -142,7 +144,7 @@ impl Track {
             return;
         }
         self.changed.push(Noted::new(address, number));
-        if self.changed.len() > LISTED_MIN + live_bytes / BYTES_A_LISTED || number >> 56 != 0 {
+        if self.changed.len() > LISTED_MIN + live_bytes / BYTES_PER_LISTED_CHANGE || number >> 56 != 0 {
             self.is_overflowed = true;
             self.forget_lists();
         }
@@ -167,7 +169,7 @@ impl Track {
         word
     }
 
-    /// Gives up the lists of the current interval.
+    /// Discards the lists of the current interval.
     fn forget_lists(&mut self) {
         // Older stale lists are usually freed by now.
         self.stale = Stale { changed: std::mem::take(&mut self.changed), removed: std::mem::take(&mut self.removed) };
@@ -177,7 +179,7 @@ impl Track {
 #[derive(Debug)]
 struct Capture {
     is_whole: bool,
-    /// Pages from this number on were made after the cut.
+    /// Pages from this number on were created after the cut.
     below: u64,
     /// Position of the walk over the pages: slot and offset.
     cursor: (usize, usize),
@@ -193,7 +195,7 @@ struct Capture {
 /// A piece of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Captured<'a> {
-    /// The table was cleared: earlier content doesn't count.
+    /// The table was cleared: earlier content is void.
     Cleared,
     /// Removed keys, for [`read_removals`]. They come before the records.
     Removed(&'a [u8]),
@@ -202,7 +204,7 @@ pub(crate) enum Captured<'a> {
 }
 
 impl Capture {
-    /// Whether the capture needs the record with this header and place as it is.
+    /// Whether the capture needs the record with this header and location in its current state.
     fn wants(&self, word: u64, touch: u64, place: (usize, usize), number: u64) -> bool {
         if bugs::is_on(Bug::CaptureSavesNothing) {
             return false;
@@ -244,12 +246,12 @@ impl Log {
         is_whole
     }
 
-    /// Whether the next capture can be one of changes.
+    /// Whether the next capture can be incremental.
     pub(super) fn knows_changes(&self) -> bool {
         self.track.as_ref().is_some_and(|t| !t.is_overflowed)
     }
 
-    /// Starts to note changes, as after a cut. No record has interval bits, as nothing was noted before.
+    /// Starts tracking changes, as after a cut. No record has interval bits, as nothing was tracked before.
     pub(super) fn track_changes(&mut self) {
         debug_assert!(self.track.is_none() && self.touch == 0);
         self.touch = CHANGED_EVEN;
@@ -298,7 +300,7 @@ impl Log {
         track.list_change(address, page.number, live_bytes);
     }
 
-    /// The record was made; its header has the interval's bit.
+    /// The record was created; its header has the interval's bit.
     pub(super) fn note_new(&mut self, address: u64) {
         let Some(mut track) = self.track.take() else { return };
         self.list_change(&mut track, address);
@@ -311,8 +313,8 @@ impl Log {
         self.save_if_wanted(&mut track, address);
         if !track.is_overflowed && !bugs::is_on(Bug::ChangesForgetRemovals) {
             track.removed.push(self.hash(address), self.key(address));
-            // When removed keys take as many bytes as the records, a whole capture is better.
-            if track.removed.0.len_bytes() > LISTED_MIN * BYTES_A_LISTED + self.live_bytes {
+            // When removed keys take as many bytes as the records, a full capture is better.
+            if track.removed.0.len_bytes() > LISTED_MIN * BYTES_PER_LISTED_CHANGE + self.live_bytes {
                 track.is_overflowed = true;
                 track.forget_lists();
             }
@@ -361,7 +363,7 @@ impl Log {
 
     // === slices
 
-    /// Passes about `bytes` more of the capture to `f`, and counts them down. Whether there is more.
+    /// Passes about `bytes` more of the capture to `f`, and subtracts them from `bytes`. Returns whether there is more.
     pub(super) fn capture_slice(&mut self, bytes: &mut usize, mut f: impl FnMut(Captured<'_>)) -> bool {
         let Some(mut track) = self.track.take() else { return false };
         track.stale.free_piece();

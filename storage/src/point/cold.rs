@@ -1,12 +1,12 @@
-//! The part of a point table's log that may leave memory: which pages are mutable, sealed, or on the device alone.
+//! The part of a point table's log that may leave memory: which pages are mutable, sealed, or only on the device.
 //!
 //! ```text
 //! page numbers:   … oldest ──────────── sealed_below ─────────── next_number
 //!                  sealed: never changed again        mutable: changed, freed and reused in place
 //!                  unwritten ▶ written ▶ durable ▶ evicted (▶ read again, for who can't wait)
 //! ```
-//! A sealed page never changes: a record that is changed, or wanted in memory, is copied to the tail. Only the index knows which sealed records
-//! are live. So a page that is written long after a checkpoint's cut is still the page at the cut.
+//! A sealed page never changes: a record that is changed, or needed in memory, is copied to the tail. Only the index knows which
+//! sealed records are live. So a page that is written long after a checkpoint's cut still has its content as of the cut.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,19 +30,19 @@ pub(super) struct Frame {
     batch: u64,
 }
 
-/// A page by its number and its slot; the slot is another page's when the numbers differ.
+/// A page by its number and its slot; the slot has been reused if the numbers differ.
 type PageId = (u64, usize);
 
-/// A page of a checkpoint that the table's pages make up.
+/// A page of a fold-over checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PageImage {
     /// Its number.
     pub(crate) number: u64,
-    /// Where it is.
+    /// Its location on the device.
     pub(crate) place: FramePlace,
 }
 
-/// How far the pages of a checkpoint were listed: they are gathered slot by slot, then listed by number.
+/// Progress of listing a checkpoint's pages: they are gathered slot by slot, then listed by number.
 #[derive(Debug, Default)]
 struct PageListing {
     slot: usize,
@@ -50,12 +50,12 @@ struct PageListing {
     gathered: BTreeMap<u64, FramePlace>,
 }
 
-/// What a log with a device keeps in addition.
+/// Additional state of a log with a device.
 #[derive(Debug)]
 pub(super) struct Cold {
     pub(super) store: StoreHandle,
     pub(super) table: TableId,
-    /// Whether removals leave tombstones, so that pages alone tell what lives.
+    /// Whether removals leave tombstones, so that the pages alone determine which keys are live.
     pub(super) keeps_tombstones: bool,
     /// By slot.
     frames: Vec<Option<Frame>>,
@@ -67,32 +67,33 @@ pub(super) struct Cold {
     evictable: VecDeque<PageId>,
     /// Read back by a caller that couldn't wait.
     loaded: RefCell<Vec<PageId>>,
-    /// Sealed records that were copied since the last [`Log::forget_forwards`]: references to them mean the copies.
+    /// Sealed records that were copied since the last [`Log::forget_forwards`]: references to them resolve to the copies.
     forwards: HashMap<u64, u64>,
-    /// Pages below belong to a checkpoint that isn't written yet. They will be written even if none of their records lives any more.
+    /// Pages below this number belong to a checkpoint that isn't written yet. They will be written even if none of their records
+    /// is still live.
     pub(super) capture_below: u64,
     /// Pages of that checkpoint that the table no longer has, because it was cleared.
     cleared_pages: Vec<(u64, Frame)>,
-    /// While the pages of that checkpoint are listed.
+    /// Set while that checkpoint's pages are being listed.
     listing: Option<PageListing>,
     /// (number, slot): pages below that number that died during a checkpoint are still to be dropped, from that slot on.
     sweeping: Option<(u64, usize)>,
-    /// Bytes filled in sealed pages, and those of them that are live.
+    /// Used bytes in sealed pages, and how many of them are live.
     pub(super) sealed_used: usize,
     pub(super) sealed_live: usize,
-    /// Pages that the last cut has sealed, by number, with the bytes in them that are filled and live. They aren't compacted before the next cut:
-    /// in a table that changes all over between two cuts they die by themselves.
+    /// Pages that the last cut has sealed, by number, with their used and live bytes. They aren't compacted before the next cut:
+    /// if most of the table changes between two cuts, they become dead without it.
     fresh: Range<u64>,
     fresh_used: usize,
     fresh_live: usize,
-    /// Where the search for a page to compact goes on.
+    /// Where the search for a page to compact continues.
     next_victim: usize,
     pub(super) merging: Merging,
     /// Sealed pages that died while scans were open.
     dead: Vec<PageId>,
-    /// Sealed pages that were freed; their slots stay taken until the next turn, as references may still name them.
+    /// Sealed pages that were freed; their slots stay reserved until the next turn, as references may still point to them.
     emptied_pages: Vec<PageId>,
-    /// How many pages are on the device alone.
+    /// How many pages are only on the device.
     evicted: Cell<usize>,
 }
 
@@ -125,7 +126,7 @@ impl Cold {
         }
     }
 
-    /// The same for a log that was cleared. Its space on the device is given back, except for pages that a checkpoint waits for.
+    /// The state for a cleared log. Its space on the device is released, except for pages that a checkpoint waits for.
     pub(super) fn without_pages(mut self, pages: &[super::log::Page]) -> Self {
         let mut fresh = Self::new(self.store.clone(), self.table, self.keeps_tombstones);
         if self.capture_below > 0 {
@@ -144,7 +145,7 @@ impl Cold {
         fresh
     }
 
-    /// Memory it holds itself.
+    /// Memory used by this structure itself.
     pub(super) fn allocated_bytes(&self) -> usize {
         let ids = self.order.capacity()
             + self.unwritten.capacity()
@@ -158,14 +159,14 @@ impl Cold {
             + self.forwards.allocation_size()
     }
 
-    /// The part of it that stays for as long as the pages do.
+    /// The part of that memory that is held as long as the pages exist.
     fn settled_bytes(&self) -> usize {
         let passing = (self.emptied_pages.capacity() + self.dead.capacity()) * size_of::<PageId>();
         let forwards = if self.forwards.is_empty() { 0 } else { self.forwards.allocation_size() };
         self.allocated_bytes() - passing - forwards
     }
 
-    /// An upper bound of what that grows by when so many pages and copies are added.
+    /// An upper bound on the additional memory when this many pages and copies are added.
     pub(super) fn room_for(&self, pages: usize, copies: usize) -> usize {
         let forwards = if self.forwards.len() + copies > self.forwards.capacity() {
             (self.forwards.len() + copies) * 8 / 7 * 2 * 17 + 64
@@ -181,13 +182,13 @@ impl Cold {
     }
 }
 
-/// By how many entries a list grows at most when `more` are added: an eighth of its capacity, not double, which the budget may have no room
-/// for.
+/// Maximum growth of a list, in entries, when `more` are added. Lists grow by an eighth of their capacity, because doubling might
+/// exceed the budget.
 pub(super) fn growth(len: usize, capacity: usize, more: usize) -> usize {
     if len + more <= capacity { 0 } else { (capacity / 8).max(16) + more }
 }
 
-/// Appends to a list that grows as [`growth`] says.
+/// Appends to a list that grows according to [`growth`].
 fn push_without_doubling(ids: &mut VecDeque<PageId>, id: PageId) {
     if ids.len() == ids.capacity() {
         ids.reserve_exact(growth(ids.len(), ids.capacity(), 1) - 1);
@@ -195,7 +196,7 @@ fn push_without_doubling(ids: &mut VecDeque<PageId>, id: PageId) {
     ids.push_back(id);
 }
 
-/// The place of a slot; the directory grows up to it.
+/// The frame entry of a slot; grows the directory as needed.
 fn frame_of(frames: &mut Vec<Option<Frame>>, slot: usize) -> &mut Option<Frame> {
     if frames.len() <= slot {
         if frames.capacity() <= slot {
@@ -215,7 +216,7 @@ impl Drop for Cold {
     }
 }
 
-/// Whether little of a page is filled.
+/// Whether a page is mostly empty.
 fn is_small(page: &Page, page_bytes: usize) -> bool {
     page.used < page_bytes / 4
 }
@@ -223,7 +224,7 @@ fn is_small(page: &Page, page_bytes: usize) -> bool {
 /// Dropping a page counts as this many steps.
 const DROP_STEPS: usize = 32;
 
-/// Stands for a record that can't be read: nobody's key.
+/// Placeholder for an unreadable record; matches no key.
 static UNREADABLE: [u8; 64] = [0; 64];
 
 impl Log {
@@ -248,7 +249,7 @@ impl Log {
 
     // === sealing
 
-    /// Seals the oldest mutable page; the memory it holds, or `None` when there is none.
+    /// Seals the oldest mutable page; returns its memory size, or `None` when there is none.
     pub(super) fn seal_oldest(&mut self) -> Option<usize> {
         let id = loop {
             let id = self.cold.as_mut()?.order.pop_front()?;
@@ -284,7 +285,7 @@ impl Log {
         Some(memory)
     }
 
-    /// Takes the free space of a page out of the lists.
+    /// Removes a page's free space from the free lists.
     fn unlist(&mut self, slot: usize) {
         let mut offset = 0;
         while offset + RECORD_BYTES_MIN <= self.pages[slot].used {
@@ -322,7 +323,7 @@ impl Log {
 
     // === writing
 
-    /// Bytes that giving the oldest sealed page to the store will take there; `None` when there is none.
+    /// Bytes that the oldest sealed page will occupy in the store; `None` if there is none.
     pub(super) fn next_unwritten(&mut self) -> Option<usize> {
         loop {
             let id = *self.cold.as_ref()?.unwritten.front()?;
@@ -336,7 +337,7 @@ impl Log {
         }
     }
 
-    /// The slot of the oldest sealed page that isn't given to the store and is no part of a checkpoint, and how much of it is filled.
+    /// Slot and used bytes of the oldest sealed page that is neither passed to the store nor part of a checkpoint.
     pub(super) fn next_unwritten_slot(&mut self) -> Option<(usize, usize)> {
         self.next_unwritten()?;
         let cold = self.cold.as_ref()?;
@@ -358,7 +359,7 @@ impl Log {
         push_without_doubling(&mut cold.evictable, (number, slot));
     }
 
-    /// Frees memory of durable pages until so much is free; what it came to.
+    /// Evicts durable pages until `wanted` bytes are free; returns the bytes freed.
     pub(super) fn evict(&mut self, wanted: usize) -> usize {
         let Some(cold) = &mut self.cold else { return 0 };
         self.allocated_bytes += self.loaded_bytes.take();
@@ -392,12 +393,12 @@ impl Log {
         freed
     }
 
-    /// Whether a page waits for nothing but the device to be evicted.
+    /// Whether a page can be evicted as soon as its write is durable.
     pub(super) fn awaits_eviction(&self) -> bool {
         self.cold.as_ref().is_some_and(|c| !c.evictable.is_empty() || !c.loaded.borrow().is_empty())
     }
 
-    /// A record of a sealed page is dead.
+    /// Marks a record of a sealed page as dead.
     pub(super) fn free_sealed(&mut self, slot: usize, size: usize) {
         let page = &mut self.pages[slot];
         page.live -= size;
@@ -419,7 +420,7 @@ impl Log {
             return;
         }
         if self.floor.get() > 0 {
-            // An open scan finds copies by the places where their records were.
+            // An open scan finds copies by the records' original addresses.
             cold.dead.push((page.number, slot));
             return;
         }
@@ -438,11 +439,11 @@ impl Log {
         let page = &mut self.pages[slot];
         self.allocated_bytes -= page.buffer.take().map_or(0, |b| b.len());
         page.used = 0;
-        // References of this turn may still name its records, so the slot isn't used for another page yet.
+        // References of this turn may still point to its records, so the slot isn't used for another page yet.
         cold.emptied_pages.push((page.number, slot));
     }
 
-    /// The directory has so many slots now.
+    /// Shrinks the directory to this many slots.
     pub(super) fn shrink_cold(&mut self, slots: usize) {
         let Some(cold) = &mut self.cold else { return };
         cold.frames.truncate(slots);
@@ -463,7 +464,7 @@ impl Log {
 
     // === copies
 
-    /// Where the record is now that a reference names.
+    /// The current address of a referenced record.
     #[inline(always)]
     pub(super) fn resolve(&self, address: u64) -> u64 {
         if self.is_sealed(address) { self.forwarded(address) } else { address }
@@ -473,14 +474,14 @@ impl Log {
     pub(super) fn forwarded(&self, address: u64) -> u64 {
         let Some(cold) = &self.cold else { return address };
         let mut at = address;
-        // A copy is newer than what it is of, so this ends.
+        // A copy is always newer than its original, so this terminates.
         while let Some(to) = cold.forwards.get(&at) {
             at = *to;
         }
         at
     }
 
-    /// As [`copy_to_tail`](Self::copy_to_tail), of a record whose page is in memory; `None` when it isn't.
+    /// Like [`copy_to_tail`](Self::copy_to_tail), for a record whose page is in memory; `None` when it isn't.
     #[inline(always)]
     pub(super) fn copy_resident_to_tail(&mut self, from: u64, flags: u64) -> Option<(u64, usize)> {
         let (from_slot, from_offset) = self.split(from);
@@ -524,7 +525,7 @@ impl Log {
         to
     }
 
-    /// Ends the validity of all references that were given out.
+    /// Invalidates all outstanding references.
     pub(super) fn forget_forwards(&mut self) {
         if self.floor.get() > 0 {
             return;
@@ -573,15 +574,15 @@ impl Log {
         }
     }
 
-    /// How many pages are on the device alone.
+    /// How many pages are only on the device.
     pub(super) fn evicted_pages(&self) -> usize {
         self.cold.as_ref().map_or(0, |c| c.evicted.get())
     }
 
     // === compaction
 
-    /// A sealed page that is mostly dead, if the sealed pages together are; looks at a few pages a call.
-    /// `now_us`: pages on which everything has expired by then are victims too, always.
+    /// Finds a mostly dead sealed page, if the sealed pages overall are mostly dead; examines a few pages per call. Pages fully
+    /// expired at `now_us` always qualify.
     pub(super) fn find_victim(&mut self, now_us: Option<i64>, memory: MemoryUse) -> Option<PageId> {
         let (page_bytes, is_wasteful) = (self.page_bytes_wanted(), self.is_wasteful_sealed());
         let records = self.records_written;
@@ -595,11 +596,11 @@ impl Log {
             cold.next_victim = (cold.next_victim + 1) % self.pages.len();
             let page = &self.pages[cold.next_victim];
             let sealed = page.in_use && page.used > 0 && page.number < self.sealed_below;
-            // What a checkpoint waits for is left alone until then.
+            // Skip pages that a checkpoint still needs.
             let has_expired = now_us.is_some_and(|now_us| page.live > 0 && page.latest_stamp_us <= now_us);
             let is_fresh = cold.fresh.contains(&page.number);
             let gains = (is_wasteful && !is_fresh && page.live < page.used / 2) || (is_scattered && is_small(page, page_bytes));
-            // One in which nothing lives waits to be dropped, after a checkpoint that had it.
+            // A page without live records is just waiting to be dropped after its checkpoint.
             if sealed && page.live > 0 && page.number >= cold.capture_below && (has_expired || gains) {
                 return Some((page.number, cold.next_victim));
             }
@@ -616,8 +617,7 @@ impl Log {
         })
     }
 
-    /// Whether there are many pages in which little was filled when they had to go, or that a checkpoint sealed: each takes memory for its
-    /// place.
+    /// Whether many pages were sealed mostly empty, by eviction or by a checkpoint: each costs memory for its directory entry.
     fn is_scattered(&self) -> bool {
         let (page_bytes, pages) = (self.page_bytes_wanted(), self.page_count());
         let used = self.cold.as_ref().map_or(0, |cold| cold.sealed_used) + self.page_bytes;
@@ -629,7 +629,7 @@ impl Log {
         self.pages.get(slot).is_some_and(|page| is_small(page, self.page_bytes_wanted()))
     }
 
-    /// Memory of the places of pages, in memory or not, unless compaction may bring it down.
+    /// Memory of the directory entries of all pages, resident or not, unless compaction may reduce it.
     pub(super) fn settled_places_bytes(&self) -> usize {
         let merges = self.is_scattered() && self.cold.as_ref().is_some_and(|cold| !cold.merging.is_resting());
         if merges || self.is_wasteful_sealed() || self.floor.get() > 0 {
@@ -638,12 +638,12 @@ impl Log {
         self.directory_bytes() + self.cold.as_ref().map_or(0, |cold| cold.settled_bytes())
     }
 
-    /// The address of an offset of a page, if it still is that page.
+    /// The address of an offset in a page, unless the slot no longer holds that page.
     pub(super) fn address_in(&self, id: PageId, offset: usize) -> Option<u64> {
         self.is_page(id).then(|| self.address(id.1, offset))
     }
 
-    /// Whether there is a page older than this number, beside one.
+    /// Whether any page other than `beside` is older than `number`.
     pub(super) fn has_page_below(&self, number: u64, beside: u64) -> bool {
         self.pages.iter().any(|p| p.in_use && p.used > 0 && p.number < number && p.number != beside)
     }
@@ -661,7 +661,7 @@ impl Log {
     pub(super) fn next_captured(&mut self) -> Option<usize> {
         let bytes = self.next_unwritten()?;
         let cold = self.cold.as_ref()?;
-        // They were sealed, and wait, in the order of their numbers.
+        // Pages are sealed and queued in number order.
         cold.unwritten.front().is_some_and(|(number, _)| *number < cold.capture_below).then_some(bytes)
     }
 
@@ -670,7 +670,8 @@ impl Log {
         self.pages.len() + self.cold.as_ref().map_or(0, |c| c.cleared_pages.len())
     }
 
-    /// Calls `f` with the checkpoint's pages, all of which are written, by ascending number. Counts `steps` down and stops at 0; whether there is more.
+    /// Calls `f` with the checkpoint's pages, all of which are written, by ascending number. Counts `steps` down and stops at 0;
+    /// returns whether there is more.
     pub(super) fn list_captured(&mut self, steps: &mut usize, mut f: impl FnMut(&PageImage)) -> bool {
         let Some(cold) = &mut self.cold else { return false };
         let listing = cold.listing.get_or_insert_default();
@@ -714,7 +715,8 @@ impl Log {
         }
     }
 
-    /// Drops pages that have died while a checkpoint had them; counts `steps` down, and stops at 0. Whether there may be more.
+    /// Drops pages that died while a checkpoint held them; counts `steps` down, and stops at 0. Returns whether there may be
+    /// more.
     pub(super) fn drop_dead(&mut self, steps: &mut usize) -> bool {
         while let Some((below, slot)) = self.cold.as_ref().and_then(|c| c.sweeping) {
             if *steps == 0 {
@@ -730,7 +732,7 @@ impl Log {
             let is_written = self.cold.as_ref().is_some_and(|c| c.frames.get(slot).is_some_and(Option::is_some));
             if page.in_use && page.number < below && page.live == 0 && is_written {
                 self.drop_if_dead(slot);
-                // Giving memory back takes as long as looking at many.
+                // Freeing a page costs as much as examining many.
                 *steps = steps.saturating_sub(DROP_STEPS);
             }
             if let Some(cold) = &mut self.cold {
@@ -774,7 +776,7 @@ impl Log {
         frame_bytes(self.pages[slot].used)
     }
 
-    /// The record's bytes in its page, which was read as `page`; `None` when it isn't that page's.
+    /// The record's bytes in its page, which was read as `page`; `None` when it isn't on that page.
     pub(super) fn record_in<'p>(&self, address: u64, number: u64, page: &'p [u8]) -> Option<&'p [u8]> {
         let (slot, offset) = self.split(address);
         if !self.pages.get(slot).is_some_and(|p| p.in_use && p.number == number) {
@@ -826,7 +828,7 @@ impl Log {
         }
     }
 
-    /// All records of an adopted page are counted.
+    /// Called once all records of an adopted page are counted.
     pub(super) fn adopted(&mut self, slot: usize) {
         self.drop_if_dead(slot);
     }

@@ -1,4 +1,4 @@
-//! Records that expire: each has a time from which on it is hidden.
+//! Expiring records: each is hidden from its expiry time on.
 //!
 //! ```text
 //! value of a record: what its user sees · expires_at_us (i64, little endian, 8 bytes)
@@ -20,7 +20,7 @@ pub(crate) const SWEPT_A_TURN: usize = 256;
 pub struct TimeToLive {
     /// Counted from the last write, or from the first; above 0.
     pub ttl_us: u64,
-    /// Whether a write to an existing record restarts its time.
+    /// Whether a write to an existing record restarts its TTL.
     pub renewed_by_writes: bool,
 }
 
@@ -97,7 +97,7 @@ impl PointTable {
         };
         let stamp = match old_stamp {
             Some(old) if !expiry.rule.renewed_by_writes => old,
-            // If the rule was made shorter, existing records keep their later time.
+            // If the TTL was shortened, existing records keep their later expiry time.
             Some(old) => old.max(expiry.stamp()),
             None => expiry.stamp(),
         };
@@ -127,8 +127,8 @@ impl PointTable {
         self.count_expired(1);
     }
 
-    /// Removes expired records from the page that would be written next, except for those of which older pages may have records: removing
-    /// these would need a tombstone. Whether the page needn't be written any more.
+    /// Removes expired records from the page that would be written next, except for keys that may have records on older pages:
+    /// removing these would need a tombstone. Returns whether the page no longer needs writing.
     pub(super) fn drop_expired_unwritten(&mut self) -> bool {
         let Some(now_us) = self.expiry.map(|e| e.now_us) else { return false };
         let Some((slot, used)) = self.log.next_unwritten_slot() else { return false };
@@ -153,7 +153,7 @@ impl PointTable {
         false
     }
 
-    /// One step of the sweep: visits up to `records` records on mutable pages, or on pages on which all have expired, and removes expired
+    /// One step of the sweep: visits up to `records` records on mutable pages, or on fully expired pages, and removes expired
     /// ones.
     pub(crate) fn sweep(&mut self, records: usize) {
         let Some(mut expiry) = self.expiry else { return };
@@ -199,13 +199,13 @@ pub struct ExpiringTable<'a> {
 }
 
 impl<'a> ExpiringTable<'a> {
-    /// The table has a rule.
+    /// The table must have an expiry rule.
     pub(crate) fn new(table: &'a mut PointTable) -> Self {
         Self { table }
     }
 
-    /// Sets the time, first before any record is made. Ends the validity of references to records. The time never goes back: an earlier one
-    /// is ignored.
+    /// Sets the time; call it before creating any record. Invalidates references to records. The time never goes back: an earlier
+    /// one is ignored.
     pub fn advance(&mut self, now_us: i64) {
         if let Some(expiry) = &mut self.table.expiry {
             expiry.now_us = expiry.now_us.max(now_us);
@@ -234,7 +234,7 @@ impl<'a> ExpiringTable<'a> {
         }
     }
 
-    /// Finds each key, or makes it with a value of zeros, like [`PointTable::entries`]. An expired one is replaced.
+    /// Finds each key, or inserts it with a zeroed value, like [`PointTable::entries`]. An expired one is replaced.
     pub fn entries(&mut self, keys: &KeyBatch<'_>, out: &mut Vec<Entry>) {
         out.reserve(keys.len());
         let width = self.table.value_width;
@@ -288,7 +288,7 @@ impl<'a> ExpiringTable<'a> {
         stamp_of(self.table.value(record))
     }
 
-    /// The value of a record, to change in place: a write.
+    /// The value of a record, to change in place. Counts as a write.
     pub fn value_mut(&mut self, record: RecordRef) -> &mut [u8] {
         let at = self.table.writable(record);
         if let Some(expiry) = &self.table.expiry
@@ -310,7 +310,7 @@ impl<'a> ExpiringTable<'a> {
         RecordRef(self.table.put_stamped(hash, key, value))
     }
 
-    /// Forgets `key`; whether it was there.
+    /// Removes `key`; returns whether it existed.
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> bool {
         let was_live = self.get(hash, key).is_some();
         let was_stored = self.table.remove(hash, key);
@@ -326,7 +326,7 @@ impl<'a> ExpiringTable<'a> {
         next
     }
 
-    /// Gives up a scan that returned a cursor and won't be continued.
+    /// Abandons a scan that returned a cursor and won't be continued.
     pub fn end_scan(&self) {
         self.table.end_scan();
     }
@@ -441,7 +441,7 @@ mod tests {
         ]
     }
 
-    /// What a user sees of an expiring table, told by a map.
+    /// A map-based model of an expiring table.
     #[derive(Clone, Default)]
     struct Model {
         now_us: i64,
@@ -495,7 +495,7 @@ mod tests {
         shard: Shard,
         rule: TimeToLive,
         model: Model,
-        /// What a recovery gives back.
+        /// The state that recovery must restore.
         committed: Option<Model>,
         version: u64,
         stored: bool,
@@ -693,7 +693,7 @@ mod tests {
                 fixture.apply(op);
             }
             fixture.apply(Op::Scan);
-            // When everything has expired everything goes, and is counted.
+            // Once all records have expired, all are removed and counted.
             let (gone, before) = (fixture.model.now_us + 1000, fixture.table().expired());
             let stored = fixture.table().stored_len() as u64;
             fixture.table().advance(gone);

@@ -24,14 +24,14 @@ const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
 const TAG_BITS: u32 = 24;
 /// Position of the tag's lowest bit in the hash.
 const TAG_SHIFT: u32 = 8;
-/// With at least this many buckets, splits never need the hash of a record.
+/// With at least `1 << SELF_SUFFICIENT_BITS` buckets, splits never need the hash of a record.
 pub(super) const SELF_SUFFICIENT_BITS: u8 = TAG_SHIFT as u8;
 const SLOTS: usize = 7;
 const BUCKET_BYTES: usize = 64;
 /// Two bytes before the first entry, so that one load gets an entry as its upper bits.
 const ENTRIES: usize = 14;
 const ENTRY_BYTES: usize = 6;
-/// Bits of the load that are an entry's neighbour, and the lower bits of its tag.
+/// Low bits of a load that belong to the neighbouring entry, and the number of lower tag bits.
 const NOT_ENTRY_BITS: u32 = 16;
 const TAG_LOW_BITS: u32 = 8;
 /// The index grows when buckets hold this many entries on average.
@@ -42,14 +42,14 @@ const STEPS: usize = 2;
 type Bucket = [u8; BUCKET_BYTES];
 const EMPTY: Bucket = [0; BUCKET_BYTES];
 
-/// The entry at this offset behind `ENTRIES`, with the bytes before it in the lower bits.
+/// The entry at this offset after `ENTRIES`, with the bytes before it in the lower bits.
 #[inline(always)]
 fn load(bucket: &Bucket, at: usize) -> u64 {
     let at = ENTRIES + at;
     u64::from_le_bytes(bucket[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// An entry: its tag above, its address below.
+/// An entry: the tag in the high bits, the address in the low bits.
 #[inline(always)]
 fn word(bucket: &Bucket, slot: usize) -> u64 {
     let entry = load(bucket, slot * ENTRY_BYTES) >> NOT_ENTRY_BITS;
@@ -90,7 +90,7 @@ fn set_link(bucket: &mut Bucket, link: u64) {
 
 /// Puts an entry into an empty slot; returns whether there was one.
 fn put_into(bucket: &mut Bucket, entry: u64) -> bool {
-    // Empty slots have the tag 0, as few others do.
+    // Empty slots have tag 0, which few occupied slots do.
     let mut maybe = Index::matches(bucket, 0);
     while maybe != 0 {
         let slot = maybe.trailing_zeros() as usize / 2;
@@ -103,15 +103,16 @@ fn put_into(bucket: &mut Bucket, entry: u64) -> bool {
     false
 }
 
-/// Buckets by number, in segments: the first small, each next as large as all before, up to `2^segment_bits`.
+/// Buckets by number, in segments: the first is small, and each next one is as large as all previous ones together, up to
+/// `2^segment_bits`.
 #[derive(Debug)]
 struct Buckets {
     segments: Vec<Buffer>,
     first_bits: u32,
     segment_bits: u32,
-    /// Buckets of a large segment, less one.
+    /// Buckets of a large segment, minus one.
     segment_mask: usize,
-    /// How many segments are smaller than the large ones, less one: the first large one begins at bucket `1 << segment_bits`.
+    /// How many segments are smaller than the large ones, minus one: the first large one begins at bucket `1 << segment_bits`.
     small_segments: usize,
     len: usize,
     allocated_bytes: usize,
@@ -179,7 +180,7 @@ impl Buckets {
         self.segments[segment].prefetch(at * BUCKET_BYTES);
     }
 
-    /// Adds an empty bucket; its number.
+    /// Adds an empty bucket; returns its number.
     fn push(&mut self) -> usize {
         let id = self.len;
         let (segment, _) = self.place(id);
@@ -196,7 +197,7 @@ impl Buckets {
         id
     }
 
-    /// An upper bound of the memory of so many more buckets.
+    /// An upper bound on the memory of this many more buckets.
     fn room_for(&self, more: usize) -> usize {
         let (last, _) = self.place(self.len + more);
         let new: usize = (self.segments.len()..=last).map(|s| self.segment_len(s) * BUCKET_BYTES).sum();
@@ -219,7 +220,7 @@ impl Buckets {
     }
 }
 
-/// Where records lie, by hash.
+/// Maps hashes to record addresses.
 #[derive(Debug)]
 pub(super) struct Index {
     buckets: Buckets,
@@ -263,7 +264,7 @@ impl Index {
         }
     }
 
-    /// How many entries.
+    /// The number of entries.
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -281,7 +282,7 @@ impl Index {
         id & self.mask >> u32::from(id >= self.count)
     }
 
-    /// `half` or `split` have changed.
+    /// Called after `half` or `split` changes.
     fn sizes_changed(&mut self) {
         (self.mask, self.count) = (2 * self.half - 1, self.half + self.split);
     }
@@ -291,7 +292,7 @@ impl Index {
         ((hash >> TAG_SHIFT) & self.tag_mask) << ADDRESS_BITS
     }
 
-    /// The slots of a bucket where the upper bits of the tag fit, as every second bit; empty slots may be among them when these are 0.
+    /// A mask, two bits apart, of the slots whose upper tag bits match; may include empty slots if `upper` is 0.
     #[inline(always)]
     fn matches(bucket: &Bucket, upper: u16) -> u32 {
         let tags = bucket.first_chunk().expect("a bucket is longer");
@@ -307,7 +308,7 @@ impl Index {
     /// The entry of the first slot in `matches`, which isn't 0; with the bytes before it in the lower bits.
     #[inline(always)]
     fn first_of(bucket: &Bucket, matches: u32) -> u64 {
-        // Two bits a slot. The mask tells the compiler that the entry is in bounds.
+        // Two bits per slot. The mask tells the compiler that the entry is in bounds.
         load(bucket, (matches.trailing_zeros() as usize & 14) * (ENTRY_BYTES / 2))
     }
 
@@ -348,7 +349,7 @@ impl Index {
         0
     }
 
-    /// Begins to look for a hash; see [`Probe::next`].
+    /// Starts a lookup of a hash; see [`Probe::next`].
     #[inline(always)]
     pub(super) fn probe(&self, hash: u64) -> Probe<'_> {
         static NOTHING: Bucket = EMPTY;
@@ -506,7 +507,7 @@ impl Index {
         }
     }
 
-    /// Whether an address is there.
+    /// Whether the index contains an address.
     pub(super) fn contains(&self, hash: u64, address: u64) -> bool {
         let mut probe = self.probe(hash);
         while let Some(at) = probe.next() {
@@ -517,7 +518,7 @@ impl Index {
         false
     }
 
-    /// An upper bound of the memory that so many insertions take.
+    /// An upper bound on the memory that this many insertions take.
     pub(super) fn room_for(&self, insertions: usize) -> usize {
         let overflow_free = if self.overflow_free == 0 { insertions } else { insertions.saturating_sub(1) };
         let first = if self.buckets.len < 1 << self.first_bits { 1 << self.first_bits } else { 0 };
@@ -525,7 +526,7 @@ impl Index {
         self.buckets.room_for(splits + first) + self.overflow.room_for(insertions + splits + overflow_free)
     }
 
-    /// Removes an address; whether it was there.
+    /// Removes an address; returns whether it existed.
     pub(super) fn remove(&mut self, hash: u64, address: u64) -> bool {
         let found = self.with_word(hash, address, |word| *word = 0);
         if found {
@@ -553,7 +554,8 @@ impl Index {
         }
     }
 
-    /// Frees one segment of an index that is being dropped; `false` when there is none left. Nothing else may be called any more.
+    /// Frees one segment of an index that is being dropped; `false` when there is none left. No other method may be called
+    /// afterwards.
     pub(super) fn free_segment(&mut self) -> bool {
         for buckets in [&mut self.buckets, &mut self.overflow] {
             if let Some(segment) = buckets.segments.pop() {

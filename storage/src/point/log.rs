@@ -7,8 +7,9 @@
 //!  16       value, padded to 8 · key, padded to 8; at least 24 bytes in all
 //! free space: the same lengths word, then u32 next | u32 previous of its list when LINKED
 //! ```
-//! An address is `page number << page_bits | offset`, in units of 8 bytes; it names a record until the record is freed or moved. Pages grow
-//! with the table (a small table costs little), up to `1 << page_bits` bytes; a record larger than a quarter of that has a page of its own.
+//! An address is `page number << page_bits | offset`, in units of 8 bytes; it identifies a record until the record is freed or
+//! moved. Pages grow with the table (a small table costs little), up to `1 << page_bits` bytes; a record larger than a quarter of
+//! that has a page of its own.
 //!
 //! With a page store, pages below `sealed_below` are sealed: their records are never changed and their space isn't reused (a change copies
 //! the record to the tail). Sealed pages are written to the device, and may be evicted once durable; see `cold`.
@@ -29,7 +30,8 @@ pub(super) const PAGE_BYTES_MIN: usize = 1024;
 
 /// The record is in use.
 pub(super) const LIVE: u64 = 1;
-/// A tombstone: the key was removed. In no index. Its value is `sealed_below` at that moment: records of the key on older pages are dead.
+/// A tombstone: the key was removed. Not indexed. Its value is `sealed_below` at that moment: records of the key on older pages
+/// are dead.
 pub(super) const TOMBSTONE: u64 = 2;
 /// Sealed pages may hold older records of the key.
 pub(super) const HAS_OLDER: u64 = 4;
@@ -47,14 +49,14 @@ const EXACT_UNITS: usize = 64;
 const LISTS: usize = EXACT_UNITS + 32;
 /// Links have 32 bits, so only space at lower addresses is listed (32 GiB of one table); compaction frees the rest.
 const LINK_LIMIT: u64 = u32::MAX as u64;
-/// Where the halves of the word of links lie.
+/// Offsets of the two links within their word.
 const NEXT_AT: usize = if cfg!(target_endian = "little") { 8 } else { 12 };
 const PREVIOUS_AT: usize = 20 - NEXT_AT;
 const LINE_BYTES: usize = 64;
 /// How much of a record is prefetched, and how far ahead of a walk over a page.
 const PREFETCHED_BYTES: usize = 1024;
 
-/// Prefetches the lines of `len` bytes, or of their beginning.
+/// Prefetches the cache lines of `len` bytes, or of their beginning.
 #[inline(always)]
 fn prefetch_span(buffer: &Buffer, from: usize, len: usize) {
     let (mut line, end) = (from & !(LINE_BYTES - 1), from + len.min(PREFETCHED_BYTES));
@@ -106,7 +108,7 @@ impl Lengths {
         self.0 & flag != 0
     }
 
-    /// The lengths at an offset of a page's bytes; `None` behind the last.
+    /// The lengths at an offset of a page's bytes; `None` past the last record.
     #[inline]
     pub(super) fn at(page: &[u8], offset: usize) -> Option<Self> {
         let word = page.get(offset..offset + 8)?;
@@ -165,9 +167,9 @@ pub(super) struct Page {
     pub(super) used: usize,
     /// Bytes of live records, and of tombstones.
     pub(super) live: usize,
-    /// Pages are numbered in the order of their making.
+    /// Pages are numbered in creation order.
     pub(super) number: u64,
-    /// Bytes at the end that were too short for the next record. Free, but compaction can't gain them.
+    /// Bytes at the end that were too short for the next record. Free, but compaction can't reclaim them.
     pub(super) rest: u32,
     /// Whether it holds one large record.
     pub(super) oversize: bool,
@@ -193,7 +195,7 @@ impl Page {
         }
     }
 
-    /// Bytes that compaction can gain.
+    /// Bytes that compaction can reclaim.
     fn waste(&self) -> usize {
         (self.used - self.rest as usize).saturating_sub(self.live)
     }
@@ -204,7 +206,7 @@ impl Page {
     }
 }
 
-/// Compaction under way: live records are moved off this page.
+/// Compaction in progress: live records are moved off this page.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Victim {
     pub(super) page: usize,
@@ -227,9 +229,9 @@ pub(super) struct Log {
     pub(super) floor: Cell<u64>,
     /// Present if the table has a page store.
     pub(super) cold: Option<Box<Cold>>,
-    /// The interval bit of new and changed records; 0 while changes aren't noted.
+    /// The interval bit of new and changed records; 0 while changes aren't tracked.
     pub(super) touch: u64,
-    /// The noted changes.
+    /// The tracked changes.
     pub(super) track: Option<Box<Track>>,
     /// Memory of pages that were loaded again and isn't in `allocated_bytes` yet.
     pub(super) loaded_bytes: Cell<usize>,
@@ -244,9 +246,9 @@ pub(super) struct Log {
     /// Which exact free lists aren't empty.
     pub(super) exact: u64,
     pub(super) victim: Option<Victim>,
-    /// Of mutable pages.
+    /// Live bytes of mutable pages.
     pub(super) live_bytes: usize,
-    /// Of mutable pages.
+    /// Total size of mutable pages.
     pub(super) page_bytes: usize,
     pub(super) allocated_bytes: usize,
 }
@@ -333,7 +335,7 @@ impl Log {
         self.pages[page].buffer.get().is_some()
     }
 
-    /// From the record's first byte to the end of its page. An evicted page is read and waited for.
+    /// From the record's first byte to the end of its page. Blocks to read an evicted page.
     #[inline(always)]
     fn from(&self, address: u64) -> &[u8] {
         let (page, offset) = self.split(address);
@@ -370,13 +372,13 @@ impl Log {
         Self::word(self.from(address), 8)
     }
 
-    /// Whether the record is this key's.
+    /// Whether the record has this key.
     #[inline(always)]
     pub(super) fn is_key(&self, address: u64, hash: u64, key: &[u8]) -> bool {
         self.value_of(address, hash, key).is_some()
     }
 
-    /// The value of the record, if it is this key's.
+    /// The value of the record, if it has this key.
     #[inline(always)]
     pub(super) fn value_of(&self, address: u64, hash: u64, key: &[u8]) -> Option<&[u8]> {
         let (header, rest) = self.from(address).split_first_chunk::<HEADER_BYTES>()?;
@@ -388,9 +390,9 @@ impl Log {
         if equal(behind.get(..key.len())?, key) { value.get(..lengths.value()) } else { None }
     }
 
-    /// The value of the record, if it is this key's and has the usual layout; `None` doesn't mean that it isn't this key's. Few
-    /// instructions depend on the record and few separate two operations, so the processor can overlap many. The hash isn't compared: equal
-    /// keys have equal hashes.
+    /// The record's value, if it has this key and the usual layout; `None` doesn't rule out a match. Few instructions depend on
+    /// the record and few separate two operations, so the processor can overlap many lookups. The hash isn't compared: equal keys
+    /// have equal hashes.
     #[inline(always)]
     pub(super) fn usual_value(&self, address: u64, key: u64, usual: &Usual) -> Option<&[u8]> {
         let offset = self.offset(address) as usize;
@@ -403,7 +405,8 @@ impl Log {
         record[HEADER_BYTES..value_end].get(..usual.value_bytes as usize)
     }
 
-    /// The same, to change in place, if that needs no copy and no note: the record isn't sealed, and no capture needs it.
+    /// Like `usual_value`, but mutable, if no copy or change tracking is needed: the record isn't sealed, and no capture needs
+    /// it.
     #[inline(always)]
     pub(super) fn usual_value_in_place(&mut self, address: u64, key: u64, usual: &Usual) -> Option<&mut [u8]> {
         let offset = self.offset(address) as usize;
@@ -450,7 +453,7 @@ impl Log {
         &bytes[HEADER_BYTES..HEADER_BYTES + Lengths(Self::word(bytes, 0)).value()]
     }
 
-    /// Sets a record's first word; its lengths stay.
+    /// Sets a record's first word; its lengths must not change.
     pub(super) fn set_flags(&mut self, address: u64, word: u64) {
         Self::set_word(self.from_mut(address), 0, word);
     }
@@ -485,7 +488,8 @@ impl Log {
         }
     }
 
-    /// Keeps ahead of a walk that passes `size` bytes at `offset`. Each step waits for a header, which the processor can't foresee.
+    /// Prefetches ahead of a walk that passes `size` bytes at `offset`. Each step waits for a header, which the processor can't
+    /// predict.
     #[inline(always)]
     fn prefetch_walk(&self, page: usize, offset: usize, size: usize) {
         if let Some(buffer) = self.page(page).buffer.get() {
@@ -518,7 +522,7 @@ impl Log {
         let address = self.allocate(size);
         let bytes = &mut self.from_mut(address)[..size];
         let start = HEADER_BYTES + pad(value_len);
-        // The padding of both, first: without a value its word is the hash's.
+        // Zero the padding of value and key first: for an empty value, this word is the hash.
         Self::set_word(bytes, start - 8, 0);
         Self::set_word(bytes, size - 8, 0);
         Self::set_word(bytes, 0, lengths.0);
@@ -537,7 +541,7 @@ impl Log {
         address
     }
 
-    /// Notes the expiry time of a record of this page.
+    /// Records the expiry time of a record of this page.
     #[inline(always)]
     pub(super) fn note_stamp(&mut self, address: u64, stamp_us: i64) {
         let (page, _) = self.split(address);
@@ -585,7 +589,7 @@ impl Log {
         }
     }
 
-    /// Frees one page of a log that is being dropped; `false` when there is none left. Nothing else may be called any more.
+    /// Frees one page of a log that is being dropped; `false` when there is none left. No other method may be called afterwards.
     pub(super) fn free_page(&mut self) -> bool {
         while let Some(page) = self.pages.pop() {
             let memory = page.memory();
@@ -599,7 +603,7 @@ impl Log {
 
     // === space
 
-    /// Bytes of live records, in memory or not: the size of new pages follows them.
+    /// Bytes of live records, in memory or not: the size of new pages scales with this.
     fn lives(&self) -> usize {
         self.live_bytes + self.cold.as_ref().map_or(0, |cold| cold.sealed_live)
     }
@@ -694,7 +698,7 @@ impl Log {
         self.space_at_tail(size)
     }
 
-    /// On a page that was just begun for it.
+    /// Allocates on a page that was just started for this record.
     fn space_at_tail(&mut self, size: usize) -> u64 {
         let tail = self.tail.expect("a page was just begun");
         let page = self.page_mut(tail);
@@ -703,7 +707,7 @@ impl Log {
         self.address(tail, offset)
     }
 
-    /// At the tail, if its number is high enough, else on a new page.
+    /// Allocates at the tail, if its number is high enough, else on a new page.
     fn allocate_above(&mut self, floor: u64, size: usize) -> u64 {
         if let Some(tail) = self.tail
             && self.page(tail).number >= floor
@@ -718,7 +722,7 @@ impl Log {
         self.allocate_above(floor, size)
     }
 
-    /// An upper bound of the memory for records of so many bytes together.
+    /// An upper bound on the memory for records totalling `bytes`.
     pub(super) fn room_for(&self, records: usize, bytes: usize) -> usize {
         let tail_room = self.tail.map_or(0, |t| self.page(t).memory() - self.page(t).used);
         if self.floor.get() == 0 && records == 1 && bytes <= tail_room {
@@ -727,7 +731,7 @@ impl Log {
         self.room_beside(tail_room, records, bytes)
     }
 
-    /// The same when this much of the current page is free.
+    /// Like `room_for`, given `tail_room` free bytes on the current page.
     pub(super) fn room_beside(&self, tail_room: usize, records: usize, bytes: usize) -> usize {
         let page = (self.lives() + bytes).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max);
         // A page is closed when the next record, at most a quarter of it, doesn't fit; larger records have pages of their own.
@@ -743,7 +747,7 @@ impl Log {
         memory + slots + lists
     }
 
-    /// An upper bound of the pages that records of so many bytes together begin.
+    /// An upper bound on the new pages needed for records totalling `bytes`.
     pub(super) fn pages_for(&self, records: usize, bytes: usize) -> usize {
         let least = (self.lives() / 2).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max);
         let oversize = (bytes / (self.page_bytes_max / 4)).min(records);
@@ -816,7 +820,7 @@ impl Log {
         }
     }
 
-    /// Frees `size` bytes at `address`, and lists them if they are large enough.
+    /// Frees `size` bytes at `address`, and adds them to a free list if they are large enough.
     fn release(&mut self, address: u64, size: usize) {
         let word = Lengths::free(size).0;
         let (page, _) = self.split(address);
@@ -839,7 +843,7 @@ impl Log {
         self.set_head(list, address);
     }
 
-    /// Reads nothing: neighbours in a list are seldom in the cache, and a store doesn't wait.
+    /// Reads nothing: neighbours in a list are seldom in the cache, and a store doesn't stall.
     #[inline(always)]
     fn set_link(&mut self, address: u64, at: usize, link: u64) {
         self.from_mut(address)[at..at + 4].copy_from_slice(&(link as u32).to_ne_bytes());
@@ -899,7 +903,7 @@ impl Log {
         let lists = self.lists.as_ref()?;
         let least = size + RECORD_BYTES_MIN;
         let list = list_of(least);
-        // All space on lists behind `list_of(least)` is large enough; on that list itself only the first few are tried.
+        // All space on lists after `list_of(least)` is large enough; on that list itself only the first few are tried.
         let head = if list < EXACT_UNITS && self.exact >> list != 0 {
             lists[list + (self.exact >> list).trailing_zeros() as usize]
         } else {
@@ -993,8 +997,8 @@ impl Log {
 
     // === enumeration
 
-    /// Appends up to `max` addresses of live records behind `cursor` (0 at first); the next cursor, or `None` at the end. Skips pages from
-    /// `end_number` on. `now_at` returns where a sealed record is now, by its hash and address, if it lives.
+    /// Appends up to `max` addresses of live records after `cursor` (0 at first); returns the next cursor, or `None` at the end.
+    /// Skips pages from `end_number` on. `now_at` returns where a sealed record is now, by its hash and address, if it is live.
     pub(super) fn scan(
         &self,
         cursor: u64,

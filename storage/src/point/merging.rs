@@ -1,11 +1,11 @@
 //! Limits the merging of small pages.
 //!
-//! Copying the live records of a small page to the tail frees the page's directory entry, if the tail fills up before it is sealed. When
-//! memory is full it doesn't: each merged page leaves another small one, without end. So merging uses credit: a freed page gives one, a
-//! page begun for the copies costs two. While nobody else writes, the number of pages falls; when the credit is used up, merging pauses
-//! until something has changed.
+//! Copying the live records of a small page to the tail frees the page's directory entry, if the tail fills up before it is
+//! sealed. When memory is full it doesn't: each merged page leaves another small one, without end. So merging uses credit: a
+//! freed page earns one, a page started for the copies costs two. Without other writes, the number of pages falls; when the
+//! credit is used up, merging pauses until something has changed.
 
-/// Initial and highest credit. It is restored when others have written.
+/// Initial and maximum credit. It is restored by writes other than compaction's.
 const CREDIT_MAX: i64 = 512;
 
 /// The shard's memory.
@@ -22,7 +22,7 @@ pub(super) struct Compacted {
     pub(super) is_small: bool,
     /// Records copied.
     pub(super) records: u64,
-    /// Pages begun for the copies.
+    /// Pages started for the copies.
     pub(super) pages: u64,
     /// At the end of a page: whether the page was freed.
     pub(super) ended: Option<bool>,
@@ -54,7 +54,7 @@ impl Merging {
         }
     }
 
-    /// Whether merging pauses. `records`: all records ever written; `page_bytes`: length of a full page.
+    /// Whether merging is paused. `records`: all records ever written; `page_bytes`: length of a full page.
     pub(super) fn rests(&mut self, records: u64, page_bytes: usize, memory: MemoryUse) -> bool {
         let others_records = records.saturating_sub(self.own_records);
         let has_changed = others_records != self.others_records
@@ -81,7 +81,8 @@ mod tests {
 
     const MEMORY: MemoryUse = MemoryUse { used_bytes: 1 << 20, budget_bytes: 1 << 20 };
 
-    /// Merges `pages` pages of a record, of which so many fill one; how many there are when it rests, and how many were looked at.
+    /// Merges `pages` single-record pages, `fill_one` of which fill a page. Returns the pages left when merging pauses, and the
+    /// pages visited.
     fn merge(mut pages: usize, fill_one: usize) -> (usize, usize, Merging, u64) {
         let (mut merging, mut records, mut looked_at, mut filled) = (Merging::default(), pages as u64, 0, 0);
         while pages > 1 && !merging.rests(records, 4096, MEMORY) {
@@ -108,7 +109,7 @@ mod tests {
         let (left, looked_at, mut merging, records) = merge(100, 1);
         assert_eq!((left, looked_at, merging.is_resting()), (100, CREDIT_MAX as usize, true));
         assert!((0..1000).all(|_| merging.rests(records, 4096, MEMORY)));
-        // What compaction itself writes changes nothing.
+        // Compaction's own writes don't end the pause.
         merging.note(Compacted { is_small: false, records: 50, pages: 1, ended: Some(true) });
         assert!(merging.rests(records + 50, 4096, MEMORY));
         assert!(!merging.rests(records + 51, 4096, MEMORY) && !merging.is_resting());

@@ -1,4 +1,4 @@
-//! Keys with values, found by hash: the table of groups, windows and join sides.
+//! A hash table of key-value pairs, used for groups, windows and join sides.
 
 mod capture;
 mod cold;
@@ -29,15 +29,17 @@ pub(crate) use pending::{Located, PageRead};
 /// How many keys ahead a batch call prefetches buckets, and records.
 const BUCKETS_AHEAD: usize = 24;
 const RECORDS_AHEAD: usize = 12;
-/// The same for [`PointTable::prefetch`], whose callers do more for a key: its bucket, its record's header, the whole record.
+/// Prefetch distances for [`PointTable::prefetch`], whose callers do more work per key: its bucket, its record's header, the
+/// whole record.
 const STAGES_AHEAD: [usize; 3] = [9, 6, 3];
 /// Ring of prefetched addresses; a power of two above `RECORDS_AHEAD`.
 const LIKELY: usize = 16;
-/// Records that a removal may visit to compact. On a page with a third of waste one record is gained in three visits, so eight suffice.
+/// Records that a removal may visit to compact. On a page that is one third waste, one record is reclaimed in three visits, so
+/// eight suffice.
 const COMPACTION_VISITS: usize = 8;
 
-/// The place of a record of a [`PointTable`]. Valid until the table's next `remove`, `clear` or `put`, and, in a shard with a device or a
-/// table with expiring records, until [`Shard::maintain`]. Inserting by `entries` keeps it valid.
+/// A reference to a record of a [`PointTable`]. Valid until the table's next `remove`, `clear` or `put`, and, in a shard with a
+/// device or a table with expiring records, until [`Shard::maintain`]. Inserting by `entries` keeps it valid.
 ///
 /// [`Shard::maintain`]: crate::Shard::maintain
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -48,7 +50,7 @@ pub struct RecordRef(u64);
 pub struct Entry {
     /// The record.
     pub record: RecordRef,
-    /// Whether it was made by this call; its value is all zeros then.
+    /// Whether it was created by this call; its value is all zeros then.
     pub is_new: bool,
 }
 
@@ -64,13 +66,13 @@ pub struct KeyBatch<'a> {
 }
 
 impl<'a> KeyBatch<'a> {
-    /// How many keys.
+    /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
@@ -84,20 +86,20 @@ impl<'a> KeyBatch<'a> {
     }
 }
 
-/// Sizes of a table's parts. The default is right for use; tests make everything tiny, so that every boundary is crossed often.
+/// Sizes of a table's parts. The default suits production; tests make everything tiny, so that every boundary is crossed often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableLayout {
     /// Largest page of records: `1 << page_bits` bytes, 9 to 24. To open a written shard, at least as large as when it was written.
     pub page_bits: u8,
-    /// Fewest buckets: `1 << index_bits`.
+    /// Minimum number of buckets: `1 << index_bits`.
     pub index_bits: u8,
     /// Largest segment of the index: `1 << segment_bits` buckets.
     pub segment_bits: u8,
     /// Bits of the hash kept beside an address, 0 to 24.
     pub tag_bits: u8,
-    /// Largest block of an ordered table that isn't one entry: `1 << block_bits` bytes, 6 to 16.
+    /// Largest block of an ordered table (unless it is a single entry): `1 << block_bits` bytes, 6 to 16.
     pub block_bits: u8,
-    /// Most blocks of an ordered table that lie in one list, at least 4.
+    /// Maximum number of blocks per chunk of an ordered table, at least 4.
     pub chunk_blocks: u16,
 }
 
@@ -116,11 +118,11 @@ impl Default for TableLayout {
     }
 }
 
-/// Keys with values, found by hash. Batch calls are the fast ones: they prefetch for later keys.
+/// A hash table of key-value pairs. Batch calls are the fast ones: they prefetch for later keys.
 ///
-/// A value made by [`entries`](Self::entries) has the table's width, one made by [`put`](Self::put) any length below 4 GiB; values begin at
-/// addresses that are multiples of 8. Keys are shorter than 64 MiB. Space of removed records is used again, and pages that removals leave
-/// mostly empty are emptied and freed, a few records a removal.
+/// A value created by [`entries`](Self::entries) has the table's width, one created by [`put`](Self::put) any length below 4 GiB;
+/// values begin at addresses that are multiples of 8. Keys are shorter than 64 MiB. Space of removed records is reused, and pages
+/// that removals leave mostly empty are emptied and freed, a few records per removal.
 #[derive(Debug)]
 pub struct PointTable {
     value_width: usize,
@@ -165,7 +167,7 @@ impl PointTable {
         table
     }
 
-    /// Lets pages be evicted to a page store. The table is new.
+    /// Lets pages be evicted to a page store. The table must be new.
     pub(crate) fn attach(&mut self, store: StoreHandle, id: TableId, keeps_tombstones: bool) {
         self.log.attach(store, id, keeps_tombstones);
         self.settle();
@@ -220,7 +222,7 @@ impl PointTable {
         self.log.cold.as_ref().is_some_and(|c| c.keeps_tombstones) && !bugs::is_on(Bug::ForgetsTombstones)
     }
 
-    /// Writes a tombstone for a key of which sealed pages may hold records.
+    /// Writes a tombstone for a key that may have records on sealed pages.
     fn leave_tombstone(&mut self, hash: u64, key: &[u8]) {
         if self.keeps_tombstones() {
             let origin = self.log.sealed_below;
@@ -241,7 +243,7 @@ impl PointTable {
         copy
     }
 
-    /// Puts the copy of a sealed record in its place.
+    /// Replaces a sealed record with its copy.
     #[inline(always)]
     fn replace_by_copy(&mut self, hash: u64, at: u64, copy: u64, record_bytes: usize) {
         let found = self.index.replace(hash, at, copy);
@@ -250,7 +252,7 @@ impl PointTable {
         self.log.free_sealed(slot, record_bytes);
     }
 
-    /// The current place of a record, which is copied to the tail if it is sealed.
+    /// The current address of a record, which is copied to the tail if it is sealed.
     #[cold]
     fn unseal(&mut self, at: u64) -> u64 {
         let at = self.log.resolve(at);
@@ -285,7 +287,7 @@ impl PointTable {
             likely[(i + RECORDS_AHEAD) % LIKELY] = address;
             self.log.prefetch(address);
         }
-        // The key lies behind the value.
+        // The key is stored after the value.
         if self.value_width != 8 {
             self.log.prefetch_whole(likely[(i + RECORDS_AHEAD / 2) % LIKELY]);
         }
@@ -332,7 +334,7 @@ impl PointTable {
         }
     }
 
-    /// Finds each key, or makes it with a value of zeros; one entry a key, in order. Equal keys get the same record.
+    /// Finds each key, or inserts it with a zeroed value; one entry per key, in order. Equal keys get the same record.
     pub fn entries(&mut self, keys: &KeyBatch<'_>, out: &mut Vec<Entry>) {
         out.reserve(keys.len());
         let mut likely = self.prefetch_first(keys);
@@ -389,7 +391,7 @@ impl PointTable {
         self.log.value_mut(at)
     }
 
-    /// A record's place, where it may be changed.
+    /// The address at which a record may be modified.
     #[inline(always)]
     fn writable(&mut self, record: RecordRef) -> u64 {
         if self.log.is_sealed(record.0) { self.unseal(record.0) } else { record.0 }
@@ -413,7 +415,7 @@ impl PointTable {
         self.put_any(hash, key, value)
     }
 
-    /// The same for any record.
+    /// The slow path of `put`, for any record layout.
     #[inline(never)]
     fn put_any(&mut self, hash: u64, key: &[u8], value: &[u8]) -> RecordRef {
         assert!(key.len() <= KEY_BYTES_MAX, "a key is shorter than 64 MiB");
@@ -452,7 +454,7 @@ impl PointTable {
         self.log.lengths(at).value() == value_len && !self.log.is_sealed(at)
     }
 
-    /// Frees the found record, if any, for a new one of its key; that one's flags.
+    /// Frees the found record, if any, and returns the flags for its replacement.
     #[inline]
     fn make_way(&mut self, hash: u64, found: Option<u64>) -> u64 {
         let Some(at) = found else { return 0 };
@@ -476,7 +478,7 @@ impl PointTable {
         self.get_any(hash, key)
     }
 
-    /// The same for any record.
+    /// The slow path of `get`, for any record layout.
     #[inline(never)]
     fn get_any(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
         let mut probe = self.index.probe(hash);
@@ -489,8 +491,8 @@ impl PointTable {
         None
     }
 
-    /// Finds a key, or makes it with a value of zeros, and calls `f` to change its value in place; `f` also gets whether the key is new.
-    /// Like [`entries`](Self::entries) for one key.
+    /// Finds a key, or inserts it with a zeroed value, and calls `f` to change its value in place; `f` also gets whether the key
+    /// is new. Like [`entries`](Self::entries) for one key.
     #[inline]
     pub fn change<T>(&mut self, hash: u64, key: &[u8], f: impl FnOnce(&mut [u8], bool) -> T) -> T {
         let usual = match (<[u8; 8]>::try_from(key), self.index.first(hash)) {
@@ -517,7 +519,7 @@ impl PointTable {
         }
     }
 
-    /// Removes `key`; whether it was there.
+    /// Removes `key`; returns whether it existed.
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> bool {
         let Some(at) = self.locate(hash, key) else { return false };
         self.forget(hash, at, self.has_older(at));
@@ -535,8 +537,8 @@ impl PointTable {
         self.settle();
     }
 
-    /// Frees one page, or at last the index, of a table that is being dropped; `false` when nothing is left. Nothing else may be called any
-    /// more.
+    /// Frees one page, or finally the index, of a table that is being dropped; `false` when nothing is left. No other method may
+    /// be called afterwards.
     pub(crate) fn free_step(&mut self) -> bool {
         let more = self.log.free_page() || self.index.free_segment();
         self.settle();
@@ -554,9 +556,10 @@ impl PointTable {
         }
     }
 
-    /// Appends up to `max` live records to `out`, going on behind `cursor` (0 at first); the next cursor, or `None` at the end. Records
-    /// made meanwhile may or may not be seen, all others are seen once, whatever is removed meanwhile; `put` with another length makes a
-    /// record anew. A scan that isn't continued to its end must be given up with [`end_scan`](Self::end_scan), or pages stay uncompacted.
+    /// Appends up to `max` live records to `out`, resuming after `cursor` (0 at first); returns the next cursor, or `None` at the
+    /// end. Records created meanwhile may or may not be seen, all others are seen once, whatever is removed meanwhile; `put` with
+    /// a different length recreates the record. A scan that isn't continued to its end must be closed with
+    /// [`end_scan`](Self::end_scan), or pages stay uncompacted.
     pub fn scan(&self, cursor: u64, max: usize, out: &mut Vec<RecordRef>) -> Option<u64> {
         let stored = self.log.cold.is_some();
         let (address, number) = (cursor & ((1 << ADDRESS_BITS) - 1), cursor >> ADDRESS_BITS);
@@ -569,8 +572,8 @@ impl PointTable {
             if self.index.contains(hash, at) {
                 return Some(at);
             }
-            // The record may have been copied since the scan began; then the copy is behind the scan's end, and is returned here. An older
-            // copy is returned at its own place.
+            // The record may have been copied since the scan began; then the copy is past the scan's end, and is returned here.
+            // An older copy is returned at its own address.
             let now = self.log.forwarded(at);
             (now != at && self.log.page_number(now) >= end && self.index.contains(hash, now)).then_some(now)
         };
@@ -596,7 +599,7 @@ impl PointTable {
         }
     }
 
-    /// Gives up a scan that returned a cursor and won't be continued.
+    /// Abandons a scan that returned a cursor and won't be continued.
     pub fn end_scan(&self) {
         self.open_scans.set(self.open_scans.get().saturating_sub(1));
         if self.open_scans.get() == 0 {
@@ -614,37 +617,37 @@ impl PointTable {
         is_whole
     }
 
-    /// Whether the next capture can be one of changes.
+    /// Whether the next capture can be incremental.
     pub(crate) fn knows_changes(&self) -> bool {
         self.log.knows_changes()
     }
 
-    /// Starts to note changes.
+    /// Starts tracking changes.
     pub(crate) fn track_changes(&mut self) {
         self.log.track_changes();
         self.settle();
     }
 
-    /// Passes about `bytes` more of the capture to `f`; whether there is more.
+    /// Passes about `bytes` more of the capture to `f`; returns whether there is more.
     pub(crate) fn capture_slice(&mut self, bytes: &mut usize, f: impl FnMut(Captured<'_>)) -> bool {
         let more = self.log.capture_slice(bytes, f);
         self.settle();
         more
     }
 
-    /// Bytes of each value made by [`entries`](Self::entries).
+    /// Bytes of each value created by [`entries`](Self::entries).
     #[must_use]
     pub fn value_width(&self) -> usize {
         self.value_width
     }
 
-    /// How many keys.
+    /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.index.len()
     }
 
-    /// Whether there is no key.
+    /// Whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.index.len() == 0
@@ -869,7 +872,7 @@ mod tests {
         let mut live: BTreeMap<u64, usize> = BTreeMap::new();
         let mut live_bytes = 0;
         for round in 0..400_000_u64 {
-            // The usual length drifts, so that freed space seldom fits what comes next.
+            // The usual length drifts, so that freed space seldom fits the next record.
             let len = 16 + random() % (16 + (round / 1000) as usize);
             let key = (random() % 3000) as u64;
             if random().is_multiple_of(2) {

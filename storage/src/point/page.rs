@@ -8,23 +8,23 @@ use super::pending::parts;
 pub(crate) enum PageRecord<'a> {
     /// The key had this value.
     Live {
-        /// Of the key.
+        /// The key's hash.
         hash: u64,
-        /// Its bytes.
+        /// The key.
         key: &'a [u8],
-        /// What it had.
+        /// The value.
         value: &'a [u8],
     },
     /// The key was removed: its records on pages with numbers lower than `below` are dead.
     Removed {
-        /// Its bytes.
+        /// The key.
         key: &'a [u8],
         /// A page number.
         below: u64,
     },
 }
 
-/// Calls `f` for each record of a page, in their order; `None` when it isn't one.
+/// Calls `f` for each record of a page, in order; `None` when the page is malformed.
 #[inline]
 pub(crate) fn read_page(page: &[u8], mut f: impl FnMut(PageRecord<'_>)) -> Option<()> {
     let mut offset = 0;

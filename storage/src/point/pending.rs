@@ -1,4 +1,4 @@
-//! Operations on a point table with evicted pages that don't wait for the device.
+//! Non-blocking operations on a point table with evicted pages.
 
 use super::cold::PageImage;
 use super::log::{HAS_OLDER, LIVE, Lengths, Log, RECORD_BYTES_MIN, TOMBSTONE};
@@ -17,18 +17,18 @@ pub(crate) enum Located {
     At(u64),
     /// On the page that was read.
     Read(u64),
-    /// There is none.
+    /// The key has no record.
     Absent,
-    /// Evicted; the record at this address may be the key's.
+    /// Evicted; the record at this address may belong to the key.
     OnDevice(u64),
 }
 
 /// A page that was read from the device.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PageRead<'a> {
-    /// The page.
+    /// The page number.
     pub(crate) number: u64,
-    /// What it holds.
+    /// The page's content.
     pub(crate) bytes: &'a [u8],
 }
 
@@ -38,7 +38,8 @@ impl PointTable {
         self.log.evicted_pages() > 0
     }
 
-    /// Looks for a key in memory and on a page that was read. `refused`: addresses, with page numbers, that are known to be other keys'.
+    /// Looks for a key in memory and on a page that was read. `refused`: addresses, with page numbers, that are known to belong
+    /// to other keys.
     pub(crate) fn locate_now(&self, hash: u64, key: &[u8], read: Option<PageRead<'_>>, refused: &[(u64, u64)]) -> Located {
         let mut result = Located::Absent;
         let mut probe = self.index.probe(hash);
@@ -105,7 +106,7 @@ impl PointTable {
         self.stored_value(located, read).and_then(|value| self.shown(value))
     }
 
-    /// The same including the expiry time.
+    /// The value of a located record, including the expiry time.
     fn stored_value<'a>(&'a self, located: Located, read: Option<PageRead<'a>>) -> Option<&'a [u8]> {
         match (located, read) {
             (Located::At(at), _) => Some(self.log.value(at)),
@@ -152,7 +153,7 @@ impl PointTable {
         self.log.free_sealed(slot, size);
     }
 
-    /// Removes a located key; whether it was there.
+    /// Removes a located key; returns whether it existed.
     pub(crate) fn remove_located(&mut self, hash: u64, key: &[u8], located: Located, read: Option<PageRead<'_>>) -> bool {
         self.note_expired(located, read);
         match located {
@@ -182,19 +183,19 @@ impl PointTable {
 
     // === memory
 
-    /// An upper bound of the memory that making or copying so many records takes; `bytes`: their keys and values together.
+    /// An upper bound on the memory needed to create or copy this many records; `bytes` is their total key and value size.
     #[must_use]
     pub fn room_for(&self, records: usize, bytes: usize) -> usize {
         self.room_for_copies(records, bytes + records * 40) + self.index.room_for(records)
     }
 
-    /// An upper bound of the memory for copies of so many records with this total length.
+    /// An upper bound on the memory for copies of this many records with this total length.
     pub(crate) fn room_for_copies(&self, records: usize, bytes: usize) -> usize {
         let pages = self.log.pages_for(records, bytes);
         self.log.room_for(records, bytes) + self.log.cold.as_ref().map_or(0, |c| c.room_for(pages, records))
     }
 
-    /// The same for the tombstone of a key.
+    /// An upper bound on the memory for the tombstone of a key.
     pub(crate) fn room_for_removal(&self, key_bytes: usize) -> usize {
         self.room_for_copies(1, key_bytes + 48)
     }
@@ -204,19 +205,19 @@ impl PointTable {
         self.log.tail.is_some_and(|tail| self.log.pages[tail].used < self.log.pages[tail].memory() / 2)
     }
 
-    /// The same for a copy of one record, even if the current page is sealed before.
+    /// An upper bound on the memory for a copy of one record, even if the current page is sealed first.
     pub(crate) fn room_for_later_copy(&self, bytes: usize) -> usize {
         let pages = self.log.pages_for(1, bytes + 40);
         let cold = self.log.cold.as_ref().map_or(0, |c| c.room_for(pages, 1));
         self.log.room_beside(0, 1, bytes + 40) + cold
     }
 
-    /// The same for a new record.
+    /// Like `room_for_later_copy`, for a new record.
     pub(crate) fn room_for_later(&self, bytes: usize) -> usize {
         self.room_for_later_copy(bytes) + self.index.room_for(1)
     }
 
-    /// The same for what [`fetch_from`](Self::fetch_from) copies.
+    /// An upper bound on the memory for the records that [`fetch_from`](Self::fetch_from) copies.
     pub(crate) fn room_for_fetch(&self, hash: u64, read: PageRead<'_>) -> usize {
         let mut candidates = Vec::new();
         self.candidates_on(hash, read.number, &mut candidates);
@@ -224,13 +225,14 @@ impl PointTable {
         self.room_for_copies(candidates.len(), records.map(<[u8]>::len).sum())
     }
 
-    /// The same for what is left of a page that is compacted.
+    /// An upper bound on the memory for copying the rest of a page being compacted.
     pub(crate) fn room_for_victim(&self, id: (u64, usize), records_max: usize) -> usize {
         let live = self.log.address_in(id, 0).map_or(0, |_| self.log.pages[id.1].live);
         self.room_for_copies((live / RECORD_BYTES_MIN).min(records_max), live)
     }
 
-    /// An upper bound of the memory that [`entries`](Self::entries) of these keys takes, and changing what it gives.
+    /// An upper bound on the memory that [`entries`](Self::entries) of these keys takes, including updates to the returned
+    /// records.
     #[must_use]
     pub fn room_for_entries(&self, keys: &KeyBatch<'_>) -> usize {
         self.room_for(keys.len(), keys.bytes.len() + keys.len() * self.value_width)
@@ -264,8 +266,8 @@ impl PointTable {
         self.log.is_resident(at).then(|| self.log.page_bytes_of(id.1).to_vec())
     }
 
-    /// Copies some live records of a page to the tail, beginning at an offset; where to continue, or `None` at the end. Adds their number
-    /// to `copied`.
+    /// Copies some live records of a page to the tail, beginning at an offset; returns the offset to resume at, or `None` at the
+    /// end. Adds their number to `copied`.
     pub(crate) fn compact_page(
         &mut self,
         id: (u64, usize),
@@ -275,7 +277,7 @@ impl PointTable {
         copied: &mut u64,
     ) -> Option<usize> {
         if self.log.floor.get() > 0 {
-            // An open scan needs the records of a page where they are.
+            // Records must not move while a scan is open.
             return Some(from);
         }
         let (is_small, next_number, records) = (self.log.is_small(id), self.log.next_number, self.log.records_written);
@@ -306,7 +308,7 @@ impl PointTable {
         for _ in 0..records_max {
             let lengths = Lengths::at(page, offset)?;
             let record = page.get(offset..offset.checked_add(lengths.size())?)?;
-            // The page goes when its last record does.
+            // The page is freed with its last record.
             let at = self.log.address_in(id, offset)?;
             let (hash, key, value) = parts(record)?;
             if lengths.is(LIVE) && self.index.contains(hash, at) {
@@ -338,7 +340,7 @@ impl PointTable {
         Some(offset)
     }
 
-    /// Pages that are made from now on are this large at most, a power of two.
+    /// Limits the size of new pages; `bytes` is a power of two.
     pub(crate) fn limit_pages(&mut self, bytes: usize) {
         self.log.limit_pages(bytes);
     }
@@ -347,7 +349,7 @@ impl PointTable {
         self.log.page_bytes
     }
 
-    /// The same, or 0 for a single page with much free space.
+    /// Memory of the mutable pages, or 0 for a single page with much free space.
     pub(crate) fn filled_mutable_bytes(&self) -> usize {
         self.log.filled_page_bytes()
     }
@@ -388,7 +390,7 @@ impl PointTable {
 
     // === checkpoints of pages
 
-    /// Seals all pages: the pages below the returned number are the table at this cut.
+    /// Seals all pages: those below `cut_number` hold the table as of this cut.
     pub(crate) fn cut_pages(&mut self) {
         self.log.seal_all();
         self.log.begin_capture();
@@ -406,7 +408,7 @@ impl PointTable {
         self.log.cold.as_ref().map_or(0, |c| c.capture_below)
     }
 
-    /// Restores a page that a manifest names, in ascending order. On failure the page store has the error.
+    /// Restores a page that a manifest references, in ascending order. On failure the page store records the error.
     pub(crate) fn adopt(&mut self, image: PageImage, keep_in_memory: bool) -> bool {
         let Some((store, id)) = self.log.cold.as_ref().map(|c| (c.store.clone(), c.table)) else { return false };
         let read = store.lock().read_now(id, image.number, image.place);
@@ -484,12 +486,13 @@ impl PointTable {
         self.begin_turn();
     }
 
-    /// An upper bound of the cut's pages.
+    /// An upper bound on the cut's pages.
     pub(crate) fn captured_pages_max(&self) -> usize {
         self.log.captured_pages_max()
     }
 
-    /// Calls `f` with the cut's pages by ascending number, in at most `steps` steps. Whether there are more. All are written.
+    /// Calls `f` with the cut's pages by ascending number, in at most `steps` steps. Returns whether there are more. All must
+    /// have been written.
     pub(crate) fn list_captured(&mut self, steps: &mut usize, f: impl FnMut(&PageImage)) -> bool {
         self.log.list_captured(steps, f)
     }
@@ -500,7 +503,7 @@ impl PointTable {
         self.settle();
     }
 
-    /// Drops pages that died during the cut, in at most `steps` steps; whether there may be more.
+    /// Drops pages that died during the cut, in at most `steps` steps; returns whether there may be more.
     pub(crate) fn drop_dead(&mut self, steps: &mut usize) -> bool {
         let more = self.log.drop_dead(steps);
         self.settle();
@@ -532,7 +535,7 @@ mod tests {
         #[test]
         fn any_page_is_walked_without_a_panic(
             mut bytes in prop::collection::vec(any::<u8>(), 0..400),
-            // The lengths of a record that fits about, so that walking gets somewhere.
+            // Plausible record lengths let the decoder get past the first checks.
             lengths in prop::collection::vec((0_usize..400, 0_u64..80, 0_u64..40, 0_u64..64), 0..6),
         ) {
             for (at, value, key, flags) in lengths {

@@ -77,7 +77,7 @@ impl<T> Stack<T> {
         piece.get(piece.len().checked_sub(1 + distance)?)
     }
 
-    /// Forgets the items of one piece; whether there was one.
+    /// Drops the items of one piece; returns whether there was one.
     pub(super) fn free_piece(&mut self) -> bool {
         let Some(piece) = self.pieces.pop() else { return false };
         self.len -= piece.len();
@@ -86,19 +86,19 @@ impl<T> Stack<T> {
     }
 }
 
-/// A queue of byte strings that know their own lengths.
+/// A queue of self-delimiting byte strings.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// None is empty, except for a single piece, which is kept for reuse. No byte string spans two.
     pieces: VecDeque<Vec<u8>>,
-    /// Bytes of the first that were taken.
+    /// Consumed bytes of the first piece.
     taken: usize,
     len_bytes: usize,
     allocated_bytes: usize,
 }
 
 impl Queue {
-    /// Bytes that aren't taken.
+    /// Bytes not yet consumed.
     pub(super) fn len_bytes(&self) -> usize {
         self.len_bytes
     }
@@ -169,7 +169,7 @@ impl Queue {
         }
     }
 
-    /// Drops the rest of the first piece; whether there was one.
+    /// Drops the rest of the first piece; returns whether there was one.
     pub(super) fn free_piece(&mut self) -> bool {
         let Some(piece) = self.pieces.pop_front() else { return false };
         self.len_bytes -= piece.len().saturating_sub(self.taken);

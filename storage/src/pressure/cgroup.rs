@@ -9,12 +9,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A limit of version 1 at or above this means that there is none.
+/// In cgroup v1, a limit at or above this means unlimited.
 const NO_LIMIT_BYTES: u64 = 1 << 60;
 /// Longest file that is read: all of these are much shorter.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// A reading.
+/// A sample of the cgroup's memory state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryReading {
     /// Memory that can't be reclaimed easily: usage without inactive file pages.
@@ -101,7 +101,7 @@ fn read(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// A number alone; `max` is none.
+/// Parses a single number; `max` yields `None`.
 fn number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }

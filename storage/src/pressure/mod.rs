@@ -1,10 +1,10 @@
-//! Memory pressure: when the system runs short, shards hold less.
+//! Memory pressure: shards shrink when the system runs short of memory.
 //!
 //! ```text
 //! cgroup limit, usage, PSI ──sampled by a thread──▶ relief, 0 … 500 thousandths ──▶ each shard's turn: less mutable, more written, more evicted
 //! ```
-//! A shard's budget is what it may hold when nobody else needs memory. Near the limit of the cgroup, or when its threads wait for memory,
-//! shards with a device aim lower, by up to half. The budget stays a hard limit in any case.
+//! A shard's budget applies in full when there is no pressure. Near the limit of the cgroup, or when its threads wait for memory,
+//! shards with a device lower their target by up to half. The budget stays a hard limit in any case.
 
 mod cgroup;
 
@@ -17,27 +17,28 @@ use std::time::Duration;
 use cgroup::Group;
 pub use cgroup::MemoryReading;
 
-/// The most of their budgets that shards give up, in thousandths.
+/// The largest share of their budgets that shards give up, in thousandths.
 pub const RELIEF_PERMILLE_MAX: u32 = 500;
-/// How often the system is asked at most.
+/// The minimum sampling interval.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// When shards begin to give memory back.
+/// Thresholds at which shards release memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PressureOptions {
     /// Where cgroups are mounted. Default: `/sys/fs/cgroup`.
     pub cgroup_root: PathBuf,
     /// The file that names this process's cgroup. Default: `/proc/self/cgroup`.
     pub membership: PathBuf,
-    /// How often the system is asked. Default: 250 ms.
+    /// How often the cgroup is sampled. Default: 250 ms.
     pub interval: Duration,
-    /// The share of the limit at which shards begin to hold less, in thousandths. Default: 850.
+    /// The share of the limit at which shards begin to shrink, in thousandths. Default: 850.
     pub begin_permille: u32,
-    /// The share of the limit at which they hold the least. Default: 970.
+    /// The share of the limit at which shards shrink the most. Default: 970.
     pub full_permille: u32,
-    /// The share of the last ten seconds in which threads waited for memory, at which shards begin to hold less, in thousandths. Default: 10.
+    /// The share of the last ten seconds in which threads waited for memory, at which shards begin to shrink, in thousandths.
+    /// Default: 10.
     pub stalled_begin_permille: u32,
-    /// The share at which they hold the least. Default: 100.
+    /// The share at which shards shrink the most. Default: 100.
     pub stalled_full_permille: u32,
 }
 
@@ -89,7 +90,7 @@ struct Shared {
     evicted_bytes: AtomicU64,
 }
 
-/// The current memory pressure, and statistics of what shards did about it. Cheap to clone and to read.
+/// The current memory pressure, and statistics of the shards' response. Cheap to clone and to read.
 #[derive(Clone, Debug, Default)]
 pub struct PressureGauge(Arc<Shared>);
 
@@ -115,7 +116,7 @@ impl PressureGauge {
         self.0.relief_permille.load(Ordering::Relaxed)
     }
 
-    /// Sets the relief by hand, up to [`RELIEF_PERMILLE_MAX`]. A running [`PressureWorker`] overwrites it.
+    /// Sets the relief manually, up to [`RELIEF_PERMILLE_MAX`]. A running [`PressureWorker`] overwrites it.
     pub fn set_relief_permille(&self, permille: u32) {
         self.0.relief_permille.store(permille.min(RELIEF_PERMILLE_MAX), Ordering::Relaxed);
     }
@@ -126,7 +127,7 @@ impl PressureGauge {
         bytes - (bytes / 1000).saturating_mul(self.relief_permille() as usize)
     }
 
-    /// Counts a turn in which a shard had to make room.
+    /// Counts a turn in which a shard had to free memory.
     pub(crate) fn note_turn(&self, written_bytes: u64, evicted_bytes: u64) {
         self.0.relieved_turns.fetch_add(1, Ordering::Relaxed);
         self.0.written_bytes.fetch_add(written_bytes, Ordering::Relaxed);
@@ -226,7 +227,7 @@ pub struct PressureWorker {
 }
 
 impl PressureWorker {
-    /// Starts the thread. Where there is no cgroup to read, or no thread, the relief stays 0 and the metrics say so.
+    /// Starts the thread. If there is no cgroup or the thread can't be spawned, the relief stays 0 and the metrics report this.
     #[must_use]
     pub fn start(options: PressureOptions) -> Self {
         let (gauge, stop) = (PressureGauge::default(), Arc::new((Mutex::new(false), Condvar::new())));
@@ -273,7 +274,7 @@ impl Drop for PressureWorker {
         *self.stop.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.stop.1.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic there needs no report here.
+            // A panic in the thread needn't be reported here.
             let _ = thread.join();
         }
     }
@@ -313,7 +314,7 @@ mod tests {
         ] {
             assert_eq!(relief_permille(&reading, &options), expected, "{reading:?}");
         }
-        // Thresholds that make no sense don't divide by zero.
+        // Degenerate thresholds don't cause a division by zero.
         let odd = PressureOptions { begin_permille: 900, full_permille: 900, ..options };
         assert_eq!(relief_permille(&reading(901, Some(1000), None), &odd), 500);
     }
@@ -387,7 +388,7 @@ mod tests {
         let short = shard.used_bytes();
         assert!(short < at_ease * 2 / 3, "{short} B of {at_ease}");
         assert!(metric(&gauge, "evicted_bytes_total") > 0 && metric(&gauge, "relieved_turns_total") > 0);
-        // What can't be read is no reason to hold back.
+        // An unreadable value causes no pressure.
         write("memory.current", "nonsense\n");
         wait_until("a sample fails", || metric(&gauge, "samples_failed_total") > 0);
         wait_until("relief ends", || gauge.relief_permille() == 0);

@@ -1,6 +1,6 @@
-//! Comparing the tags of a bucket at once.
+//! Compares all tags of a bucket at once.
 
-/// Which of the eight tags are `tag`, as every second bit.
+/// A mask of the eight tags that equal `tag`, using every second bit.
 #[inline(always)]
 pub(crate) fn matching_tags(tags: &[u8; 16], tag: u16) -> u32 {
     // Each lane gives two bits.

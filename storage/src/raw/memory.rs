@@ -1,6 +1,6 @@
 //! Zeroed, cache-line aligned memory, on huge pages where it is large, and prefetch hints.
 //!
-//! Everything above works on the slices handed out here, with bounds checks, so no mistake elsewhere can touch foreign memory.
+//! Higher layers work on the slices handed out here, with bounds checks, so no bug elsewhere can touch foreign memory.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt;
@@ -21,14 +21,15 @@ pub(crate) struct Buffer {
     origin: Origin,
 }
 
-/// Where a buffer's memory goes back to.
+/// How a buffer was allocated, and so how it is freed.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     Mapped,
     Allocated { alignment: u32 },
 }
 
-// SAFETY: a Buffer owns its memory alone and hands it out only by the borrow rules of its own `&` and `&mut`; `u64` is Send and Sync.
+// SAFETY: a Buffer owns its memory exclusively and hands it out only by the borrow rules of its own `&` and `&mut`; `u64` is Send
+// and Sync.
 unsafe impl Send for Buffer {}
 // SAFETY: as above; `&Buffer` gives only `&[u8]`.
 unsafe impl Sync for Buffer {}
@@ -45,7 +46,7 @@ impl Buffer {
         Self::allocated(bytes, ALIGNMENT)
     }
 
-    /// At least `bytes` (> 0) of zeros, aligned to a page of the system and a multiple of it long: for I/O around the system's cache.
+    /// At least `bytes` (> 0) of zeros for direct I/O: address and length are multiples of the system page size.
     pub(crate) fn for_direct_io(bytes: usize) -> Self {
         Self::allocated(bytes.max(1).next_multiple_of(SYSTEM_PAGE_BYTES), SYSTEM_PAGE_BYTES)
     }
@@ -64,7 +65,7 @@ impl Buffer {
         Layout::from_size_align(bytes, alignment).expect("a size below isize::MAX: no address space holds more")
     }
 
-    /// How long it is.
+    /// The length in bytes.
     #[inline(always)]
     pub(crate) fn len(&self) -> usize {
         self.bytes
@@ -80,11 +81,11 @@ impl Buffer {
     /// As bytes, to write.
     #[inline(always)]
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `bytes`; `&mut self` excludes everybody else.
+        // SAFETY: as in `bytes`; `&mut self` excludes all other access.
         unsafe { slice::from_raw_parts_mut(self.start.as_ptr().cast::<u8>(), self.bytes) }
     }
 
-    /// Asks the processor for the cache line at `offset`; a hint, whatever the offset.
+    /// Prefetches the cache line at `offset`. Only a hint, so any offset is safe.
     #[inline(always)]
     pub(crate) fn prefetch(&self, offset: usize) {
         let at = self.start.as_ptr().cast::<u8>().wrapping_add(offset);
@@ -107,7 +108,7 @@ impl Drop for Buffer {
                 let _ = unsafe { rustix::mm::munmap(self.start.as_ptr().cast(), self.bytes) };
             }
             Origin::Allocated { alignment } => {
-                // SAFETY: `allocated` made it with this very layout, and nobody borrows the buffer any more.
+                // SAFETY: `allocated` allocated it with the same layout, and nobody borrows the buffer any more.
                 unsafe { dealloc(self.start.as_ptr().cast(), Self::layout(self.bytes, alignment as usize)) };
             }
         }

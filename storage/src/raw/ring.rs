@@ -1,8 +1,9 @@
 //! A safe wrapper of io_uring: the ring owns every buffer and file that the kernel may still use.
 //!
-//! Some buffers are registered with the kernel, which saves pinning them for each operation: [`SLOTS`] pieces of [`SLOT_BYTES`], used for
-//! reads and direct writes that fit. Other operations, and kernels that refuse, use ordinary buffers. Files aren't registered: the kernel
-//! releases a registered file late, so the space of a removed file isn't free at once, and a file system can't be made read-only.
+//! Some buffers are registered with the kernel, which saves pinning them for each operation: [`SLOTS`] buffers of [`SLOT_BYTES`],
+//! used for reads and direct writes that fit. Other operations, and kernels that refuse, use ordinary buffers. Files aren't
+//! registered: the kernel releases a registered file late, so the space of a removed file isn't free at once, and a file system
+//! can't be made read-only.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -16,40 +17,40 @@ use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
 
 use super::memory::Buffer;
 
-/// Registered pieces.
+/// Number of registered buffers.
 pub(crate) const SLOTS: usize = 32;
-/// Length of a registered piece: a page of a table with its trailer.
+/// Length of a registered buffer: a page of a table with its trailer.
 pub(crate) const SLOT_BYTES: usize = 128 << 10;
 
 /// An operation on a file. Its buffer comes back with the completion.
 #[derive(Debug)]
 pub(crate) enum RingOp {
-    /// Writes all of it at an offset; with `sync`, then makes the file's data durable.
+    /// Writes all data at an offset; with `sync`, then makes the file's data durable.
     Write {
-        /// What.
+        /// The bytes to write.
         data: Vec<u8>,
-        /// Where.
+        /// The file offset.
         offset: u64,
-        /// Whether a data sync follows, linked.
+        /// Whether a linked data sync follows.
         sync: bool,
     },
-    /// Reads up to so many bytes.
+    /// Reads up to this many bytes.
     Read {
         /// What was read; empty when it is submitted.
         data: Vec<u8>,
-        /// How much is wanted.
+        /// The number of bytes to read.
         len: usize,
-        /// From where.
+        /// The file offset.
         offset: u64,
     },
     /// Makes the file's data durable.
     Sync {
-        /// The same with the file's metadata, or with the names in a directory.
+        /// Also syncs the file's metadata, or a directory's entries.
         with_metadata: bool,
     },
-    /// Removes a file in the directory that the operation's file is.
+    /// Removes a file; the operation's file is its parent directory.
     Remove {
-        /// Its name there.
+        /// The name within that directory.
         name: CString,
     },
 }
@@ -66,9 +67,9 @@ pub(crate) struct RingFile {
 /// A completed operation.
 #[derive(Debug)]
 pub(crate) struct Ended {
-    /// As given.
+    /// The id passed to `submit`.
     pub(crate) id: u64,
-    /// As given, with the buffer.
+    /// The submitted operation, with its buffer.
     pub(crate) op: RingOp,
     /// Bytes that were to be written or read.
     pub(crate) len: usize,
@@ -102,9 +103,9 @@ struct InFlight {
 pub(crate) struct Ring {
     ring: IoUring,
     in_flight: HashMap<u64, InFlight>,
-    /// Registered pieces of memory that no operation has.
+    /// Registered buffers that aren't in use.
     free_slots: Vec<(u16, Buffer)>,
-    /// Whether the kernel removes files by the ring.
+    /// Whether the kernel supports removing files through the ring.
     can_remove: bool,
     refused: Vec<String>,
 }
@@ -149,12 +150,12 @@ impl Ring {
         }
     }
 
-    /// Features that the kernel lacks, and that are done without.
+    /// Optional features that the kernel lacks.
     pub(crate) fn refused(&self) -> &[String] {
         &self.refused
     }
 
-    /// How many operations are on their way.
+    /// How many operations are in flight.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
@@ -162,7 +163,7 @@ impl Ring {
     /// Memory for an operation, filled with its data.
     fn lend(&mut self, op: &RingOp, len: usize, direct: bool) -> Lent {
         let (data, wants_slot) = match op {
-            // Data that can be written from where it is isn't copied.
+            // Avoid the copy if the data can be written in place.
             RingOp::Write { data, .. } => (data.as_slice(), direct),
             RingOp::Read { .. } => (&[][..], true),
             RingOp::Sync { .. } | RingOp::Remove { .. } => return Lent::Data,
@@ -177,7 +178,8 @@ impl Ring {
         Lent::Own(buffer, number)
     }
 
-    /// Submits an operation; `id` is below 2^63 and not in use. Returns it when the ring is full, or the kernel doesn't know the operation.
+    /// Submits an operation; `id` is below 2^63 and not in use. Returns it when the ring is full, or the kernel doesn't support
+    /// the operation.
     pub(crate) fn submit(&mut self, id: u64, file: RingFile, mut op: RingOp) -> Result<(), RingOp> {
         assert!(id < SYNC_BIT && !self.in_flight.contains_key(&id), "an id is used once");
         let queue = self.ring.submission();
@@ -232,7 +234,7 @@ impl Ring {
         }
     }
 
-    /// Takes what has ended; doesn't block.
+    /// Collects completed operations without blocking.
     pub(crate) fn reap(&mut self, ended: &mut Vec<Ended>) {
         loop {
             // Releases the queue first: handling a completion needs the ring.
@@ -264,7 +266,7 @@ impl Ring {
         }
     }
 
-    /// Blocks until something has ended or the time is over.
+    /// Blocks until an operation completes or the timeout expires.
     pub(crate) fn wait(&mut self, timeout: Duration) {
         if self.in_flight.is_empty() {
             return;
@@ -276,7 +278,7 @@ impl Ring {
     }
 }
 
-/// The indispensable feature that a kernel's io_uring lacks, if any.
+/// The required feature that a kernel's io_uring lacks, if any.
 fn lack(keeps_completions: bool, waits_with_timeout: bool) -> Option<&'static str> {
     if !keeps_completions {
         Some("the kernel's io_uring may drop completions")
@@ -288,7 +290,7 @@ fn lack(keeps_completions: bool, waits_with_timeout: bool) -> Option<&'static st
     }
 }
 
-/// The entries of an operation: itself, and a data sync that is used where it is linked to one.
+/// The submission entries of an operation: its own, and a data sync that is only used if linked.
 fn entries(id: u64, file: &RingFile, op: &RingOp, lent: &Lent, memory: *mut u8, len: usize) -> [squeue::Entry; 2] {
     let length = u32::try_from(len).unwrap_or(u32::MAX);
     let fd = types::Fd(file.file.as_raw_fd());

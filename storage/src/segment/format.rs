@@ -1,4 +1,4 @@
-//! Bytes of segment files, of the write-ahead log and of logs; `docs/storage-format.md` is their reference.
+//! The segment file format of the write-ahead log and of logs, specified in `docs/storage-format.md`.
 //!
 //! ```text
 //! segment file wal-<base position, 20 digits>.seg or log-<…>.seg
@@ -29,11 +29,11 @@ use crate::bugs::{self, Bug};
 
 pub(crate) const HEADER_BYTES: usize = 4096;
 pub(super) const HEADER_USED_BYTES: usize = 64;
-/// Where the header stands a second time.
+/// Offset of the header's second copy.
 pub(super) const HEADER_COPY_AT: usize = 2048;
 pub(crate) const RECORD_HEADER_BYTES: usize = 16;
 const VERSION: u32 = 1;
-/// Positions stay below this, so that sums of them and lengths can't overflow.
+/// Positions stay below this, so that adding a length can't overflow.
 const POSITION_MAX: u64 = 1 << 62;
 /// The record ends its group.
 pub(crate) const LAST_OF_GROUP: u32 = 1;
@@ -41,7 +41,7 @@ pub(crate) const LAST_OF_GROUP: u32 = 1;
 pub(crate) const FIRST_OF_GROUP: u32 = 2;
 /// The payload belongs to the log itself, not to its owner.
 pub(crate) const CONTROL: u32 = 4;
-/// A repair has put it in the place of damaged records: reading continues behind the range that it covers.
+/// Written by a repair in place of damaged records: reading continues after the range that it covers.
 pub(crate) const FILLER: u32 = 8;
 const FLAGS_KNOWN: u32 = LAST_OF_GROUP | FIRST_OF_GROUP | CONTROL | FILLER;
 const FLAGS_MASK: u32 = 0xFF;
@@ -58,9 +58,9 @@ pub(crate) struct SegmentHeader {
 /// Why a header can't be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
-    /// They are damaged, or were never written.
+    /// The header is damaged or was never written.
     Damaged(String),
-    /// A newer version has written it.
+    /// The header was written by a newer version.
     Unsupported { version: u32, must_know: u32 },
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn push_record(out: &mut Vec<u8>, payload: &[u8], flags: u32) {
     out.extend_from_slice(&[0; 8][..padding]);
 }
 
-/// The checksum that salt and position begin.
+/// The initial checksum value, derived from salt and position.
 fn place_crc(salt: u64, position: u64) -> u32 {
     let mut place = [0; 16];
     place[..8].copy_from_slice(&salt.to_le_bytes());
@@ -183,7 +183,7 @@ fn seal_one(record: &mut [u8], salt: u64, position: u64, distance: u32) -> usize
     record_bytes(length - 8)
 }
 
-/// Completes the records that [`push_record`] made; the first is at `start`, where their batch begins.
+/// Completes the records that [`push_record`] appended; the first is at `start`, where their batch begins.
 pub(crate) fn seal(batch: &mut [u8], salt: u64, start: u64) {
     let mut at = 0;
     while at < batch.len() {
@@ -192,7 +192,7 @@ pub(crate) fn seal(batch: &mut [u8], salt: u64, start: u64) {
     }
 }
 
-/// A record that covers `bytes` (a multiple of 8, at least 16) from `position` on; `None` when it is too much for one.
+/// A record that covers `bytes` (a multiple of 8, at least 16) from `position` on; `None` when that exceeds one record.
 pub(super) fn filler(salt: u64, position: u64, bytes: u64) -> Option<Vec<u8>> {
     debug_assert!(bytes.is_multiple_of(8) && bytes >= RECORD_HEADER_BYTES as u64);
     let skip = u32::try_from(bytes / 8).ok()?;
@@ -327,7 +327,8 @@ mod tests {
                 position += record.bytes;
             }
             prop_assert_eq!(at, records.len());
-            // One bit changed in the first record (not in its padding): it is gone. Another salt, another base: all are.
+            // Flipping a bit of the first record (outside its padding) invalidates it. A different salt or base invalidates all
+            // records.
             let used = 16 + payloads[0].len();
             records[byte.index(used)] ^= 1 << bit;
             prop_assert_eq!(record_at(&records, salt, header.base), None);

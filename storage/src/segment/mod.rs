@@ -3,9 +3,10 @@
 //! ```text
 //! append ──▶ chunk being filled ──commit──▶ one write + fdatasync on its way ──▶ durable
 //! ```
-//! One write is under way at a time, and every record says where its write began. So recovery can tell damage from a torn end: a torn write
-//! is followed by nothing but records of the same write. If there is a valid record of a later write, what is broken before it had been
-//! durable. Nothing is retried: after a failed write or sync the log accepts nothing more, and recovery decides what was durable.
+//! One write is in flight at a time, and every record stores where its write began. So recovery can tell damage from a torn end:
+//! a torn write is followed by nothing but records of the same write. If there is a valid record of a later write, any broken
+//! data before it was once durable. Nothing is retried: after a failed write or sync the log rejects further writes, and recovery
+//! decides what was durable.
 
 pub(crate) mod format;
 mod pump;
@@ -68,20 +69,20 @@ impl SegmentKind {
 /// Limits of a log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// Length of a segment file, 8 KiB to 1 GiB. Segments are filled with zeros when they are made.
+    /// Length of a segment file, 8 KiB to 1 GiB. Segments are filled with zeros when created.
     pub segment_bytes: u64,
-    /// Most bytes that may wait to become durable; more are refused.
+    /// Maximum number of bytes that may wait to become durable; more are refused.
     pub pending_bytes_max: usize,
-    /// A commit begins by itself when this many bytes wait.
+    /// A commit begins automatically when this many bytes are pending.
     pub commit_bytes: usize,
-    /// A commit begins by itself this long after the first waiting record, if the owner passes the time.
+    /// A commit begins automatically this long after the first pending record, if the owner supplies the time.
     pub commit_interval_us: u64,
     /// Distinguishes this log's records from stale bytes. Random, new each time a log is opened.
     pub salt: u64,
 }
 
 impl LogOptions {
-    /// The usual limits.
+    /// The default limits.
     #[must_use]
     pub fn new(salt: u64) -> Self {
         Self { segment_bytes: 16 << 20, pending_bytes_max: 8 << 20, commit_bytes: 256 << 10, commit_interval_us: 2000, salt }
@@ -95,79 +96,79 @@ pub enum LogError {
     /// Too many bytes wait to become durable: commit, then try again.
     #[error("the log has {pending_bytes} B waiting to become durable, its limit is {limit_bytes} B")]
     Full {
-        /// What waits.
+        /// The bytes pending.
         pending_bytes: usize,
-        /// What may.
+        /// The limit.
         limit_bytes: usize,
     },
     /// A record, or a group of records, is longer than a segment.
     #[error("{size_bytes} B can't be appended at once, the limit is {limit_bytes} B")]
     TooLarge {
-        /// With headers.
+        /// The size, including headers.
         size_bytes: usize,
         /// The limit.
         limit_bytes: usize,
     },
-    /// A write or a sync has failed. The log accepts nothing more: open it again.
+    /// A write or a sync has failed. The log rejects further writes: open it again.
     #[error("the log is stopped: {because}")]
     Poisoned {
         /// What failed.
         because: String,
     },
-    /// Something that had been durable is broken or missing. `repair` can save the rest.
+    /// Previously durable data is broken or missing. `repair` can salvage the rest.
     #[error("{file} is damaged at offset {offset}: {because}")]
     Damaged {
         /// The segment.
         file: FileName,
-        /// Where in it.
+        /// The offset in the file.
         offset: u64,
         /// What is wrong.
         because: String,
     },
-    /// A newer version of this software has written the file.
+    /// The file was written by a newer version of this software.
     #[error("{file}: {because}; open it with the version that wrote it, or a newer one")]
     Unsupported {
         /// The segment.
         file: FileName,
-        /// What isn't known.
+        /// The unsupported part.
         because: String,
     },
     /// The directory is of another kind.
     #[error("{file}: the directory holds {holds}: open it as that, or name another")]
     Foreign {
-        /// What tells.
+        /// A file that identifies the kind.
         file: FileName,
-        /// What is in it.
+        /// What the directory holds.
         holds: &'static str,
     },
     /// The timeout was reached.
     #[error("position {} isn't durable after {waited_ms} ms", .lsn.0)]
     Timeout {
-        /// Waited for.
+        /// The position waited for.
         lsn: Lsn,
-        /// How long.
+        /// The time waited.
         waited_ms: u64,
     },
-    /// The position is behind the log's end.
+    /// The position is past the log's end.
     #[error("position {} is behind the log's end {}", .lsn.0, .end.0)]
     BeyondEnd {
-        /// Asked for.
+        /// The requested position.
         lsn: Lsn,
         /// The end.
         end: Lsn,
     },
-    /// The position was given up by `truncate_before`.
+    /// The position was discarded by `truncate_before`.
     #[error("position {} has been truncated, the log begins at {}", .lsn.0, .begin.0)]
     Truncated {
-        /// Asked for.
+        /// The requested position.
         lsn: Lsn,
-        /// The first that is kept.
+        /// The first retained position.
         begin: Lsn,
     },
     /// No record begins at this position.
     #[error("no record begins at position {}", .lsn.0)]
     NoRecord {
-        /// Asked for.
+        /// The requested position.
         lsn: Lsn,
     },
     /// An iterator's name is too long, or there are too many iterators.

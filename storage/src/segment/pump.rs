@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::Task;
 use crate::device::{Completion, Device, DeviceError, Token};
 
-/// Longest single wait; then completions are looked at again.
+/// Longest single wait; then completions are polled again.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// A device with at most one task under way.
+/// A device with at most one task in flight.
 #[derive(Debug)]
 pub(crate) struct Pump<D> {
     device: D,
@@ -38,7 +38,7 @@ impl<D: Device> Pump<D> {
         self.on_its_way = Some(self.device.submit(task.into_op()));
     }
 
-    /// Waits until something has completed, for `timeout` at most.
+    /// Waits until something has completed, for at most `timeout`.
     pub(crate) fn wait(&mut self, timeout: Duration) {
         self.device.wait(timeout.min(WAIT_MAX));
     }

@@ -13,11 +13,11 @@ pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 pub(crate) struct Entry<'a> {
     pub(crate) payload: &'a [u8],
     pub(crate) is_control: bool,
-    /// Position behind it.
+    /// The position after the record.
     pub(crate) end: Lsn,
 }
 
-/// A segment and the position behind its last whole group.
+/// A segment and the position after its last whole group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecoveredSegment {
     pub(crate) header: SegmentHeader,
@@ -58,7 +58,7 @@ pub(crate) fn read(
     }
 }
 
-/// Reads all segments, passes on their records, and cuts off a torn end. After an error the passed records must be dropped.
+/// Reads all segments, replays their records, and cuts off a torn end. After an error the replayed records must be dropped.
 pub(crate) fn recover(
     device: &mut (impl Device + ?Sized),
     kind: SegmentKind,
@@ -113,14 +113,14 @@ pub(crate) fn recover(
     Ok(Recovered { segments })
 }
 
-/// Whether the making of a segment was interrupted: the header is the first thing written, and it is missing.
+/// Whether the creation of a segment was interrupted: the header is the first thing written, and it is missing.
 pub(super) fn is_unfinished(bytes: &[u8]) -> bool {
-    // The header fits into one sector, and so does its copy: each is there or zeros.
+    // The header fits into one sector, and so does its copy: each is either complete or all zeros.
     let zero = |range: std::ops::Range<usize>| bytes.iter().take(range.end).skip(range.start).all(|b| *b == 0);
     zero(0..HEADER_COPY_AT) && zero(HEADER_BYTES..bytes.len().max(HEADER_BYTES))
 }
 
-/// Says that a file is shorter than its header says: its length was durable before the header.
+/// Reports a file that is shorter than its header declares. That is damage, as the length was durable before the header.
 pub(super) fn cut_short(bytes: &[u8], header: &SegmentHeader) -> Option<String> {
     let missing = header.file_bytes.saturating_sub(bytes.len() as u64);
     (missing > 0).then(|| format!("its last {missing} B are missing: it was made with {} B", header.file_bytes))
@@ -129,17 +129,17 @@ pub(super) fn cut_short(bytes: &[u8], header: &SegmentHeader) -> Option<String> 
 /// The result of walking over a segment's records.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Walk {
-    /// Offset behind the last record of the last whole group.
+    /// Offset after the last record of the last whole group.
     pub(crate) kept: usize,
-    /// Position behind that; beyond the file when the last is a filler.
+    /// The corresponding log position; beyond the file if the last record is a filler.
     pub(crate) end: u64,
-    /// Offset at which no valid record is.
+    /// The first offset without a valid record.
     pub(crate) broken_at: usize,
-    /// Offset of a valid record after `broken_at` that a later write has brought.
+    /// Offset of a valid record after `broken_at` that belongs to a later write.
     pub(crate) evidence: Option<usize>,
 }
 
-/// Walks over the records from offset `from` on, where a group begins, and passes on whole groups.
+/// Walks over the records from offset `from` on, where a group begins, and replays complete groups.
 pub(crate) fn walk(bytes: &[u8], header: &SegmentHeader, from: usize, replay: &mut dyn FnMut(Lsn, Entry<'_>)) -> Walk {
     let position = |at: usize| header.base + (at - HEADER_BYTES) as u64;
     let (mut at, mut kept) = (from, from);
@@ -194,7 +194,7 @@ pub(super) fn next_valid(
     })
 }
 
-/// Overwrites a torn write with zeros, so that it can never be taken for records.
+/// Overwrites a torn write with zeros, so that it can never be mistaken for records.
 pub(super) fn cut_off(
     device: &mut (impl Device + ?Sized),
     file: &FileName,

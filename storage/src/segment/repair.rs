@@ -7,7 +7,7 @@ use super::recovery::{self, Entry, SEGMENT_BYTES_MAX, is_unfinished, list, next_
 use super::{LogError, Lsn, SegmentKind};
 use crate::device::{Device, DeviceError, DeviceOp, Done, FileName};
 
-/// Most copies of one file that repairs leave.
+/// Maximum number of backup copies of one file.
 const COPIES_MAX: usize = 1000;
 /// Copies are written in pieces of this size.
 const COPY_BYTES: usize = 1 << 20;
@@ -22,12 +22,12 @@ pub enum RepairPolicy {
     Skip,
 }
 
-/// One damaged place.
+/// One damaged location.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The file.
     pub file: String,
-    /// Where in it.
+    /// The offset in the file.
     pub offset: u64,
     /// Its position in the log.
     pub position: u64,
@@ -48,7 +48,7 @@ pub struct RepairReport {
     pub findings: Vec<Finding>,
     /// Records that are kept, including the log's own.
     pub records_kept: u64,
-    /// Bytes of an interrupted write behind the last record. This is no damage: the next opening removes them.
+    /// Bytes of an interrupted write after the last record. This isn't damage: the next open removes them.
     pub torn_bytes: u64,
     /// Whether files were changed, or only checked.
     pub applied: bool,
@@ -263,7 +263,7 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
             }
             return Walked::To { offset: walk.kept as u64, end: walk.end };
         }
-        // Positions at or behind the next segment's beginning can't belong to this one.
+        // Positions at or after the next segment's beginning can't belong to this one.
         let limit = next_base.map_or(bytes.len(), |next| {
             usize::try_from(next.saturating_sub(header.base))
                 .map_or(bytes.len(), |n| n.saturating_add(HEADER_BYTES).min(bytes.len()))

@@ -1,7 +1,7 @@
-//! The growing end of a log: a state machine that decides what to write when, and does no I/O itself.
+//! The tail of a log: a state machine that decides what to write when, and does no I/O itself.
 //!
-//! The owner asks for a task ([`Writer::next_task`]), performs it, and reports the result ([`Writer::finished`]). One task is under way at
-//! a time.
+//! The owner asks for a task ([`Writer::next_task`]), performs it, and reports the result ([`Writer::finished`]). One task is in
+//! flight at a time.
 
 use std::collections::VecDeque;
 
@@ -17,11 +17,11 @@ struct Segment {
     base: u64,
     salt: u64,
     created: bool,
-    /// Position behind its preamble. Until that is durable, the segments whose state it repeats must stay.
+    /// Position after its preamble. Until that is durable, the segments whose state it repeats must stay.
     preamble_end: u64,
 }
 
-/// Records for one segment, waiting.
+/// Pending records of one segment.
 #[derive(Debug, Default)]
 struct Chunk {
     /// Position of the first byte.
@@ -32,7 +32,7 @@ struct Chunk {
 #[derive(Debug)]
 enum Step {
     Prepare(DeviceOp),
-    /// The last step of making a segment.
+    /// The last step of creating a segment.
     Created {
         base: u64,
     },
@@ -74,7 +74,7 @@ impl Task {
         }
     }
 
-    /// Performs the task at once; its result, and memory for [`Writer::give_back`].
+    /// Performs the task synchronously; returns its result and a buffer for [`Writer::give_back`].
     pub(crate) fn perform(self, device: &mut (impl Device + ?Sized)) -> (Result<(), DeviceError>, Vec<u8>) {
         match self {
             Self::Op(op) => (device.execute(op).map(|_| ()), Vec::new()),
@@ -86,16 +86,16 @@ impl Task {
     }
 }
 
-/// The end of a log that grows.
+/// The tail of a log.
 #[derive(Debug)]
 pub(crate) struct Writer {
     kind: SegmentKind,
     options: LogOptions,
-    /// In order; the last is the one that is filled. Never empty.
+    /// In order; the last is being filled. Never empty.
     segments: VecDeque<Segment>,
-    /// Behind each other; the last is the one that is filled. Never empty.
+    /// Contiguous; the last is being filled. Never empty.
     chunks: VecDeque<Chunk>,
-    /// Memory of written records, to be reused: new memory costs more than copying records into it.
+    /// A buffer kept for reuse: allocating a new one costs more than copying records into it.
     spare: Vec<u8>,
     steps: VecDeque<Step>,
     out: Option<Out>,
@@ -108,7 +108,7 @@ pub(crate) struct Writer {
     poisoned: Option<String>,
     /// Payload of the control record that begins every segment; empty for none.
     preamble: Vec<u8>,
-    /// Longest preamble there may be.
+    /// Maximum length of a preamble.
     preamble_max: usize,
 }
 
@@ -156,7 +156,7 @@ impl Writer {
         if writer.segments.is_empty() || foreign {
             writer.start_segment();
         } else if recovered.segments.last().is_some_and(|s| s.end == s.header.base) {
-            // The segment was made, but the write with its preamble was interrupted.
+            // The segment was created, but the write with its preamble was interrupted.
             writer.push_preamble();
         }
         writer
@@ -182,7 +182,7 @@ impl Writer {
         }
     }
 
-    /// The steps of making a segment. Its name and header are durable before the first record is written.
+    /// The steps of creating a segment. Its name and header are durable before the first record is written.
     fn creation(&self, segment: &Segment) -> [Step; 6] {
         let file = || segment.file.clone();
         let file_bytes = self.options.segment_bytes;
@@ -190,7 +190,7 @@ impl Writer {
         [
             Step::Prepare(DeviceOp::Create { file: file() }),
             Step::Prepare(DeviceOp::Allocate { file: file(), len: file_bytes }),
-            // So a file that is shorter than its header says has lost its end.
+            // So a file shorter than its header declares must have been truncated.
             Step::Prepare(DeviceOp::Sync { file: file() }),
             Step::Prepare(DeviceOp::WriteSync { file: file(), offset: 0, data: header.encode(self.kind) }),
             Step::Prepare(if bugs::is_on(Bug::ForgetsDirectory) { DeviceOp::Sync { file: file() } } else { DeviceOp::SyncDir }),
@@ -216,7 +216,7 @@ impl Writer {
         (self.options.segment_bytes as usize - HEADER_BYTES).min(self.options.pending_bytes_max).saturating_sub(preamble)
     }
 
-    /// Appends records as one group; `flags` are added to the group's own. The position of the first. Never blocks.
+    /// Appends records as one group; `flags` are added to the group's own. Returns the position of the first. Never blocks.
     pub(crate) fn append(&mut self, payloads: &[&[u8]], flags: u32) -> Result<Lsn, LogError> {
         self.check()?;
         let size_bytes: usize = payloads.iter().map(|p| record_bytes(p.len())).sum();
@@ -249,7 +249,7 @@ impl Writer {
         Ok(Lsn(start))
     }
 
-    /// Sets what new segments begin with.
+    /// Sets the preamble of new segments.
     pub(crate) fn set_preamble(&mut self, preamble: Vec<u8>) -> Result<(), LogError> {
         self.preamble_fits(&preamble)?;
         self.preamble = preamble;
@@ -311,12 +311,12 @@ impl Writer {
     }
 
     pub(crate) fn set_now(&mut self, now_us: u64) {
-        // A clock that goes back doesn't prolong any waiting.
+        // A clock that jumps backwards must not delay the commit.
         self.first_waiting_us = self.first_waiting_us.map(|first| first.min(now_us));
         self.now_us = now_us;
     }
 
-    /// The next task, if one is due and none is under way.
+    /// The next task, if one is due and none is in flight.
     pub(crate) fn next_task(&mut self) -> Option<Task> {
         while self.out.is_none() && self.poisoned.is_none() {
             match self.steps.pop_front() {
@@ -350,7 +350,7 @@ impl Writer {
         }
     }
 
-    /// Takes memory of written records for reuse, up to half of what may wait.
+    /// Keeps a written buffer for reuse, up to half the limit of pending bytes.
     pub(crate) fn give_back(&mut self, mut memory: Vec<u8>) {
         if memory.capacity() > self.spare.capacity() && memory.capacity() <= self.options.pending_bytes_max / 2 {
             memory.clear();
@@ -358,7 +358,7 @@ impl Writer {
         }
     }
 
-    /// Moves the waiting records to the next write, if it is due; whether it was.
+    /// Moves the waiting records to the next write, if it is due; returns whether it was.
     fn plan(&mut self) -> bool {
         let waiting = self.tail - self.durable;
         let is_late = self.due_us().is_some_and(|due| self.now_us >= due);

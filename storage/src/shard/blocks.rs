@@ -51,12 +51,12 @@ pub(super) struct BlockTraffic {
 
 impl Shard {
     /// Loads the blocks between two keys of an ordered table. As with [`fetch`](Self::fetch), call it until they are
-    /// [`Resident`](Residency::Resident), with [`complete_pending`](Self::complete_pending) in between, then use the table before the next
-    /// call of the shard. A range larger than memory never becomes resident: take it in parts.
+    /// [`Resident`](Residency::Resident), with [`complete_pending`](Self::complete_pending) in between, then use the table before
+    /// the next call of the shard. A range larger than memory never becomes resident: fetch it in parts.
     ///
-    /// [Reserve](Self::reserve) room for writes before: doing it later might evict what was fetched.
+    /// [Reserve](Self::reserve) memory for writes first: doing it later might evict the fetched blocks.
     ///
-    /// Using a range that wasn't fetched works, too, but blocks until it is read, and may exceed what was reserved.
+    /// Using a range that wasn't fetched works, too, but blocks until it is read, and may exceed the reservation.
     pub fn fetch_range(&mut self, table: TableId, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Result<Residency, NoRoom> {
         self.take_block_reads();
         let Some(store) = self.store.clone() else { return Ok(Residency::Resident) };
@@ -65,13 +65,13 @@ impl Shard {
         if evicted.is_empty() {
             return Ok(Residency::Resident);
         }
-        // Each block takes memory twice, as read bytes and as entries. Room is made for all at once: the resident blocks of the range were
-        // just marked as used, so they stay.
+        // Each block takes memory twice, as read bytes and as entries. Memory is freed for all at once: the resident blocks of
+        // the range were just marked as used, so they stay.
         let is_coming = |blocks: &BlockTraffic, block: &EvictedBlock| blocks.by_block.contains(&(table, block.number));
         let missing: usize = evicted.iter().filter(|b| !is_coming(&self.blocks, b)).map(|b| 2 * b.place.bytes()).sum();
         let over = (self.used_bytes() + missing).saturating_sub(self.fetched_limit());
         if over > 0 {
-            // Without aging: what was fetched before is still to be used.
+            // Don't age blocks: those fetched earlier have yet to be used.
             self.evict_more(over);
         }
         let (mut pending, mut bytes_needed) = (0, 0);
@@ -94,7 +94,7 @@ impl Shard {
         self.options.budget_bytes / 16 * 14
     }
 
-    /// Requests a block; whether that was possible.
+    /// Requests a block; returns whether that was possible.
     fn read_block(&mut self, store: &StoreHandle, table: TableId, block: EvictedBlock, is_relocated: bool) -> bool {
         if self.used_bytes() + 2 * block.place.bytes() > self.fetched_limit() {
             return false;
@@ -105,7 +105,7 @@ impl Shard {
         true
     }
 
-    /// Loads the blocks that have arrived; whether there were any.
+    /// Loads the blocks that have arrived; returns whether there were any.
     pub(super) fn take_block_reads(&mut self) -> bool {
         let Some(store) = self.store.clone().filter(|_| !self.blocks.reads.is_empty()) else { return false };
         let tickets = self.blocks.reads.keys();
@@ -141,7 +141,7 @@ impl Shard {
         tables.into_iter().take(TABLES_ASKED).map(|(_, id)| id).collect()
     }
 
-    /// Evicts durable blocks that weren't used lately; how many bytes that freed. `ages`: see [`OrderedTable::evict`].
+    /// Evicts durable blocks that weren't used recently; returns the bytes freed. `ages`: see [`OrderedTable::evict`].
     pub(super) fn evict_blocks(&mut self, wanted: usize, ages: bool) -> usize {
         if self.ordered.is_empty() {
             return 0;
@@ -163,7 +163,7 @@ impl Shard {
         self.ordered.values().map(OrderedTable::used_bytes).sum()
     }
 
-    /// Writes blocks until the page store has `wanted` bytes to write, or may take no more; those of a checkpoint first.
+    /// Writes blocks until the page store has `wanted` bytes to write, or is full. Checkpoint blocks go first.
     pub(super) fn write_blocks(&mut self, store: &StoreHandle, wanted: usize) {
         if self.ordered.is_empty() || !self.write_captured_blocks(store, wanted) {
             return;
@@ -179,7 +179,7 @@ impl Shard {
         }
     }
 
-    /// Moves blocks out of mostly dead segments, a few a turn.
+    /// Moves blocks out of mostly dead segments, a few per turn.
     pub(super) fn relocate_blocks(&mut self, store: &StoreHandle) {
         if self.ordered.is_empty() {
             return;
@@ -230,14 +230,14 @@ impl Shard {
     }
 }
 
-/// Whether a copy for the device may be made. An eighth of the budget is for copies; a single one is always allowed if it fits at all. A
-/// shard that calls without a reservation have taken beyond its budget may copy, too: only writing brings it back.
+/// Whether a copy for the device may be made. An eighth of the budget is for copies; a single one is always allowed if it fits at
+/// all. A shard pushed over budget by unreserved calls may also copy, since only writing can shrink it.
 pub(super) fn fits(budget_bytes: usize, used_bytes: usize, unwritten_bytes: usize, bytes: usize) -> bool {
     let has_room = used_bytes + bytes <= budget_bytes || used_bytes > budget_bytes;
     has_room && (unwritten_bytes == 0 || unwritten_bytes + bytes <= budget_bytes / 8)
 }
 
-/// A block that a manifest names.
+/// A block that a manifest references.
 pub(super) struct NamedBlock {
     pub(super) table: TableId,
     pub(super) number: u64,
@@ -245,8 +245,8 @@ pub(super) struct NamedBlock {
 }
 
 impl Shard {
-    /// Restores a block that a manifest names, in key order. `last`: the last key of the previous block, replaced by this one's. On failure
-    /// the page store has the error.
+    /// Restores a block that a manifest references, in key order. `last`: the last key of the previous block, replaced by this
+    /// one's. On failure the page store records the error.
     pub(super) fn adopt_block(
         &mut self,
         store: &StoreHandle,

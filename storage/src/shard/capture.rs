@@ -1,14 +1,15 @@
-//! Captures a shard in memory as it was at a cut, in slices while the shard goes on.
+//! Captures a shard in memory as it was at a cut, in slices while the shard stays writable.
 //!
 //! ```text
 //! begin_capture ─▶ each table: its bit flips, its lists are swapped; ordered tables are snapshots     O(tables)
 //!   ─▶ capture_slice … capture_slice ─▶ CapturedBlock ─▶ CheckpointWriter (another thread's work)
 //! ```
-//! Records of point tables are copied as they lie; the writer sorts them by vnode.
+//! Records of point tables are copied in their page layout; the writer sorts them by vnode.
 //!
-//! A capture is whole, or has the changes since the previous one; then a checkpoint consists of the previous one's blocks and these. A
-//! table with too many changes is captured whole even then. Ordered tables are captured by chunks of about a megabyte: changed chunks
-//! whole, unchanged ones as a key range for which the previous capture stays valid. A shard with a device uses `cut` instead.
+//! A capture is either full or incremental; an incremental checkpoint consists of the previous one's blocks plus the new ones. A
+//! table with too many changes is captured in full even then. Ordered tables are captured by chunks of about a megabyte: changed
+//! chunks in full, unchanged ones as a key range for which the previous capture stays valid. A shard with a device uses `cut`
+//! instead.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -34,7 +35,7 @@ pub struct CapturedBlock {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CapturedContent {
-    /// Of a point table.
+    /// Data of a point table.
     Point { table: TableId, value_width: usize, pieces: CapturedPieces },
     /// Sections of ordered tables.
     Ordered(Vec<u8>),
@@ -52,12 +53,12 @@ pub(crate) enum CapturedPieces {
     Records(BlockBytes),
 }
 
-/// Memory of written blocks, for reuse in the same capture: new memory costs more than copying records into it.
+/// Buffers of written blocks, reused within a capture: allocating a new one costs more than copying records into it.
 #[derive(Debug, Default)]
 struct BlockPool(Mutex<Vec<Vec<u8>>>);
 
 impl BlockPool {
-    /// Never blocks: if it is locked, new memory is used.
+    /// Never blocks: if the pool is locked, the caller allocates instead.
     fn take(&self) -> Option<Vec<u8>> {
         self.0.try_lock().ok()?.pop()
     }
@@ -112,7 +113,7 @@ impl PartialEq for BlockBytes {
 impl Eq for BlockBytes {}
 
 impl CapturedBlock {
-    /// How long it is.
+    /// The length in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match &self.content {
@@ -170,7 +171,7 @@ impl OpenBlock {
 /// The content of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CaptureKind {
-    /// All of the shard.
+    /// The whole shard.
     Whole,
     /// The changes since the capture of the requested version.
     Changes,
@@ -180,12 +181,12 @@ pub enum CaptureKind {
 pub(super) struct RecordCapture {
     /// Tables to capture; the first is in progress.
     point: VecDeque<TableId>,
-    /// Those that were dropped after the cut.
+    /// Tables that were dropped after the cut.
     dropped: Vec<(TableId, PointTable)>,
     ordered: VecDeque<(TableId, OrderedSnapshot)>,
-    /// Tables whose earlier captures don't count any more: dropped before the cut, or captured whole.
+    /// Tables whose earlier captures are obsolete: dropped before the cut, or captured whole.
     gone: Vec<TableId>,
-    /// Of the first point table.
+    /// The open block of the first point table.
     open: OpenBlock,
     open_ordered: SectionWriter,
 }
@@ -195,7 +196,7 @@ pub(super) struct RecordCapture {
 pub(super) struct RecordCaptures {
     /// The version of the last capture.
     version: Option<u64>,
-    /// It was abandoned.
+    /// The last capture was abandoned.
     is_broken: bool,
     /// Tables dropped since then.
     gone: Vec<TableId>,
@@ -203,16 +204,16 @@ pub(super) struct RecordCaptures {
 }
 
 impl RecordCaptures {
-    /// Whether new tables note their changes.
+    /// Whether new tables track their changes.
     pub(super) fn tracks(&self) -> bool {
         self.version.is_some()
     }
 }
 
 impl Shard {
-    /// Begins to capture the shard as it is now, as `version`; [`capture_slice`](Self::capture_slice) does the work. The capture is whole,
-    /// unless the previous one was that of version `base` and there are few changes since. A single table that is changed all over doesn't
-    /// make the capture whole, unless it is larger than all others together.
+    /// Begins to capture the shard as it is now, as `version`; [`capture_slice`](Self::capture_slice) does the work. The capture
+    /// is full, unless the previous one was that of version `base` and there are few changes since. A single table with many
+    /// changes doesn't force a full capture, unless it is larger than all others together.
     ///
     /// A shard with a device is cut by [`cut`](Self::cut).
     pub fn begin_capture(&mut self, version: u64, base: Option<u64>) -> Result<CaptureKind, CheckpointError> {
@@ -252,8 +253,8 @@ impl Shard {
         Ok(if is_whole { CaptureKind::Whole } else { CaptureKind::Changes })
     }
 
-    /// Says that the shard was just restored from checkpoint `version`, so that its first capture may hold changes alone. Not for a shard
-    /// with a device, nor after a capture.
+    /// Declares that the shard was just restored from checkpoint `version`, so that its first capture may be incremental. Not for
+    /// a shard with a device, nor after a capture.
     pub fn go_on_from(&mut self, version: u64) {
         assert!(self.store.is_none() && !self.captures.tracks(), "a shard in memory that was just restored");
         self.point.values_mut().for_each(PointTable::track_changes);
@@ -266,8 +267,8 @@ impl Shard {
         self.captures.running.is_some()
     }
 
-    /// Captures about `bytes` more, and appends full blocks to `out`; whether there is more. A small record takes about ten nanoseconds: 16
-    /// KiB are five microseconds.
+    /// Captures about `bytes` more, and appends full blocks to `out`; returns whether there is more. A small record takes about
+    /// ten nanoseconds: 16 KiB take five microseconds.
     pub fn capture_slice(&mut self, bytes: usize, out: &mut Vec<CapturedBlock>) -> bool {
         let Some(mut running) = self.captures.running.take() else { return false };
         let mut left = bytes.max(1);
@@ -280,7 +281,7 @@ impl Shard {
         more
     }
 
-    /// Abandons the capture, about `bytes` of it a call; whether there is more. The next capture will be whole.
+    /// Abandons the capture, about `bytes` of it per call; returns whether there is more. The next capture will be a full one.
     pub fn abandon_capture(&mut self, bytes: usize) -> bool {
         self.captures.is_broken = true;
         self.capture_slice(bytes, &mut Vec::new())
@@ -301,7 +302,7 @@ impl Shard {
             };
             let width = table.value_width();
             let more = table.capture_slice(left, |captured| match captured {
-                // Comes before everything else of the table.
+                // Precedes all other blocks of the table.
                 Captured::Cleared => out.push(of_point(id, width, CapturedPieces::Cleared)),
                 Captured::Removed(keys) => open.add(true, keys, (id, width), out),
                 Captured::Records(records) => open.add(false, records, (id, width), out),
@@ -339,13 +340,13 @@ impl Shard {
         false
     }
 
-    /// Called when a point table is dropped: keeps what the capture needs, and notes the drop for the next one.
+    /// Called when a point table is dropped: keeps what the capture needs, and records the drop for the next one.
     pub(super) fn drop_for_captures(&mut self, id: TableId, table: PointTable) -> Option<PointTable> {
         if self.captures.tracks() {
             self.captures.gone.push(id);
         }
         match &mut self.captures.running {
-            // A table that was made again after the cut isn't part of it.
+            // A table that was recreated after the cut isn't part of the capture.
             Some(running) if running.point.contains(&id) && running.dropped.iter().all(|(dropped, _)| *dropped != id) => {
                 running.dropped.push((id, table));
                 None
@@ -374,7 +375,7 @@ mod tests {
         }
     }
 
-    /// Captures a shard, puts it into a checkpoint that is put together when it must be, and gives the bytes that the shard told.
+    /// Captures a shard into a checkpoint, compacting if needed, and returns the bytes captured.
     fn checkpoint(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version: u64) -> (CaptureKind, usize) {
         let kind = shard.begin_capture(version, version.checked_sub(1)).unwrap();
         let (mut writer, mut blocks) = (checkpoints.begin(version, 16).unwrap(), Vec::new());
@@ -395,7 +396,7 @@ mod tests {
         let (kind, whole_bytes) = checkpoint(&mut shard, &mut checkpoints, 1);
         assert_eq!(kind, CaptureKind::Whole);
         for version in 2..40_u64 {
-            // All of the small table, again and again; one entry of the sorted one.
+            // Each round rewrites the whole small table and one entry of the ordered one.
             put(&mut shard, BUSY, 0..20_000, version as u8);
             shard.ordered(SORTED).put(&(version * 7).to_be_bytes(), &[2; 16]);
             let (kind, bytes) = checkpoint(&mut shard, &mut checkpoints, version);

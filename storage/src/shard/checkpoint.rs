@@ -1,5 +1,5 @@
-//! Checkpoints made of a shard's own pages (fold-over, as in FASTER): the cut seals all pages; those that aren't durable yet are written, a
-//! slice a turn, while the shard goes on at the tail; the manifest comes last.
+//! Checkpoints made of a shard's own pages (fold-over, as in FASTER): the cut seals all pages; those that aren't durable yet are
+//! written, one slice per turn, while the shard keeps writing at the tail; the manifest comes last.
 //!
 //! ```text
 //! cut ─▶ pages and blocks: write, sync ─▶ manifest under a temporary name: write, sync ─▶ rename ─▶ directory sync = committed
@@ -22,7 +22,7 @@ use crate::ordered::{NextBlock, OrderedSnapshot};
 use crate::page_store::{PageStore, StoreHandle, StoreOptions, frame_bytes};
 use crate::point::{PageImage, PointTable, TableLayout};
 
-/// Bytes that a slice of a checkpoint writes, about.
+/// Approximate bytes written per checkpoint slice.
 const SLICE_BYTES: usize = 64 << 10;
 /// Pages that a slice lists or checks; dropping one counts as several.
 const SLICE_STEPS: usize = 128;
@@ -34,7 +34,7 @@ const MANIFEST_BYTES_MAX: usize = 1 << 30;
 /// Which checkpoint a shard is opened at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenAt {
-    /// The newest; it is an error when that can't be read.
+    /// The newest; fails if it is unreadable.
     Newest,
     /// This version. Newer ones are removed with the next commit.
     Version(u64),
@@ -52,14 +52,14 @@ pub struct Recovered {
 #[derive(Debug)]
 enum Phase {
     Writing,
-    /// Everything is written, and durable with this batch.
+    /// Everything is written, and durable once this batch is.
     Syncing {
         batch: u64,
     },
     /// The durable pages are listed in the manifest.
     Describing {
         draft: ManifestDraft,
-        /// Point tables that are listed, and whether the next one was begun.
+        /// The number of point tables already listed, and whether the next has been started.
         told: usize,
         is_begun: bool,
     },
@@ -86,7 +86,7 @@ struct Capture {
 /// The state of a shard's checkpoints.
 #[derive(Debug)]
 pub(super) struct Durable {
-    /// Ascending, with the segments that each one names.
+    /// Ascending, with the segments that each one references.
     versions: VecDeque<(u64, Vec<u32>)>,
     keep: usize,
     /// Versions newer than the opened one; removed with the next commit.
@@ -139,7 +139,7 @@ impl Shard {
                     }
                     named
                 }
-                // An unreadable manifest may name any segment, so none is removed while it exists.
+                // An unreadable manifest may reference any segment, so none is removed while it exists.
                 Err(CheckpointError::Damaged { .. } | CheckpointError::Unsupported { .. }) if Some(version) != chosen => {
                     all_known = false;
                     BTreeMap::new()
@@ -174,7 +174,7 @@ impl Shard {
         Ok((shard, recovered))
     }
 
-    /// Restores what a manifest names. The page store has the errors.
+    /// Restores the pages that a manifest references. The page store records any errors.
     fn restore_pages(&mut self, manifest: &PagesManifest) {
         let Some(store) = self.store.clone() else { return };
         for table in &manifest.tables {
@@ -220,8 +220,9 @@ impl Shard {
         self.durable.as_ref().map_or_else(Vec::new, |d| d.versions.iter().map(|(version, _)| *version).collect())
     }
 
-    /// Cuts: the present content becomes checkpoint `version`, with the owner's note. Takes time for the number of tables (and of 256-block
-    /// chunks of ordered ones), not for their content. [`advance_checkpoint`](Self::advance_checkpoint) writes it.
+    /// Cuts: the present content becomes checkpoint `version`, with the owner's note. The cost depends on the number of tables
+    /// (and of 256-block chunks of ordered ones), not on their content. [`advance_checkpoint`](Self::advance_checkpoint) writes
+    /// it.
     ///
     /// No operation may be pending, as it would belong to neither side of the cut.
     pub fn cut(&mut self, version: u64, note: &[u8]) -> Result<(), CheckpointError> {
@@ -253,9 +254,9 @@ impl Shard {
         Ok(())
     }
 
-    /// Writes one slice of the checkpoint: gathers about 64 KiB, or submits a piece of 128 KiB at most. Doesn't block, unless the device
-    /// does. Returns `Some(version)` once, when the checkpoint is durable. After an error the version may or may not exist at the next
-    /// start, and nothing more is accepted.
+    /// Writes one slice of the checkpoint: gathers about 64 KiB, or submits a piece of 128 KiB at most. Doesn't block, unless the
+    /// device does. Returns `Some(version)` once, when the checkpoint is durable. After an error the version may or may not exist
+    /// at the next start, and further writes are rejected.
     pub fn advance_checkpoint(&mut self) -> Result<Option<u64>, CheckpointError> {
         let Some(store) = self.store.clone() else { return Ok(None) };
         let Some(mut capture) = self.durable.as_mut().and_then(|d| d.capture.take()) else { return Ok(None) };
@@ -407,7 +408,7 @@ impl Shard {
         }
     }
 
-    /// Writes some pages of the checkpoint; whether none is left.
+    /// Writes some pages of the checkpoint; returns whether none is left.
     fn write_slice(&mut self, store: &StoreHandle, capture: &mut Capture) -> bool {
         let mut written = 0;
         for id in &capture.point {
@@ -416,7 +417,7 @@ impl Shard {
                 if written > 0 && written + bytes > SLICE_BYTES {
                     return false;
                 }
-                // The first page of a slice is always written, unless another write is under way.
+                // The first page of a slice is always written, unless another write is in flight.
                 let used = self.used_bytes.load(std::sync::atomic::Ordering::Relaxed);
                 if used + bytes > self.options.budget_bytes && store.lock().unwritten_bytes() > 0 {
                     return false;
@@ -446,8 +447,8 @@ impl Shard {
         true
     }
 
-    /// Writes blocks of ordered tables for a checkpoint, until the page store has `wanted` bytes or may take no more. Whether no checkpoint
-    /// needs any, so that others can be written.
+    /// Writes blocks of ordered tables for a checkpoint, until the page store has `wanted` bytes or is full. Returns `true` if no
+    /// checkpoint blocks remain, so that others can be written.
     pub(super) fn write_captured_blocks(&mut self, store: &StoreHandle, wanted: usize) -> bool {
         let Some(capture) = self.durable.as_mut().and_then(|durable| durable.capture.as_mut()) else { return true };
         for (id, snapshot) in &mut capture.ordered {
@@ -468,7 +469,7 @@ impl Shard {
         true
     }
 
-    /// Lists some pages of point tables; whether there are more.
+    /// Lists some pages of point tables; returns whether there are more.
     fn describe_slice(&mut self, tables: &[TableId], draft: &mut ManifestDraft, told: &mut usize, is_begun: &mut bool) -> bool {
         let mut steps = SLICE_STEPS;
         while let Some(id) = tables.get(*told) {

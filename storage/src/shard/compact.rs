@@ -1,11 +1,11 @@
-//! Compaction of sealed pages: live records of mostly dead pages are copied to the tail, a few a turn.
+//! Compaction of sealed pages: live records of mostly dead pages are copied to the tail, a few per turn.
 
 use super::{Shard, TableId};
 use crate::page_store::{ReadTicket, StoreHandle};
 use crate::point::MemoryUse;
 
 /// Records visited in one turn.
-const RECORDS_A_TURN: usize = 256;
+const RECORDS_PER_TURN: usize = 256;
 
 /// The page that is being compacted.
 #[derive(Debug)]
@@ -38,10 +38,11 @@ impl Shard {
                 Some(Ok(bytes)) => (compaction.ticket, compaction.bytes, compaction.was_away) = (None, bytes, true),
             }
         }
-        let room = self.point.get(&compaction.table).map_or(0, |t| t.room_for_victim(compaction.page, RECORDS_A_TURN));
+        let room = self.point.get(&compaction.table).map_or(0, |t| t.room_for_victim(compaction.page, RECORDS_PER_TURN));
         let limit = self.options.budget_bytes / 16 * 15;
         if self.used_bytes() + room > limit {
-            // Compaction needs memory to free memory. So users are limited earlier: by what copies for the device may take.
+            // Compaction needs memory to free memory. So the limit for users is lower, by the share reserved for copies to the
+            // device.
             self.evict(room);
             if self.used_bytes() + room > limit {
                 self.compaction = Some(compaction);
@@ -50,7 +51,7 @@ impl Shard {
         }
         let Some(table) = self.point.get_mut(&compaction.table) else { return };
         let mut copied = 0;
-        let next = table.compact_page(compaction.page, &compaction.bytes, compaction.offset, RECORDS_A_TURN, &mut copied);
+        let next = table.compact_page(compaction.page, &compaction.bytes, compaction.offset, RECORDS_PER_TURN, &mut copied);
         let mut store = store.lock();
         let counts = store.counts_mut();
         counts.records_compacted += copied;

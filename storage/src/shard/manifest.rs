@@ -1,4 +1,4 @@
-//! The manifest of a checkpoint made of a shard's own pages; `docs/storage-format.md` is the reference.
+//! The manifest of a checkpoint that consists of a shard's own pages; `docs/storage-format.md` is the reference.
 //!
 //! ```text
 //! file pages-manifest-<version, 20 digits>
@@ -53,7 +53,7 @@ pub(crate) struct TablePages {
     pub(crate) kind: TableKind,
     pub(crate) value_width: u32,
     pub(crate) next_number: u64,
-    /// Of point tables by number, of ordered ones in the order of their keys.
+    /// Sorted by number for point tables, by key for ordered ones.
     pub(crate) pages: Vec<PageImage>,
 }
 
@@ -118,7 +118,7 @@ impl PagesManifest {
         bytes.is_empty().then_some(Self { version, shard, note, tables })
     }
 
-    /// The segments it names, with the least number of sectors of each.
+    /// The referenced segments, each with its minimum length in sectors.
     pub(crate) fn segments(&self) -> BTreeMap<u32, u32> {
         let mut segments = BTreeMap::new();
         for page in self.tables.iter().flat_map(|t| &t.pages) {
@@ -191,12 +191,12 @@ impl ManifestDraft {
         }
     }
 
-    /// The segments that it names.
+    /// The segments that it references.
     pub(crate) fn segments(&self) -> Vec<u32> {
         self.segments.iter().copied().collect()
     }
 
-    /// The file.
+    /// Returns the encoded file.
     pub(crate) fn finish(mut self) -> Vec<u8> {
         self.end_table();
         self.bytes[self.tables_at..self.tables_at + 4].copy_from_slice(&length(self.tables));

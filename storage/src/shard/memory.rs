@@ -10,10 +10,11 @@ use crate::ordered::OrderedTable;
 use crate::page_store::{StoreError, StoreHandle};
 use crate::point::{PointTable, SWEPT_A_TURN};
 
-/// There is no room; the call did nothing.
+/// Not enough memory; the call had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoRoom {
-    /// Let the device work ([`Shard::complete_pending`], [`Shard::maintain`]) and try again. Without a device only removals make room.
+    /// Let the device work ([`Shard::complete_pending`], [`Shard::maintain`]) and try again. Without a device only removals free
+    /// memory.
     #[error("the shard's memory is full: {bytes_needed} B more are needed")]
     Busy {
         /// How much memory must be freed for the call to be accepted.
@@ -35,13 +36,13 @@ pub enum NoRoom {
 pub struct BudgetShortfall {
     /// The shard's budget.
     pub budget_bytes: usize,
-    /// The part of it for tables.
+    /// The share of the budget available to tables.
     pub admitted_bytes: usize,
-    /// What indexes of point tables take.
+    /// Memory used by the indexes of point tables.
     pub index_bytes: usize,
-    /// Memory for the places of pages and blocks, resident or not.
+    /// Memory for the directory entries of pages and blocks, resident or not.
     pub places_bytes: usize,
-    /// What the call needs in addition.
+    /// The additional memory that the call needs.
     pub bytes_needed: usize,
 }
 
@@ -60,7 +61,7 @@ impl BudgetShortfall {
     }
 }
 
-/// Users may fill so many of so many parts of the budget of a shard with a device.
+/// With a device, users may fill `ADMITTED_PARTS / BUDGET_PARTS` of the budget.
 const ADMITTED_PARTS: usize = 13;
 const BUDGET_PARTS: usize = 16;
 
@@ -106,7 +107,7 @@ impl Shard {
         self.shortfall_of(self.admitted_bytes(), bytes)
     }
 
-    /// The same for another limit.
+    /// Like `shortfall`, with an explicit limit.
     pub(super) fn shortfall_of(&self, admitted_bytes: usize, bytes: usize) -> Option<BudgetShortfall> {
         self.store.as_ref()?;
         let (mut index_bytes, mut places_bytes) = (0, 0);
@@ -129,10 +130,10 @@ impl Shard {
         })
     }
 
-    /// The shard's turn: keeps memory below the budget, writes pages, takes the device's completions. Never blocks. Ends the validity of
-    /// references to records.
+    /// Per-turn maintenance: keeps memory below the budget, writes pages, processes the device's completions. Never blocks.
+    /// Invalidates references to records.
     ///
-    /// Errors are the device's; see [`failure`](Self::failure).
+    /// Errors come from the device; see [`failure`](Self::failure).
     pub fn maintain(&mut self) -> Result<(), StoreError> {
         for table in self.point.values_mut() {
             table.begin_turn();
@@ -170,12 +171,12 @@ impl Shard {
         self.pressure.note_turn(self.store_counts().bytes_written - before, freed as u64);
     }
 
-    /// Evicts durable pages and blocks of up to `wanted` bytes; how many were freed.
+    /// Evicts durable pages and blocks of up to `wanted` bytes; returns how many were freed.
     pub(super) fn evict(&mut self, wanted: usize) -> usize {
         self.evict_aging(wanted, true)
     }
 
-    /// The same again in a turn, without aging.
+    /// Like `evict`, but without aging, for repeated calls within a turn.
     pub(super) fn evict_more(&mut self, wanted: usize) -> usize {
         self.evict_aging(wanted, false)
     }
@@ -196,7 +197,7 @@ impl Shard {
         freed
     }
 
-    /// Seals and writes pages and blocks until the page store has `wanted` bytes to write, or may take no more.
+    /// Seals and writes pages and blocks until the page store has `wanted` bytes to write, or is full.
     pub(super) fn write_out(&mut self, wanted: usize, kept_mutable: usize) {
         let Some(store) = self.store.clone() else { return };
         // The larger kind first.
@@ -216,7 +217,7 @@ impl Shard {
             if unwritten >= wanted {
                 return;
             }
-            // The table with the most sealed pages that wait, else the one with the most mutable bytes.
+            // The first table with an unwritten sealed page, else the one with the most mutable bytes.
             let waiting = self.point.iter_mut().find_map(|(id, t)| t.next_unwritten().map(|bytes| (*id, bytes)));
             let Some((id, bytes)) = waiting else {
                 // The newest records stay mutable; otherwise fetched ones would be evicted before they are used.
@@ -224,8 +225,8 @@ impl Shard {
                 if mutable <= kept_mutable {
                     return;
                 }
-                // Tails with free space are sealed only if there is nothing else to write: many small pages would take more memory for
-                // their places than they free.
+                // Tails with free space are sealed only if there is nothing else to write: many small pages would take more
+                // memory for their directory entries than they free.
                 let busy = unwritten > 0 || self.point.values().any(PointTable::awaits_eviction);
                 let of = |t: &PointTable| {
                     if busy { t.filled_mutable_bytes() } else { t.filled_mutable_bytes().max(t.mutable_bytes() / 2) }
@@ -236,7 +237,7 @@ impl Shard {
                 }
                 continue;
             };
-            // The copy for the device counts in the budget, too.
+            // The copy for the device counts against the budget, too.
             if !fits(self.options.budget_bytes, self.used_bytes(), unwritten, bytes) {
                 return;
             }

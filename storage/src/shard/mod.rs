@@ -33,15 +33,15 @@ pub use memory::{BudgetShortfall, NoRoom};
 use pending::Pending;
 pub use pending::{Answer, Operation, Residency, Submitted, Ticket};
 
-/// Names a table of a shard. The owner assigns the numbers.
+/// Identifies a table of a shard. The owner assigns the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TableId(pub u64);
 
-/// Bounds of a shard.
+/// Limits of a shard.
 #[derive(Clone, Debug)]
 pub struct ShardOptions {
-    /// How many bytes its tables may hold together. Without a device the owner compares [`Shard::used_bytes`] with it; no call fails for
-    /// it.
+    /// How many bytes its tables may hold together. Without a device the owner compares [`Shard::used_bytes`] with it; no call
+    /// fails because of it.
     pub budget_bytes: usize,
 }
 
@@ -67,15 +67,15 @@ pub struct Shard {
     pages_limited_for: usize,
 }
 
-/// The least budget of a shard with a device, in pages.
+/// The minimum budget of a shard with a device, in pages.
 const PAGES_IN_BUDGET: usize = 32;
-/// And in indexes of the smallest size: one and its growth.
+/// The minimum budget in smallest-size indexes: one, plus its growth.
 const INDEXES_IN_BUDGET: usize = 2;
-/// A bucket of an index.
+/// Size of an index bucket.
 const BUCKET_BYTES: usize = 64;
-/// Smallest page, unless the layout says otherwise: large against the 130 bytes that an evicted page takes in memory.
+/// Smallest page, unless the layout says otherwise: large compared with the 130 bytes that an evicted page takes in memory.
 const LEAST_PAGE_BYTES: usize = 4096;
-/// A larger dropped table is freed by [`Shard::reclaim`], a smaller one at once: that takes some ten microseconds.
+/// A larger dropped table is freed by [`Shard::reclaim`], a smaller one at once: that takes tens of microseconds.
 const FREED_AT_ONCE_BYTES: usize = 1 << 20;
 
 impl Shard {
@@ -111,8 +111,8 @@ impl Shard {
         }
     }
 
-    /// An empty shard whose tables may exceed its budget: the rest lies on `device`. Removes the pages of an earlier shard there; only
-    /// checkpoints are durable. A directory that holds checkpoints or logs is refused. The budget is at least
+    /// An empty shard whose tables may exceed its budget: the rest is stored on `device`. Removes the pages of an earlier shard
+    /// there; only checkpoints are durable. A directory that holds checkpoints or logs is refused. The budget is at least
     /// [`least_budget_bytes`](Self::least_budget_bytes).
     ///
     /// The owner calls [`maintain`](Self::maintain) each turn. Before it uses a batch of keys it calls [`fetch`](Self::fetch), before a
@@ -143,10 +143,10 @@ impl Shard {
         self.store.is_some()
     }
 
-    /// The smallest budget for a shard with a device and this layout: some pages, which get smaller with the budget, down to 4 KiB (or
-    /// less, if the layout says so), and the smallest index. Content needs memory, too: about 13 bytes a key of point tables, 130 bytes a
-    /// page, and 150 bytes and a key for each block of ordered tables. If the budget has no room for that, calls return
-    /// [`NoRoom::BudgetTooSmall`].
+    /// The smallest budget for a shard with a device and this layout: some pages, which get smaller with the budget, down to 4
+    /// KiB (or less, if the layout says so), and the smallest index. Content needs memory, too: about 13 bytes per key of point
+    /// tables, 130 bytes per page, and 150 bytes and a key for each block of ordered tables. If the budget is too small for that,
+    /// calls return [`NoRoom::BudgetTooSmall`].
     #[must_use]
     pub fn least_budget_bytes(layout: &TableLayout) -> usize {
         let pages = PAGES_IN_BUDGET * (1 << layout.page_bits).min(LEAST_PAGE_BYTES);
@@ -165,7 +165,7 @@ impl Shard {
         Ok(Self::with_layout(options, TableLayout { segment_bits, ..layout }))
     }
 
-    /// The largest page size for so many tables, so that their tail pages take only a part of the budget.
+    /// The largest page size for this many tables, so that their tail pages take only a part of the budget.
     fn page_limit_bytes(options: &ShardOptions, layout: &TableLayout, tables: usize) -> usize {
         let part = options.budget_bytes / PAGES_IN_BUDGET.max(tables.next_power_of_two());
         let limit = part.max(LEAST_PAGE_BYTES).min(1 << layout.page_bits);
@@ -182,8 +182,8 @@ impl Shard {
         }
     }
 
-    /// The error that made the shard's device useless, if any. Answers since then may be wrong, as unreadable records seem absent. Check it
-    /// before an answer is made durable or visible.
+    /// The error that made the shard's device unusable, if any. Results since then may be wrong, as unreadable records seem
+    /// absent. Check it before a result is made durable or visible.
     #[must_use]
     pub fn failure(&self) -> Option<StoreError> {
         self.store.as_ref().and_then(|store| store.lock().failed().cloned())
@@ -195,8 +195,8 @@ impl Shard {
         self.store.as_ref().map_or_else(StoreCounts::default, |store| store.lock().counts())
     }
 
-    /// Sets the gauge by which the shard holds less while the process is short of memory. Takes effect in [`maintain`](Self::maintain),
-    /// with a device only.
+    /// Sets the gauge that makes the shard shrink while the process is short of memory. Takes effect in
+    /// [`maintain`](Self::maintain), with a device only.
     pub fn set_pressure_gauge(&mut self, gauge: PressureGauge) {
         self.pressure = gauge;
     }
@@ -224,7 +224,8 @@ impl Shard {
         point.chain(self.ordered.iter().map(|(id, table)| (*id, table.used_bytes())))
     }
 
-    /// The point table `id`, made on first use. `value_width`: bytes of each value made by `entries`; the same at every call.
+    /// The point table `id`, created on first use. `value_width`: bytes of each value created by `entries`; the same at every
+    /// call.
     pub fn point(&mut self, id: TableId, value_width: usize) -> &mut PointTable {
         let tables = self.point.len() + 1;
         let page_limit = || Self::page_limit_bytes(&self.options, &self.layout, tables);
@@ -242,10 +243,11 @@ impl Shard {
         })
     }
 
-    /// The point table `id` with expiring records, made on first use; its user sees values of `value_width` bytes. Each value takes 8 bytes
-    /// more. [`submit`](Self::submit) and [`fetch`](Self::fetch) obey the rule, too, if they get [`expiring_width`](Self::expiring_width)
-    /// of this width. [`point`](Self::point) would show values with their expiry times, and expired ones. So always open the table this
-    /// way, also after a recovery, and never set a time before that of the checkpoint.
+    /// The point table `id` with expiring records, created on first use; its user sees values of `value_width` bytes. Each value
+    /// takes 8 bytes more. [`submit`](Self::submit) and [`fetch`](Self::fetch) obey the rule, too, if they get
+    /// [`expiring_width`](Self::expiring_width) of this width. [`point`](Self::point) would show values with their expiry times,
+    /// and expired ones. So always open the table this way, also after a recovery, and never set a time before that of the
+    /// checkpoint.
     pub fn expiring(&mut self, id: TableId, value_width: usize, rule: TimeToLive) -> ExpiringTable<'_> {
         let table = self.point(id, Self::expiring_width(value_width));
         table.expire_by(rule);
@@ -258,7 +260,7 @@ impl Shard {
         value_width + STAMP_BYTES
     }
 
-    /// The ordered table `id`, made on first use.
+    /// The ordered table `id`, created on first use.
     pub fn ordered(&mut self, id: TableId) -> &mut OrderedTable {
         let (layout, used_bytes, store) = (&self.layout, &self.used_bytes, &self.store);
         self.ordered.entry(id).or_insert_with(|| {
@@ -267,8 +269,8 @@ impl Shard {
         })
     }
 
-    /// Removes what [`Image::of_vnodes`](crate::Image::of_vnodes) has copied: the records of these vnodes out of `vnode_count`, and the
-    /// entries that `has_ordered` accepts; how many. Takes time for all records.
+    /// Removes what [`Image::of_vnodes`](crate::Image::of_vnodes) has copied: the records of these vnodes out of `vnode_count`,
+    /// and the entries that `has_ordered` accepts; returns the count. Visits all records.
     pub fn remove_vnodes(
         &mut self,
         vnode_count: u32,
@@ -340,7 +342,7 @@ impl Shard {
         self.ordered.remove(&id);
     }
 
-    /// Frees up to `pages` pages (of 2 MiB by default) of dropped tables. Whether there are more.
+    /// Frees up to `pages` pages (of 2 MiB by default) of dropped tables. Returns whether there are more.
     pub fn reclaim(&mut self, pages: usize) -> bool {
         for _ in 0..pages {
             let Some(table) = self.retired.front_mut() else { return false };

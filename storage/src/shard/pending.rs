@@ -19,7 +19,7 @@ use crate::memory::Account;
 use crate::page_store::{ReadTicket, StoreError};
 use crate::point::{KeyBatch, Located, PageRead, STAMP_BYTES};
 
-/// Most waiting operations; more are refused as [`NoRoom::Busy`].
+/// Maximum number of waiting operations; more are refused as [`NoRoom::Busy`].
 const WAITING_MAX: usize = 1 << 16;
 /// Longest single wait for the device.
 const WAIT: Duration = Duration::from_millis(5);
@@ -50,16 +50,16 @@ impl fmt::Debug for Operation {
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Of a read: the value.
+    /// The value that a read found.
     Value(Option<Vec<u8>>),
-    /// Of a write: whether the key was there before.
+    /// The result of a write.
     Done {
-        /// Of a removal: whether the key was there.
+        /// Whether the key existed before the operation.
         existed: bool,
     },
 }
 
-/// Names a waiting operation; see [`Shard::take_completed`].
+/// Identifies a waiting operation; see [`Shard::take_completed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
@@ -98,9 +98,9 @@ struct Waiting {
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Waiting>,
-    /// Addresses, with page numbers, that turned out to be other keys'.
+    /// Addresses, with page numbers, that turned out to belong to other keys.
     refused: Vec<(u64, u64)>,
-    /// The first operation waits for this much memory; nothing is read for it before.
+    /// The first operation waits for this much memory; nothing is read for it until then.
     room: Room,
 }
 
@@ -129,7 +129,7 @@ pub(super) struct Pending {
     /// Queues that wait for memory or for the device.
     stalled: VecDeque<QueueId>,
     completed: Vec<(Ticket, Result<Answer, StoreError>)>,
-    /// Why a fetch can never succeed, until it was returned to the caller.
+    /// Why a fetch can never succeed; kept until it is returned to the caller.
     unfetched: Option<BudgetShortfall>,
     waiting: usize,
     waiting_bytes: usize,
@@ -177,9 +177,9 @@ impl Pending {
 }
 
 impl Shard {
-    /// Performs one operation on one key, at once if possible. If the device is needed, the answer comes later by
-    /// [`take_completed`](Self::take_completed), once [`complete_pending`](Self::complete_pending) has done it. Operations on one key take
-    /// effect in the order of submission. Calls on the table itself don't wait for pending ones.
+    /// Performs one operation on one key, at once if possible. If the device is needed, the result is delivered later by
+    /// [`take_completed`](Self::take_completed), once [`complete_pending`](Self::complete_pending) has completed it. Operations
+    /// on one key take effect in the order of submission. Calls on the table itself don't wait for pending ones.
     ///
     /// `value_width` as in [`point`](Self::point).
     pub fn submit(
@@ -219,7 +219,7 @@ impl Shard {
         if self.pending.waiting >= WAITING_MAX {
             return Err(NoRoom::Busy { bytes_needed: bytes });
         }
-        // Beside the first, an operation must leave room for what waits.
+        // Every operation but the first must leave memory for those already waiting.
         let is_alone = self.pending.waiting == 0;
         let mut limit_bytes = self.admitted_bytes();
         let removal_limit_bytes = self.removal_limit_bytes();
@@ -244,13 +244,13 @@ impl Shard {
         Ok(Submitted::Pending(ticket))
     }
 
-    /// Loads the records of these keys, and makes room for [`entries`](crate::PointTable::entries) of them. An error when there is no room:
-    /// let the device work, make the batch smaller, or drop others.
+    /// Loads the records of these keys, and makes room for [`entries`](crate::PointTable::entries) of them. Fails if memory is
+    /// short: let the device work, make the batch smaller, or drop others.
     pub fn fetch(&mut self, table: TableId, value_width: usize, keys: &KeyBatch<'_>) -> Result<Residency, NoRoom> {
         if let Some(shortfall) = self.pending.unfetched.take() {
             return Err(shortfall.into());
         }
-        // First, as making room may evict.
+        // Reserve first, because reserving may evict.
         let room = self.point(table, value_width).room_for_entries(keys);
         self.reserve(room)?;
         if !self.point(table, value_width).has_evicted_pages() && self.pending.queues.is_empty() {
@@ -289,8 +289,8 @@ impl Shard {
         out.append(&mut self.pending.completed);
     }
 
-    /// Lets the device work for at most about `budget`, and continues waiting operations; how many were completed. Returns early when
-    /// nothing waits. Never blocks with a budget of zero.
+    /// Lets the device work for at most about `budget`, and continues waiting operations; returns how many were completed.
+    /// Returns early when nothing waits. Never blocks with a budget of zero.
     pub fn complete_pending(&mut self, budget: Duration) -> usize {
         let Some(store) = self.store.clone() else { return 0 };
         let start = Instant::now();
@@ -317,7 +317,7 @@ impl Shard {
             }
             if !progress {
                 if self.pending.reads.is_empty() && !store.lock().is_busy() {
-                    // Waiting for memory alone, and the device can't free any.
+                    // Operations are only waiting for memory, and the device can't free any.
                     self.relieve_stalled();
                     if !store.lock().is_busy() {
                         break;
@@ -330,9 +330,10 @@ impl Shard {
         before.saturating_sub(self.pending.waiting)
     }
 
-    /// Continues operations that wait for memory or for a free read, if possible; whether any made progress.
+    /// Continues operations that wait for memory or for a free read slot, if possible; returns whether any made progress.
     fn advance_stalled(&mut self) -> bool {
-        // Room that others are about to take doesn't count. An operation that needs more than was missing goes on waiting.
+        // Memory that other operations are about to take doesn't count. An operation that needs more than was missing keeps
+        // waiting.
         let (mut progress, mut granted, mut missing) = (false, 0, usize::MAX);
         for _ in 0..self.pending.stalled.len() {
             let Some(id) = self.pending.stalled.pop_front() else { break };
@@ -431,7 +432,7 @@ impl Shard {
                 Err((first, lacks)) => {
                     let mut refused = refused;
                     let width = first.value_width;
-                    // Either the page has the record, or its candidates are other keys'.
+                    // Either the page has the record, or its candidates belong to other keys.
                     let is_there = |shard: &mut Self| {
                         matches!(shard.point(table, width).locate_now(hash, &first.key, read, &refused), Located::Read(_))
                     };
@@ -503,7 +504,7 @@ impl Shard {
         self.pending.account.settle(self.pending.waiting_bytes);
     }
 
-    /// Requests the page of a record; whether that was possible.
+    /// Requests the page of a record; returns whether that was possible.
     fn read_for(&mut self, id: QueueId, width: usize, at: u64) -> bool {
         let (page, bytes) = self.point(id.0, width).page_of(at);
         if let Some(ticket) = self.pending.by_page.get(&(id.0, page)) {
@@ -540,12 +541,12 @@ impl Shard {
         self.reserve_some(room)
     }
 
-    /// Like [`reserve_room`](Self::reserve_room), but nothing is guaranteed.
+    /// Like [`reserve_room`](Self::reserve_room), but always succeeds for zero bytes.
     fn reserve_some(&mut self, room: Room) -> Result<(), NoRoom> {
         if room.bytes == 0 { Ok(()) } else { self.reserve_room(room) }
     }
 
-    /// An upper bound of the memory that an operation takes.
+    /// An upper bound on the memory that an operation takes.
     fn room_for(
         &mut self,
         table: TableId,

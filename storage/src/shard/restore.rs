@@ -11,9 +11,9 @@ use crate::page_store::{FrameLabel, open_frame, segment_name};
 use crate::point::{PageImage, PageRecord, read_page};
 
 impl Shard {
-    /// Restores the tables that `wants` accepts from a checkpoint of shard `number`, whose pages lie on `device`. This shard has none of
-    /// them. Reads only the manifest and the pages of these tables, and changes nothing there. Returns the checkpoint, and how many records
-    /// were restored. After an error this shard must be dropped.
+    /// Restores the tables that `wants` accepts from a checkpoint of shard `number`, whose pages are on `device`. This shard must
+    /// not have any of them. Reads only the manifest and the pages of these tables, and doesn't modify the device. Returns the
+    /// checkpoint, and how many records were restored. After an error this shard must be dropped.
     ///
     /// An owner that has separate tables for each vnode moves a vnode this way without reading others.
     pub fn restore_tables(
@@ -44,7 +44,7 @@ impl Shard {
     }
 
     fn restore_point(&mut self, device: &mut dyn Device, number: u32, of: &TablePages) -> Result<u64, CheckpointError> {
-        // The page on which each live key was found: tombstones only count for older pages.
+        // The page on which each live key was found: tombstones only apply to older pages.
         let mut found_on: HashMap<Box<[u8]>, (u64, u64)> = HashMap::new();
         self.point(of.id, of.value_width as usize);
         for page in &of.pages {

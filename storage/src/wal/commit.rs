@@ -4,7 +4,7 @@
 //! the beginning of a segment), version 1 (1), flags (2: bit 0 = there is a watermark), number of sources (4), epoch (8), watermark in
 //! microseconds (8), then for each: source (4), partition bytes (4), offset bytes (4), partition, offset.
 
-/// How far a partition of a source has been read. Both fields are in the source's own form.
+/// How far a partition of a source has been read. Both fields are in the source's own format.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceOffset {
     /// The source, by the job's numbering.
@@ -15,7 +15,7 @@ pub struct SourceOffset {
     pub offset: Vec<u8>,
 }
 
-/// Everything before it in the log belongs to epochs up to this one, and came from before these offsets.
+/// A commit record. Everything before it in the log belongs to epochs up to this one, and came from before these offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Commit {
     /// The epoch.
@@ -60,7 +60,7 @@ impl Commit {
         payload
     }
 
-    /// Decodes a commit, and whether it stands where it was appended; `None` when the payload is none.
+    /// Decodes a commit, and whether it is the original rather than a repeat; `None` when the payload isn't a commit.
     pub(crate) fn decode(payload: &[u8]) -> Option<(Self, bool)> {
         let (header, mut rest) = payload.split_at_checked(HEADER_BYTES)?;
         let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);

@@ -1,4 +1,4 @@
-//! A write-ahead log over a [`Device`], for one owner: append, commit in groups, recover after a crash, give space back.
+//! A write-ahead log over a [`Device`], for one owner: append, commit in groups, recover after a crash, reclaim space.
 
 mod commit;
 
@@ -34,8 +34,8 @@ pub struct Wal<D> {
 }
 
 impl<D: Device> Wal<D> {
-    /// Opens the log in the device's directory, or begins one. `replay` gets each surviving entry in order; after an error these must be
-    /// dropped.
+    /// Opens the log in the device's directory, or creates one. `replay` gets each surviving entry in order; after an error these
+    /// must be dropped.
     ///
     /// A torn end, which an interrupted write leaves, is cut off. Damage to durable records is [`WalError::Damaged`];
     /// see [`Wal::repair`].
@@ -79,7 +79,8 @@ impl<D: Device> Wal<D> {
         repair::repair(device, SegmentKind::Wal, policy, false)
     }
 
-    /// Repairs a damaged log so that it opens. Keeps copies of all changed files; the report lists the losses. A whole log isn't changed.
+    /// Repairs a damaged log so that it opens. Keeps copies of all changed files; the report lists the losses. An intact log
+    /// isn't changed.
     pub fn repair(device: &mut D, policy: RepairPolicy) -> Result<RepairReport, WalError> {
         repair::repair(device, SegmentKind::Wal, policy, true)
     }
@@ -89,7 +90,7 @@ impl<D: Device> Wal<D> {
         self.append_batch(&[payload])
     }
 
-    /// Appends records of which a crash keeps all or none. The position of the first.
+    /// Appends records atomically: a crash keeps all or none. Returns the position of the first.
     pub fn append_batch(&mut self, payloads: &[&[u8]]) -> Result<Lsn, WalError> {
         self.writer.append(payloads, 0)
     }
@@ -118,7 +119,7 @@ impl<D: Device> Wal<D> {
         self.writer.tail()
     }
 
-    /// All below is durable.
+    /// Everything below this position is durable.
     #[must_use]
     pub fn durable(&self) -> Lsn {
         self.writer.durable()
@@ -143,7 +144,7 @@ impl<D: Device> Wal<D> {
         Ok(lsn)
     }
 
-    /// Takes completions and begins what is due at `now_us`, a clock of the caller's that never goes back.
+    /// Processes completions and starts the work due at `now_us`, the caller's monotonic time.
     pub fn poll(&mut self, now_us: u64) -> Result<(), WalError> {
         self.writer.set_now(now_us);
         self.advance()
@@ -162,7 +163,8 @@ impl<D: Device> Wal<D> {
         Ok(())
     }
 
-    /// Waits until everything below `lsn` is durable, for `timeout` at most. Doesn't request it: [`commit`](Self::commit) does.
+    /// Waits until everything below `lsn` is durable, for at most `timeout`. Doesn't request a commit: [`commit`](Self::commit)
+    /// does.
     pub fn wait_durable(&mut self, lsn: Lsn, timeout: Duration) -> Result<(), WalError> {
         let start = Instant::now();
         loop {
@@ -181,21 +183,21 @@ impl<D: Device> Wal<D> {
         }
     }
 
-    /// Gives up the records below `lsn`. Segments that hold nothing else are removed in order, each durably before the next; older records
-    /// of the first remaining segment are still replayed.
+    /// Discards the records below `lsn`. Segments that hold nothing else are removed in order, each durably before the next;
+    /// older records of the first remaining segment are still replayed.
     pub fn truncate_before(&mut self, lsn: Lsn) -> Result<(), WalError> {
         self.writer.check()?;
         self.writer.remove_segments_before(lsn);
         self.advance()
     }
 
-    /// Whether nothing is being written and nothing waits.
+    /// Whether no write is in flight or pending.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.pump.is_free() && self.writer.is_idle()
     }
 
-    /// The device; a log that is dropped leaves what is on its way to it.
+    /// Returns the device, which may still have operations in flight.
     pub fn into_device(self) -> D {
         self.pump.into_device()
     }

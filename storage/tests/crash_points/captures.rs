@@ -1,5 +1,5 @@
-//! Checkpoints of what has changed: captured record by record while the shard goes on, written beside it, read back as layers; under crashes,
-//! errors and damage.
+//! Incremental checkpoints under crashes, errors and damage: captured and written while the shard keeps changing, and read back
+//! as layers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,7 +29,7 @@ fn shard() -> Shard {
     Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, LAYOUT)
 }
 
-/// All ways in which records come, change, move and go. `keys`: few of them are hot.
+/// Inserts, updates, moves and removes records in every way. A few keys are hot.
 fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64) {
     for _ in 0..count {
         let table = [0, 0, 0, 0, 2, 1][random.below(6) as usize];
@@ -52,7 +52,7 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
             (1, false) => shard.ordered(id).put(&key, &value),
             (_, true) => drop(shard.point(id, 8).remove(hash(&key), &key)),
             (_, false) if random.below(3) == 0 => {
-                // In place, as operators do: what is there keeps its length.
+                // In place, as operators do: an existing value keeps its length.
                 let batch = tiderace_storage::KeyBatch { bytes: &key, offsets: &[0, key.len() as u32], hashes: &[hash(&key)] };
                 let (points, mut entries) = (shard.point(id, 8), Vec::new());
                 points.entries(&batch, &mut entries);
@@ -86,12 +86,12 @@ fn content(shard: &mut Shard) -> Model {
     model
 }
 
-/// What was true when each version was cut; which ones were acknowledged.
+/// The state at each version's cut, and which versions were acknowledged.
 #[derive(Clone, Debug, Default)]
 struct History {
     cuts: BTreeMap<u64, Model>,
     committed: Vec<u64>,
-    /// How many checkpoints held changes only, and how many were given up.
+    /// How many checkpoints were incremental, and how many were abandoned.
     changes: u64,
     abandoned: u64,
 }
@@ -117,7 +117,7 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
         let kind = shard.begin_capture(version, base)?;
         let records = model.len() as u64;
         if random.below(8) == 0 {
-            // Given up, at any place: the next one must not rely on it.
+            // Abandon the capture at a random point: the next one must not rely on it.
             let mut more = random.below(2) == 0 && shard.capture_slice(300, &mut Vec::new());
             more |= shard.is_capturing();
             while more {
@@ -191,7 +191,7 @@ fn whole(seed: u64, rounds: u64) -> (SimDevice, History) {
     (device, history)
 }
 
-// R5, R7: what is changed while it is captured is in the checkpoint as it was; layers come back as one state.
+// R5, R7: records changed during a capture are checkpointed as of the cut; layers restore to one state.
 #[test]
 fn r5_r7_changes_that_are_captured_beside_the_work_come_back_as_they_were_cut() {
     let base = setting("TIDERACE_CRASH_SEED", 1);
@@ -202,7 +202,7 @@ fn r5_r7_changes_that_are_captured_beside_the_work_come_back_as_they_were_cut() 
         abandoned += history.abandoned;
         taken += history.committed.len() as u64;
     }
-    // A few workloads may happen to give up none.
+    // A few workloads may happen to abandon no capture.
     assert!(
         taken < 500 || changes > taken / 3 && abandoned > taken / 30,
         "{changes} of {taken} held changes only, {abandoned} were given up"
@@ -226,7 +226,7 @@ fn checkpoints_of_changes_survive_a_crash_at_every_operation() {
                 if crash > 0 {
                     continue;
                 }
-                // Go on from what is there, crash again.
+                // Continue from the recovered state, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at);
                 let opened = Checkpoints::open(after.crash(1), 2).ok().and_then(|c| c.versions().last().copied());
@@ -264,7 +264,7 @@ fn every_damaged_byte_of_any_layer_is_an_error_and_never_other_content() {
             match result {
                 Err(_) => errors += 1,
                 Ok(_) => {
-                    // Of the older manifest, or of blocks that the newest doesn't name.
+                    // The damage hit the older manifest, or blocks that the newest doesn't reference.
                     same += 1;
                     assert!(content(&mut target) == history.cuts[&newest], "{file} at {offset}");
                 }

@@ -62,7 +62,7 @@ fn content(shard: &mut Shard) -> Model {
     model
 }
 
-/// What was true when each version was cut; which ones were acknowledged.
+/// The state at each version's cut, and which versions were acknowledged.
 #[derive(Debug, Default)]
 struct History {
     cuts: BTreeMap<u64, Model>,
@@ -78,7 +78,7 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
         change(&mut shard, &mut model, &mut random);
         history.cuts.insert(version, model.clone());
         let image = Image::of(&shard, VNODES);
-        // The shard goes on; what is written is what was cut.
+        // The shard keeps changing; the checkpoint holds the state at the cut.
         change(&mut shard, &mut model, &mut random);
         checkpoints.commit(version, &image, &version.to_le_bytes())?;
         history.committed.push(version);
@@ -139,7 +139,7 @@ fn committed_checkpoints_survive_a_crash_at_every_operation() {
                 let place = || format!("workload {seed}, operation {at}, crash {crash}");
                 let mut after = device.crash(crash * 31 + at);
                 tally.check(judge(after.crash(1), &history).map_err(|e| format!("{}: {e}", place())));
-                // Start again, crash again.
+                // Restart, crash again.
                 let mut second = History::default();
                 if let Ok(Some(newest)) = Checkpoints::open(&mut after, 2).and_then(|mut c| c.newest()) {
                     second.cuts = history.cuts.clone();
@@ -201,7 +201,7 @@ fn every_damaged_byte_is_an_error_and_never_other_content() {
                 Ok(_) => assert!(!is_newest && content(&mut target) == history.cuts[&newest], "{file} at {offset}"),
             }
             if is_newest {
-                // The one before is there for who asks for it.
+                // The previous checkpoint can still be loaded explicitly.
                 let before = checkpoints.load(newest - 1).unwrap();
                 let mut target = shard();
                 checkpoints.restore(&before, &mut target, 0..VNODES, |_, _| true).unwrap();
@@ -212,7 +212,7 @@ fn every_damaged_byte_is_an_error_and_never_other_content() {
         assert!(damaged.lose(file));
         let mut checkpoints = Checkpoints::open(damaged, 2).unwrap();
         let result = checkpoints.newest().and_then(|c| checkpoints.restore(&c.unwrap(), &mut shard(), 0..VNODES, |_, _| true));
-        // A manifest that is gone was never committed as far as anybody can tell.
+        // A missing manifest is indistinguishable from one that was never committed.
         assert_eq!(result.is_err(), file.as_str() == format!("shard-{newest:020}.data"), "{file}: {result:?}");
     }
 }

@@ -1,8 +1,8 @@
 //! Compaction of pages on the device, growth of the index, eviction and removal of segments, under a crash at every operation.
 //!
-//! Few keys change all the time, and between them lie keys that were written once: every page ends up with a little that lives on it, so
-//! nothing is ever freed but by compaction, and what compaction loses is in no later page. That is what the workloads of `shard` lack, whose
-//! pages die by themselves.
+//! A few hot keys are interleaved with keys written once, so every page keeps some live records. Only compaction can then free a
+//! page, and no later page masks a record that it loses. The workloads of `shard` don't cover this, as their pages become dead
+//! without compaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use super::{Random, Tally, setting};
 
 const TABLE: TableId = TableId(0);
 const WIDTH: usize = 16;
-/// Pages of a few dozens of records, an index of two buckets that doubles again and again.
+/// Pages of a few dozen records, an index of two buckets that doubles repeatedly.
 const LAYOUT: TableLayout =
     TableLayout { page_bits: 10, index_bits: 1, segment_bits: 3, tag_bits: 6, block_bits: 7, chunk_blocks: 4 };
 const BUDGET: usize = 37 << 10;
 const HOT_KEYS: u64 = 120;
 const ROUNDS: u64 = 6;
-/// Changes before a cut, and how many in sixty make a key that stays.
+/// Changes before a cut, and how many in sixty create a permanent key.
 const CHANGES: u64 = 140;
 const COLD: u64 = 3;
 
@@ -41,7 +41,7 @@ fn open(device: &Shared, at: OpenAt) -> Result<(Shard, Option<u64>), CheckpointE
     Ok((shard, recovered.map(|r| r.version)))
 }
 
-/// One operation, to its end, within the budget.
+/// Runs one operation to completion, within the budget.
 fn perform(shard: &mut Shard, key: u64, operation: impl Fn() -> Operation) -> Result<Answer, CheckpointError> {
     let mut turns = 0;
     let submitted = loop {
@@ -71,7 +71,7 @@ fn perform(shard: &mut Shard, key: u64, operation: impl Fn() -> Operation) -> Re
     panic!("an operation waits for ever: {} B used", shard.used_bytes());
 }
 
-/// What lives as long as a shard and its model.
+/// The state of one run: a shard and its model.
 struct Run<'a> {
     shard: Shard,
     model: &'a mut Model,
@@ -108,11 +108,11 @@ impl Run<'_> {
                 }
                 _ => self.model.insert(key, fresh),
             };
-            // After the device has failed answers mean nothing.
+            // Results are meaningless after a device failure.
             if let Some(error) = self.shard.failure() {
                 return Err(error.into());
             }
-            // What a change says of before is the same as what the model has; a record that compaction lost would show here first.
+            // `existed` must match the model; a record that compaction lost would show here first.
             assert_eq!(answer, Answer::Done { existed: before.is_some() }, "key {key}");
             if self.random.below(3) == 0 {
                 self.shard.maintain()?;
@@ -125,7 +125,7 @@ impl Run<'_> {
 
 #[derive(Clone, Debug, Default)]
 struct History {
-    /// What was true when each version was cut, and the next cold key then.
+    /// The state and the next cold key at each version's cut.
     cuts: BTreeMap<u64, (Model, u64)>,
     committed: Vec<u64>,
     counts: StoreCounts,
@@ -138,7 +138,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
     let mut run = Run { shard, model: &mut model, random: Random(seed), next_cold };
     for version in first..first + rounds {
         run.change(CHANGES)?;
-        // The device and compaction get some turns for themselves.
+        // Idle turns for the device and compaction.
         for _ in 0..20 + run.random.below(60) {
             run.shard.maintain()?;
             run.shard.complete_pending(Duration::ZERO);
@@ -199,7 +199,7 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
             let extra: Vec<_> = held.keys().filter(|k| !cut.contains_key(*k)).take(3).collect();
             return Err(format!("version {version}: differs at {differs:?}, has besides {extra:?}"));
         }
-        // Every key by its hash, also those that are on the device: what growth of the index sends to the wrong half isn't found.
+        // Look up keys by hash, including evicted ones, to catch entries that an index split sent to the wrong half.
         for (key, value) in cut.iter().step_by(7) {
             if shard.point(TABLE, WIDTH).get(hash(*key), &key.to_be_bytes()) != Some(value.as_slice()) {
                 return Err(format!("version {version}: {key} isn't found by its hash"));
@@ -213,7 +213,7 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Operations of a whole workload. It must do what this file is about, or its crash points prove nothing.
+/// Counts the operations of a full workload. It must exercise the mechanisms under test, or its crash points prove nothing.
 fn whole(seed: u64) -> u64 {
     let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
     work(&device, seed, ROUNDS, &mut history).unwrap();
@@ -245,7 +245,7 @@ fn compaction_growth_and_eviction_survive_a_crash_at_every_operation() {
                 if crash > 0 || at % 3 > 0 {
                     continue;
                 }
-                // Start again, compact what recovery has counted as dead, crash again.
+                // Restart, compact what recovery has counted as dead, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at);
                 after.inject(after.submitted() + 20 + random.below(300), Fault::PowerOff);

@@ -13,7 +13,7 @@ fn options() -> KvOptions {
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What each version held, and the serials of its sessions; which ones were acknowledged.
+/// The content and session serials of each version, and which versions were acknowledged.
 #[derive(Debug, Default)]
 struct History {
     cuts: BTreeMap<u64, (Model, Vec<(u64, u64)>)>,

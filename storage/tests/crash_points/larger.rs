@@ -33,7 +33,7 @@ fn value(random: &mut Random, len_max: u64) -> Vec<u8> {
     (0..random.below(len_max)).map(|_| random.next() as u8).collect()
 }
 
-/// Tries until there is room.
+/// Retries until memory is available.
 fn patiently<T>(shard: &mut Shard, mut call: impl FnMut(&mut Shard) -> Result<T, NoRoom>) -> T {
     for _ in 0..2000 {
         match call(shard) {
@@ -70,7 +70,7 @@ fn sum(old: Option<&[u8]>, add: u8) -> Vec<u8> {
     new
 }
 
-/// Operations by `submit` alone: the budget holds after each.
+/// Uses only `submit`, and checks the budget after each operation.
 fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64) -> Shard {
     let mut random = Random(seed);
     let mut shard = open(seed, layout, budget_bytes);
@@ -123,7 +123,7 @@ fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64)
     shard
 }
 
-/// Every key, by calls that wait.
+/// Checks every key with blocking calls.
 fn check(shard: &mut Shard, model: &BTreeMap<u64, Vec<u8>>, keys: u64, seed: u64) {
     for key in 0..keys {
         let found = shard.point(TABLE, WIDTH).get(hash(key), &key.to_be_bytes()).map(<[u8]>::to_vec);
@@ -173,7 +173,7 @@ fn r4_the_index_grows_while_records_are_on_the_device() {
     check(&mut shard, &model, 6000, 4);
 }
 
-// R2, and FASTER's lost updates: rmw of a key that is on the device sees it; many on one key all count.
+// R2, and FASTER's lost updates: rmw of a key that is on the device sees its value; none of many updates of one key is lost.
 #[test]
 fn r2_rmw_of_a_key_on_the_device_sees_it() {
     let mut shard = open(2, SMALL, 128 << 10);
@@ -202,7 +202,7 @@ fn r2_rmw_of_a_key_on_the_device_sees_it() {
     assert_eq!((value[0], value.len()), (11, 100));
 }
 
-// FASTER #911, #300: what waits for the device must not overlook newer records and removals of its key.
+// FASTER #911, #300: a pending operation must not overlook newer records and removals of its key.
 #[test]
 fn a_pending_read_sees_what_was_submitted_before_it_and_nothing_later() {
     let mut shard = open(9, SMALL, 128 << 10);
@@ -261,7 +261,7 @@ fn batches_that_were_fetched_never_wait_for_the_device() {
             assert_eq!(old, *count, "round {round}, key {key}");
             *count += 1;
             table.value_mut(entry.record)[..8].copy_from_slice(&count.to_le_bytes());
-            // Whoever still has the reference sees the change, wherever the record is by now.
+            // An existing reference sees the change, even if the record has moved.
             assert_eq!(table.value(entry.record)[..8], count.to_le_bytes());
         }
         assert_eq!(shard.store_counts().pages_waited_for, waited, "round {round}: a fetched key was waited for");
@@ -318,7 +318,7 @@ fn damage_and_errors_of_the_device_are_errors_and_never_absence() {
     }
 }
 
-// On files, by io_uring where there is one and by plain calls: larger than memory, checkpointed, opened anew.
+// On files, with io_uring if available and with plain system calls: larger than memory, checkpointed, reopened.
 #[test]
 fn a_shard_on_real_files_is_what_it_was_after_it_is_opened_anew() {
     for allow_io_uring in [true, false] {
@@ -349,7 +349,7 @@ fn a_shard_on_real_files_is_what_it_was_after_it_is_opened_anew() {
             }
             drain(&mut shard, &mut Vec::new());
             shard.checkpoint_now(version, b"").unwrap();
-            // What comes after the checkpoint is gone when it is opened anew.
+            // Changes after the checkpoint are gone after reopening.
             patiently(&mut shard, |s| s.submit(TABLE, WIDTH, hash(9999), &9999_u64.to_be_bytes(), Operation::Upsert(vec![1])));
         }
         let (mut shard, _) = open();

@@ -11,7 +11,7 @@ fn options(salt: u64) -> LogOptions {
     LogOptions { segment_bytes: 8192, pending_bytes_max: 3000, commit_bytes: 1200, commit_interval_us: 60, salt }
 }
 
-/// Begin and iterators as they were once the log reached a position.
+/// The start position and iterators as of each log position.
 type States = BTreeMap<u64, (u64, BTreeMap<String, u64>)>;
 
 #[derive(Clone, Debug, Default)]
@@ -91,7 +91,7 @@ fn work(log: &mut OwnedLog<SimDevice>, random: &mut Random, steps: u64, history:
                         Ok(())
                     }
                     Err(LogError::Full { .. }) => log.poll(now),
-                    // Its own first write may have gone wrong, after it was noted in the log.
+                    // The log's own first write may have failed after it was recorded.
                     Err(e) => {
                         history.begin = below;
                         history.note_state(log.tail());
@@ -113,7 +113,7 @@ struct Found {
     records: Vec<(u64, Vec<u8>)>,
 }
 
-/// Opens the log for writing, then reads all by a reader that opens it beside.
+/// Opens the log for writing, then reads everything through a separate reader.
 fn recover(device: SimDevice, salt: u64) -> Result<Found, String> {
     let mut log = OwnedLog::open(device, options(salt)).map_err(|e| e.to_string())?;
     let (begin, end) = (log.begin(), log.durable());
@@ -171,7 +171,7 @@ fn run(seed: u64, at: Option<(u64, Fault)>) -> (SimDevice, History) {
     if let Some((number, fault)) = at {
         device.inject(number, fault);
     }
-    // An owned log keeps its device; one that can't be opened has made its operations on a copy.
+    // An owned log keeps its device; if it can't be opened, its operations are run on a copy.
     let mut probe = SimDevice::new(seed);
     if let Some((number, fault)) = at {
         probe.inject(number, fault);
@@ -202,7 +202,7 @@ fn committed_records_state_and_begin_survive_a_crash_at_every_operation() {
                     }
                 };
                 tally.check(judge(&history, &found).map_err(|e| format!("{place}: {e}")));
-                // Go on, crash again somewhere, recover again.
+                // Continue, crash again somewhere, recover again.
                 let mut second = go_on(&history, &found);
                 let mut log = found.log;
                 let mut random = Random(seed * 1000 + at * 16 + crash);

@@ -2,7 +2,7 @@
 //! everything acknowledged is there, nothing that wasn't written is, damage is an error.
 //!
 //! `cargo test -p tiderace-storage --test crash_points -- --nocapture` prints what was checked. `TIDERACE_CRASH_SEED` and
-//! `TIDERACE_CRASH_ROUNDS` choose other and more workloads; a violation names the seeds that show it again.
+//! `TIDERACE_CRASH_ROUNDS` choose other and more workloads; a violation names the seeds that reproduce it.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod captures;
@@ -15,7 +15,7 @@ mod log;
 mod mistakes;
 mod ordered;
 mod shard;
-// The store's own tests once more: some mistakes show between threads only.
+// The store's own tests once more: some bugs only show with several threads.
 #[cfg(feature = "bugs")]
 #[path = "../kv.rs"]
 mod threads;
@@ -23,10 +23,10 @@ mod wal;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What was checked in all parts that have ended.
+/// Totals of all finished parts.
 static ALL: (AtomicU64, AtomicU64) = (AtomicU64::new(0), AtomicU64::new(0));
 
-/// What was checked in one part.
+/// The check counts of one part.
 #[derive(Debug, Default)]
 pub struct Tally {
     points: AtomicU64,
@@ -34,7 +34,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts a check, and says what a violation was.
+    /// Counts a check and reports any violation.
     pub fn check(&self, result: Result<(), String>) {
         self.points.fetch_add(1, Ordering::Relaxed);
         if let Err(what) = result
@@ -44,7 +44,7 @@ impl Tally {
         }
     }
 
-    /// Prints the sums and fails if anything was violated, or less was checked than was meant to be.
+    /// Prints the totals; fails on any violation, or if there were fewer than `least` checks.
     pub fn finish(&self, part: &str, least: u64) {
         let (points, violations) = (self.points.load(Ordering::Relaxed), self.violations.load(Ordering::Relaxed));
         println!("{part}: crash points checked: {points}, violations: {violations}");
@@ -53,7 +53,7 @@ impl Tally {
         let all_violations = ALL.1.fetch_add(violations, Ordering::SeqCst) + violations;
         println!("crash points checked: {all}, violations: {all_violations}");
         assert_eq!(violations, 0, "{part}: violations");
-        // Who asks for fewer workloads gets fewer crash points.
+        // Requesting fewer workloads yields fewer crash points.
         let asked_for_fewer = std::env::var_os("TIDERACE_CRASH_ROUNDS").is_some();
         assert!(points >= least || asked_for_fewer, "{part}: only {points} of {least} crash points");
     }
@@ -64,7 +64,7 @@ pub fn setting(name: &str, usual: u64) -> u64 {
     std::env::var(name).ok().and_then(|v| v.parse().ok()).unwrap_or(usual)
 }
 
-/// A small generator of numbers: the same for the same seed, everywhere.
+/// A small, portable, deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Random(pub u64);
 
@@ -79,7 +79,7 @@ impl Random {
         x ^ (x >> 31)
     }
 
-    /// One below `end`.
+    /// A number below `end`.
     pub fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }

@@ -1,15 +1,15 @@
-//! Makes mistakes of other stores on purpose, one after the other: the tests named for each must fail with it, and pass without.
+//! Injects bugs known from other stores, one at a time: the tests named for each must fail with it, and pass without.
 //!
-//! `cargo test -p tiderace-storage --features bugs --test crash_points -- mistakes::` (`make mistakes`). `TIDERACE_MISTAKES=all` runs every
-//! test of this binary with each mistake and tells how many notice it.
+//! `cargo test -p tiderace-storage --features bugs --test crash_points -- mistakes::` (`make mistakes`). `TIDERACE_MISTAKES=all`
+//! runs every test of this binary with each bug and reports how many detect it.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longest that tests with a mistake in them may take: one that hangs was noticed too.
+/// Timeout for tests with an injected bug; a hang counts as detection.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Each mistake (`src/bugs.rs` says what it is), and tests of which each must notice it.
+/// Each bug (see `src/bugs.rs`), and the tests that must each detect it.
 const NOTICED_BY: &[(&str, &[&str])] = &[
     ("EvictsUndurable", &["larger::a_shard_larger_than_its_memory"]),
     ("ForgetsTombstones", &["shard::checkpoints_of_pages"]),
@@ -33,10 +33,10 @@ const NOTICED_BY: &[(&str, &[&str])] = &[
     ("TrustsRecords", &["wal::damage_inside"]),
 ];
 
-/// Whether the tests fail, and those of this binary that did.
+/// Returns whether the tests failed, and the names of the failed ones.
 fn run(bug: &str, filters: &[&str]) -> (bool, Vec<String>) {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    // A workload or two each: a mistake that shows at one crash in thousands is looked for by `make soak`.
+    // A workload or two each: a bug that shows at one crash in thousands is left to `make soak`.
     command.env("TIDERACE_BUG", bug).env("TIDERACE_CRASH_ROUNDS", "2").env("RUST_BACKTRACE", "0");
     command.args(filters).args(["--skip", "mistakes::"]);
     let output = tempfile::NamedTempFile::new().unwrap();
@@ -76,7 +76,7 @@ fn each_mistake_is_noticed_by_the_tests_that_are_for_it() {
     let all = std::env::var("TIDERACE_MISTAKES").is_ok_and(|v| v == "all");
     let filters: Vec<&str> = NOTICED_BY.iter().flat_map(|(_, tests)| tests.iter().copied()).collect();
     let (failed, names) = run("", &filters);
-    // What fails with few rounds for counting too little is told by its name only.
+    // A test that fails because few rounds give too few checks is only reported by name.
     assert!(!failed, "without a mistake these fail: {names:?}");
     let mut unnoticed = Vec::new();
     for (bug, tests) in NOTICED_BY {

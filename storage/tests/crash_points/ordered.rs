@@ -1,5 +1,5 @@
-//! An ordered table larger than memory: its blocks leave memory, come back for points and ranges, are checkpointed and moved out of segments;
-//! against a sorted map, under a crash at every operation, errors and damage.
+//! An ordered table larger than memory: its blocks are evicted, reloaded for lookups and ranges, checkpointed and moved out of
+//! segments; against a sorted map, under a crash at every operation, errors and damage.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,7 +21,7 @@ const LAYOUT: TableLayout =
 const BUDGET: usize = 72 << 10;
 const KEYS: u64 = 2400;
 const ROUNDS: u64 = 4;
-/// Before each cut.
+/// Changes before each cut.
 const CHANGES: u64 = 300;
 
 /// Table, key, value.
@@ -43,7 +43,7 @@ fn open(device: &Shared, at: OpenAt) -> Result<(Shard, Option<u64>), CheckpointE
     open_with(device, LAYOUT, BUDGET, at)
 }
 
-/// Some keys are their numbers, of some another's beginning, some are longer than what a fence has of them.
+/// Some keys are plain numbers, some extend such a number, and some are longer than a fence.
 fn key_of(n: u64) -> Vec<u8> {
     match n % 5 {
         0 => (n as u16).to_be_bytes().to_vec(),
@@ -60,7 +60,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Tries until there is room; a bounded number of turns.
+    /// Retries until memory is available; a bounded number of turns.
     fn patiently<T>(&mut self, mut call: impl FnMut(&mut Shard) -> Result<T, NoRoom>) -> Result<T, CheckpointError> {
         for _ in 0..1000 {
             if let Ok(done) = call(&mut self.shard) {
@@ -117,7 +117,7 @@ impl Run<'_> {
                 (held.collect(), right.collect())
             }
             9..=12 => {
-                // From behind, without a fetch.
+                // In reverse, without a fetch.
                 let held =
                     table.range(Bound::Unbounded, Bound::Excluded(&key)).rev().take(5).map(|(k, v)| (k.to_vec(), v.to_vec()));
                 let right = self.model.range((id.0, Vec::new())..(id.0, key.clone())).rev().take(5);
@@ -128,13 +128,13 @@ impl Run<'_> {
                 (vec![gone], vec![(vec![], vec![u8::from(self.model.remove(&place).is_some())])])
             }
             17 if self.random.below(12) == 0 => {
-                // Few are below, mostly.
+                // Usually only a few keys are below the bound.
                 let end = key_of(self.random.below(40) * 5);
                 let kept = self.model.split_off(&(id.0, end.clone()));
                 let mut below = std::mem::replace(self.model, kept);
                 let mut others = below.split_off(&(id.0, Vec::new()));
                 std::mem::swap(&mut below, &mut others);
-                // `others` are of tables with lower numbers.
+                // `others` belong to tables with lower numbers.
                 self.model.extend(others);
                 (
                     vec![(vec![], (table.remove_below(&end) as u64).to_be_bytes().to_vec())],
@@ -146,7 +146,7 @@ impl Run<'_> {
                 (held.into_iter().collect(), self.model.get(&place).map(|v| (key.clone(), v.clone())).into_iter().collect())
             }
         };
-        // What can't be read seems absent; then the store has failed.
+        // Unreadable entries appear absent, and the store then reports a failure.
         if let Some(error) = self.shard.failure() {
             return Err(error.into());
         }
@@ -214,7 +214,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
         history.cuts.insert(version, run.model.clone());
         let mut turns = 0;
         while run.shard.is_checkpointing() {
-            // The shard goes on while what was cut is written.
+            // The shard keeps changing while the checkpoint is written.
             if run.random.below(3) == 0 {
                 run.change(3)?;
             }
@@ -229,7 +229,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
     Ok(())
 }
 
-/// Everything, in windows, within the budget.
+/// Reads everything, range by range, within the budget.
 fn content(shard: &mut Shard) -> Result<Model, CheckpointError> {
     let mut model = Model::new();
     for id in [ORDERED, OTHER] {
@@ -277,7 +277,7 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Operations of a whole workload, which must do what this file is about.
+/// Counts the operations of a full workload, which must exercise the mechanisms under test.
 fn whole(seed: u64, changes: u64) -> u64 {
     let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
     work(&device, seed, ROUNDS, changes, &mut history).unwrap();
@@ -297,7 +297,7 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
     let base = setting("TIDERACE_CRASH_SEED", 1);
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 1).min(500) {
         let operations = whole(seed, CHANGES);
-        // The first part is always the same filling.
+        // The first part is always the same initial load.
         for at in (0..operations).filter(|at| *at > operations / 3 || at % 8 == 0) {
             let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
             device.with(|d| d.inject(at, Fault::PowerOff));
@@ -309,7 +309,7 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
                 if crash > 0 || at % 4 > 0 {
                     continue;
                 }
-                // Start again, go on with blocks that recovery has left on the device, crash again.
+                // Restart, continue with blocks that recovery has left on the device, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at);
                 after.inject(after.submitted() + 20 + random.below(400), Fault::PowerOff);
@@ -339,7 +339,7 @@ fn damage_and_errors_under_an_ordered_table_are_errors_and_never_absence() {
             let operations = whole(seed, CHANGES);
             let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
             device.with(|d| d.inject(Random(seed).below(operations), fault));
-            // `one` compares each answer with the model, unless the store says that it has failed.
+            // `one` compares each answer with the model, unless the store reports a failure.
             match work(&device, seed, ROUNDS, CHANGES, &mut history) {
                 Err(_) => {}
                 Ok(()) => {
@@ -352,7 +352,7 @@ fn damage_and_errors_under_an_ordered_table_are_errors_and_never_absence() {
     }
 }
 
-// Compaction: what lives long keeps segments; its blocks move so that they can go.
+// Compaction: long-lived blocks pin segments, and are relocated so that those can be removed.
 #[test]
 fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
     let device = Shared::new(SimDevice::new(5));
@@ -378,7 +378,7 @@ fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
     };
     let mut most = 0;
     for round in 0..60_u64 {
-        // One block in five changes all the time, and between them lie others that change once: each segment keeps some of these.
+        // One block in five changes all the time, interleaved with others that change once: each segment keeps some of these.
         for n in (0..keys).filter(|n| n / 12 % 5 == 0 || n / 12 % 60 == round) {
             put(&mut run, n, round as u8);
         }
@@ -393,7 +393,7 @@ fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
     }
     let counts = run.shard.store_counts();
     assert!(counts.pages_compacted_from_device > 20 && counts.segments_removed > 50, "{counts:?}");
-    // Twice what lives, and what two checkpoints keep of before.
+    // Twice the live data, plus the old data that two checkpoints retain.
     assert!(most < 8 * (keys * 76), "{most} B for {} B", keys * 76);
     let held = content(&mut run.shard).unwrap();
     assert!(held == *run.model);

@@ -15,7 +15,7 @@ const LAYOUT: TableLayout =
     TableLayout { page_bits: 9, index_bits: 1, segment_bits: 3, tag_bits: 2, block_bits: 7, chunk_blocks: 4 };
 const BUDGET: usize = 96 << 10;
 
-/// A device that the test keeps a hand on while a shard owns it.
+/// A device that the test can still access while a shard owns it.
 #[derive(Clone, Debug)]
 pub struct Shared(std::sync::Arc<std::sync::Mutex<SimDevice>>);
 
@@ -52,7 +52,7 @@ fn hash(key: &[u8]) -> u64 {
 fn open(device: &Shared, keep: usize, at: OpenAt) -> Result<(Shard, Option<(u64, Vec<u8>)>), CheckpointError> {
     let store = StoreOptions { shard: 5, segment_bytes: 8 << 10, batch_bytes: 2 << 10 };
     let options = ShardOptions { budget_bytes: BUDGET };
-    // What a shard before this one has left on its way.
+    // Drain the operations that the previous shard left in flight.
     device.with(|d| (0..200).for_each(|_| d.poll(&mut Vec::new())));
     let (shard, recovered) = Shard::open(options, LAYOUT, Box::new(device.clone()), store, keep, at)?;
     Ok((shard, recovered.map(|r| (r.version, r.note))))
@@ -139,14 +139,14 @@ fn content(shard: &mut Shard) -> Model {
     model
 }
 
-/// What was true when each version was cut; which ones were acknowledged.
+/// The state at each version's cut, and which versions were acknowledged.
 #[derive(Clone, Debug, Default)]
 struct History {
     cuts: BTreeMap<u64, Model>,
     committed: Vec<u64>,
 }
 
-/// Opens what is there, goes on from it and takes checkpoints while it works, until the device fails or `rounds` are over.
+/// Recovers the shard, then changes it and takes checkpoints, until the device fails or `rounds` are over.
 fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Result<(), CheckpointError> {
     let mut random = Random(seed);
     let (mut shard, recovered) = open(device, 2, OpenAt::Newest)?;
@@ -160,10 +160,10 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
         change(&mut shard, &mut model, &mut random, 90)?;
         shard.cut(version, &version.to_le_bytes())?;
         history.cuts.insert(version, model.clone());
-        // The shard goes on while what was cut is written.
+        // The shard keeps changing while the checkpoint is written.
         let mut turns = 0;
         while shard.is_checkpointing() {
-            // R5: what is changed while the checkpoint is written isn't in it, and nothing that was before the cut is missing.
+            // R5: the checkpoint has every change before the cut, and none made while it is written.
             if random.below(3) == 0 {
                 change(&mut shard, &mut model, &mut random, 4)?;
             }
@@ -234,7 +234,7 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
                 if crash % 2 > 0 {
                     continue;
                 }
-                // Start again, go on, crash again.
+                // Restart, continue, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at * 8 + crash);
                 after.inject(after.submitted() + 20 + random.below(300), Fault::PowerOff);
@@ -249,7 +249,7 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
     tally.finish("shard", if base == 1 { 10_000 } else { 0 });
 }
 
-/// Moves a vnode from one durable shard to another: into the target, durably, then out of the source, durably; then says so.
+/// Moves a vnode from one durable shard to another: into the target, durably, then out of the source, durably; then sets `moved`.
 fn move_vnode(from: &Shared, to: &Shared, vnode: u32, moved: &mut bool) -> Result<(), CheckpointError> {
     let (mut source, at) = open(from, 2, OpenAt::Newest)?;
     let (mut target, target_at) = open(to, 2, OpenAt::Newest)?;
@@ -278,7 +278,7 @@ fn a_vnode_that_moves_is_in_one_shard_or_the_other_whatever_crashes() {
         let moving: Model = whole.iter().filter(|((t, k), _)| moves(*t, k)).map(|(k, v)| (k.clone(), v.clone())).collect();
         let staying: Model = whole.iter().filter(|((t, k), _)| !moves(*t, k)).map(|(k, v)| (k.clone(), v.clone())).collect();
         assert!(!moving.is_empty() && !staying.is_empty());
-        // Each device in turn goes off at each of its operations.
+        // Each device in turn loses power at each of its operations.
         for side in 0..2 {
             for at in 0..200 {
                 let (source, target) = (Shared::new(before.crash(1)), Shared::new(SimDevice::new(seed)));
@@ -312,7 +312,7 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
             for at in 0..whole(seed).0 {
                 let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
                 device.with(|d| d.inject(at, fault));
-                // A file that couldn't be removed is the one thing that may go unsaid.
+                // A failed file removal is the only error that may go unreported.
                 let _ = work(&device, seed, 4, &mut history);
                 for crash in 0..2 {
                     tally.check(
@@ -326,7 +326,7 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
     tally.finish("shard errors", 500);
 }
 
-// R6, R14: damage anywhere in what a checkpoint names is an error; never other content, never an empty shard.
+// R6, R14: damage anywhere in a checkpoint's data is an error; never wrong content, never an empty shard.
 #[test]
 fn r14_every_damaged_byte_of_a_page_or_manifest_is_an_error() {
     let (device, mut history) = (Shared::new(SimDevice::new(5)), History::default());
@@ -345,7 +345,7 @@ fn r14_every_damaged_byte_of_a_page_or_manifest_is_an_error() {
             match result {
                 Err(_) => errors += 1,
                 Ok(held) => {
-                    // Of the older manifest, of dead pages, or of pages of the older version alone.
+                    // The damage hit the older manifest, dead pages, or pages that only the older version uses.
                     same += 1;
                     assert!(held == history.cuts[&newest], "{file} at {offset}");
                 }
@@ -375,7 +375,7 @@ fn an_unreadable_newest_manifest_fails_the_open_unless_told_otherwise() {
     assert!(content(&mut shard) == history.cuts[&(newest - 1)]);
 }
 
-// R3: compaction of what is on the device keeps it. Space comes back.
+// R3: compaction preserves evicted records and reclaims space.
 #[test]
 fn r3_compaction_keeps_what_lives_and_gives_space_back() {
     let device = Shared::new(SimDevice::new(3));
@@ -403,7 +403,7 @@ fn r3_compaction_keeps_what_lives_and_gives_space_back() {
     assert!(!content(&mut shard).is_empty());
 }
 
-// R7: a checkpoint that follows another writes what has changed, and is whole.
+// R7: a checkpoint that follows another writes only the changes, yet is complete.
 #[test]
 fn r7_a_checkpoint_after_another_writes_only_what_has_changed() {
     let device = Shared::new(SimDevice::new(7));
@@ -474,7 +474,7 @@ fn r6_a_shard_larger_than_its_memory_comes_back_whole() {
     assert_eq!(shard.failure(), None);
 }
 
-// FASTER #153: a checkpoint of nothing, and one of nothing new, end.
+// FASTER #153: checkpoints of an empty or unchanged shard terminate.
 #[test]
 fn checkpoints_of_an_empty_shard_and_without_changes_end_and_come_back() {
     let device = Shared::new(SimDevice::new(8));
@@ -493,7 +493,7 @@ fn checkpoints_of_an_empty_shard_and_without_changes_end_and_come_back() {
     assert_eq!(content(&mut shard), Model::from([((0, b"key".to_vec()), b"value".to_vec())]));
 }
 
-// FASTER #232: what waits for the device when a checkpoint begins belongs to a side of it, or there is no checkpoint.
+// FASTER #232: an operation pending when a checkpoint begins belongs to one side of the cut, or there is no checkpoint.
 #[test]
 fn a_cut_waits_for_operations_that_wait_for_the_device() {
     let device = Shared::new(SimDevice::new(9));
@@ -596,7 +596,7 @@ fn one_vnodes_tables_are_restored_without_reading_the_others() {
     let (before, mut all) = (source.submitted(), Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, LAYOUT));
     all.restore_tables(&mut source, 5, 5, |_| true).unwrap();
     assert_eq!(source.submitted() - before - 1, reads);
-    // Damage on a page that isn't read is none; on one that is it is an error.
+    // Damage is an error only on a page that is read.
     let Done::Files(files) = source.execute(DeviceOp::List).unwrap() else { panic!("files") };
     let (mut errors, mut same) = (0, 0);
     for (file, len) in files.iter().filter(|(file, _)| file.as_str().starts_with("pages-0")) {

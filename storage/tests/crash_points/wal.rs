@@ -20,15 +20,15 @@ enum Item {
     Commit(Commit),
 }
 
-/// What was appended: position, entry, number of its group.
+/// The appended entries: position, entry, number of its group.
 type Model = Vec<(Lsn, Item, u64)>;
 
 #[derive(Debug, Default)]
 struct History {
     appended: Model,
-    /// The log said that all below is durable.
+    /// The position that the log reported as durable.
     durable: u64,
-    /// It was told that nothing below is needed.
+    /// The position before which the log was truncated.
     truncated: u64,
     /// The newest commit record that had been recovered before.
     commit_before: Option<Commit>,
@@ -121,8 +121,8 @@ fn recover(device: SimDevice, salt: u64) -> Result<(Wal<SimDevice>, Vec<(Lsn, It
     Ok((wal, items))
 }
 
-/// Recovered records are a run of those appended that begins at or before what was truncated, ends behind all that was acknowledged, and
-/// holds whole groups.
+/// Checks that the recovered records are a contiguous run of whole appended groups, which starts at or before the truncation
+/// point and includes everything acknowledged.
 fn judge(history: &History, recovered: &[(Lsn, Item)], wal: &Wal<SimDevice>) -> Result<(), String> {
     let tail = wal.tail();
     let first = match recovered.first() {
@@ -149,7 +149,7 @@ fn judge(history: &History, recovered: &[(Lsn, Item)], wal: &Wal<SimDevice>) -> 
     {
         return Err(format!("group {group} was recovered in part"));
     }
-    // The newest commit record that is recovered, wherever its own place has been truncated.
+    // The newest commit record that is recovered, even if its original position has been truncated.
     let commits = history.appended[..first + recovered.len()].iter().rev().find_map(|(_, item, _)| match item {
         Item::Commit(commit) => Some(commit),
         Item::Record(_) => None,
@@ -160,7 +160,7 @@ fn judge(history: &History, recovered: &[(Lsn, Item)], wal: &Wal<SimDevice>) -> 
     Ok(())
 }
 
-/// After recovery the log goes on: the model is what was recovered.
+/// After recovery the log continues: the model is what was recovered.
 fn go_on(history: &History, recovered: Vec<(Lsn, Item)>, wal: &Wal<SimDevice>) -> History {
     let (tail, commit_before) = (wal.tail(), wal.last_commit().cloned());
     let group = |lsn: &Lsn| history.appended.iter().find(|(l, ..)| l == lsn).map_or(0, |(.., g)| *g);
@@ -168,7 +168,7 @@ fn go_on(history: &History, recovered: Vec<(Lsn, Item)>, wal: &Wal<SimDevice>) -
     History { appended, durable: tail.0, truncated: history.truncated, commit_before }
 }
 
-/// One workload: where its device fails at operation `at`, if anywhere.
+/// Runs one workload, optionally with a fault at operation `at`.
 fn run(seed: u64, at: Option<(u64, Fault)>) -> (SimDevice, History) {
     let mut device = SimDevice::new(seed);
     if let Some((number, fault)) = at {
@@ -176,7 +176,7 @@ fn run(seed: u64, at: Option<(u64, Fault)>) -> (SimDevice, History) {
     }
     let mut history = History::default();
     let mut random = Random(seed);
-    // The log owns its device; when it can't even be opened, the device is made again and brought to the same point.
+    // The log owns its device; when it can't even be opened, the device is recreated and brought to the same point.
     let mut probe = SimDevice::new(seed);
     if let Some((number, fault)) = at {
         probe.inject(number, fault);
@@ -205,7 +205,7 @@ fn acknowledged_records_survive_a_crash_at_every_operation() {
                     Err(e) => tally.check(Err(format!("{}: {e}", place()))),
                     Ok((mut wal, recovered)) => {
                         tally.check(judge(&history, &recovered, &wal).map_err(|e| format!("{}: {e}", place())));
-                        // Go on, crash again somewhere, recover again.
+                        // Continue, crash again somewhere, recover again.
                         let mut second = go_on(&history, recovered, &wal);
                         let mut random = Random(seed * 1000 + at * 16 + crash);
                         let power_off = wal.device_mut().submitted() + random.below(40);
@@ -287,7 +287,8 @@ fn an_error_poisons_the_log_and_what_it_acknowledged_survives() {
     tally.finish("wal errors", 3000);
 }
 
-/// A log of several segments, all durable, where each record is a write of its own. Its device, its records, and where the last write began.
+/// A log of several segments, all durable, where each record is a write of its own. Returns its device, its records, and where
+/// the last write began.
 fn settled(seed: u64) -> (SimDevice, Vec<(Lsn, Item)>, u64) {
     let mut wal = Wal::open(SimDevice::new(seed), options(seed), |_, _| {}).unwrap();
     let (mut random, mut records) = (Random(seed), Vec::new());
@@ -345,7 +346,7 @@ fn zeroed_sectors_and_missing_segments_are_errors() {
             match recover(damaged, 9) {
                 Err(_) => {}
                 Ok((_, recovered)) => {
-                    // A sector that the last write shares with the one before takes the only proof with it.
+                    // Losing a sector that the last two writes share also destroys the only evidence of damage.
                     let kept = recovered == records || records.starts_with(&recovered) && end > last;
                     assert!(kept, "sector {sector} of {file}: {} of {}", recovered.len(), records.len());
                 }
@@ -356,7 +357,8 @@ fn zeroed_sectors_and_missing_segments_are_errors() {
         match recover(damaged, 9) {
             Err(WalError::Damaged { .. }) => assert!(i > 0),
             Ok((_, recovered)) if i == 0 => assert_eq!(recovered, records[records.len() - recovered.len()..]),
-            // The newest segment's loss leaves a shorter log that looks whole: the directory entry was durable, so no crash does this.
+            // The newest segment's loss leaves a shorter log that looks intact: the directory entry was durable, so no crash does
+            // this.
             Ok((_, recovered)) if i + 1 == files.len() => assert_eq!(recovered, records[..recovered.len()]),
             other => panic!("{file}: {:?}", other.map(|(_, r)| r.len())),
         }
@@ -454,7 +456,7 @@ fn grouped(seed: u64) -> (SimDevice, Vec<(Lsn, Item, u64)>) {
     (wal.into_device(), history)
 }
 
-/// What a repaired log holds: whole groups of those appended, in order; under `Truncate` a beginning of them.
+/// A repaired log must hold whole appended groups, in order; under `Truncate`, a prefix of them.
 fn judge_repaired(
     appended: &Model,
     recovered: &[(Lsn, Item)],
@@ -484,7 +486,7 @@ fn judge_repaired(
     match policy {
         RepairPolicy::Truncate if recovered.len() != gap => Err("there is something behind the damage".to_owned()),
         RepairPolicy::Truncate => Ok(()),
-        // Damage costs the groups it touches alone.
+        // Only the damaged groups are lost.
         RepairPolicy::Skip => {
             let begins_behind = |g: &u64| appended.iter().find(|(.., other)| other == g).is_some_and(|(l, ..)| l.0 >= after);
             match appended.iter().find(|(l, _, g)| begins_behind(g) && !kept(l)) {
@@ -567,7 +569,7 @@ fn a_lost_segment_is_bridged_or_ends_the_log() {
         let (wal, recovered) = recover(damaged, 9).unwrap();
         assert!(recovered.first() == records.first() && recovered.len() < records.len());
         assert_eq!(recovered.last() == records.last(), keeps_end);
-        // The log goes on.
+        // The log is still writable.
         let mut wal = wal;
         let lsn = wal.append(b"behind").unwrap();
         let end = wal.commit().unwrap();

@@ -1,7 +1,7 @@
 //! The shared pieces of the log and of the concurrent store, as they run in production, under a scheduler that tries many interleavings:
 //! their files are compiled here once more, with the scheduler's primitives in the place of `crate::sync`.
 //!
-//! `TIDERACE_INTERLEAVINGS` chooses how many. A failure prints the schedule that shows it again.
+//! `TIDERACE_INTERLEAVINGS` chooses how many. A failure prints the schedule that reproduces it.
 #![allow(clippy::unwrap_used, dead_code, unused_imports, unreachable_pub, reason = "tests; the modules are used in part")]
 
 #[path = "../../src/bugs.rs"]
@@ -54,7 +54,7 @@ fn interleavings(usual: usize) -> usize {
     std::env::var("TIDERACE_INTERLEAVINGS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual)
 }
 
-/// One disk in several hands. Its lock is never held while the scheduler may switch.
+/// A shared disk. Its lock is never held while the scheduler may switch.
 #[derive(Clone, Debug)]
 struct SharedDisk {
     sim: Arc<StdMutex<SimDevice>>,
@@ -98,7 +98,8 @@ fn records(log: &Log) -> Vec<Vec<u8>> {
     found
 }
 
-/// R11: whatever the order of appends, commits and the log's own thread, each record is whole, once there, and durable when it is said to be.
+/// R11: whatever the order of appends, commits and the log's own thread, each record is intact, appears exactly once, and is
+/// durable when reported so.
 #[test]
 fn appends_race_commits_and_closing() {
     shuttle::check_random(
@@ -139,7 +140,8 @@ fn appends_race_commits_and_closing() {
     );
 }
 
-/// A tailing scan gets all there is and ends, whatever comes between its look and its wait; truncation beside it is told.
+/// A tailing scan sees all records and terminates, whatever happens between its check and its wait; concurrent truncation is
+/// reported.
 #[test]
 fn a_tailing_scan_races_appends_and_truncation() {
     shuttle::check_random(
@@ -195,8 +197,8 @@ fn change_alone(session: &mut Session) {
     session.rmw(&key, plus_one).unwrap();
 }
 
-/// R5, R13, the CPR prefix: checkpoints beside batches, single changes, sessions that start, end, or never do anything hold of each session
-/// exactly the changes up to the serial that they tell.
+/// R5, R13, the CPR prefix: a checkpoint holds exactly each session's changes up to the reported serial, while racing batches,
+/// single changes, and sessions that start, end or idle.
 #[test]
 fn checkpoints_race_batches_and_sessions() {
     shuttle::check_random(
