@@ -1,4 +1,4 @@
-//! For tests: the largest allocation that a thread asked for. This module is meant for `unsafe`: it is an allocator.
+//! A test allocator that records each thread's largest allocation. Implementing an allocator requires `unsafe`.
 #![expect(unsafe_code, reason = "see the module's text; every call goes to the system's allocator as it came")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -14,7 +14,7 @@ struct Watched;
 static WATCHED: Watched = Watched;
 
 fn note(bytes: usize) {
-    // At the end of a thread there is nobody to tell.
+    // The thread-local may be gone while the thread exits.
     let _ = LARGEST.try_with(|largest| largest.set(largest.get().max(bytes)));
 }
 
@@ -22,29 +22,29 @@ fn note(bytes: usize) {
 unsafe impl GlobalAlloc for Watched {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         note(new_size);
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.realloc(pointer, layout, new_size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: as the caller's.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
 
-/// The largest allocation of this thread in bytes while `body` ran, and what it gave.
+/// Runs `body`; returns this thread's largest allocation during it, in bytes, and its result.
 pub(crate) fn largest_of<T>(body: impl FnOnce() -> T) -> (usize, T) {
     let before = LARGEST.replace(0);
     let value = body();

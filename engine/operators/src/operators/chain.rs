@@ -1,7 +1,7 @@
 //! A fused chain of filters and projections: one pass over one batch, no operator call between them.
 //!
-//! If an expression fails on a batch (`1/0`, a bad cast, an overflow), the batch is halved until the failing rows are alone; these go to
-//! the node's row policy, the others go on. DataFusion would fail the whole batch.
+//! If an expression fails on a batch (`1/0`, a bad cast, an overflow), the batch is bisected to isolate the failing rows; these
+//! go to the node's row policy, the others continue. DataFusion would fail the whole batch.
 
 use std::sync::Arc;
 
@@ -21,20 +21,20 @@ use crate::error::record::{value, with_values, without_values};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::row_json;
 
-/// The hidden column that holds epoch time, behind a chain's input columns when [`FusedChain::uses_time`].
+/// The hidden column that holds epoch time, after a chain's input columns when [`FusedChain::uses_time`].
 pub const EPOCH_TIME_COLUMN: &str = "__epoch_time";
-/// The hidden column that holds the watermark (NULL before the first), behind [`EPOCH_TIME_COLUMN`].
+/// The hidden column that holds the watermark (NULL before the first), after [`EPOCH_TIME_COLUMN`].
 pub const WATERMARK_COLUMN: &str = "__watermark";
-/// The hidden columns in which a source says where each row comes from, for rows that are refused behind it: the file, the line, and the
-/// record's text. All begin so.
+/// The hidden columns in which a source records each row's origin, for rows rejected downstream: file, line and record text. They
+/// share a prefix.
 pub const PLACE_COLUMNS: [&str; 3] = ["__place_file", "__place_line", "__place_record"];
 
-/// One step of a chain. Expressions are over the columns that the step before leaves.
+/// One step of a chain. Expressions are over the previous step's output.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Keeps rows for which `predicate` is true, and of them only the columns `keep`.
     Filter {
-        /// A boolean; NULL is as false.
+        /// A boolean; NULL counts as false.
         predicate: Arc<dyn PhysicalExpr>,
         /// Indexes of the columns that later steps need, ascending.
         keep: Vec<usize>,
@@ -43,7 +43,7 @@ pub enum Step {
     },
     /// Computes new columns.
     Project {
-        /// One expression a column.
+        /// One expression per column.
         exprs: Vec<Arc<dyn PhysicalExpr>>,
         /// Their names and types.
         schema: SchemaRef,
@@ -63,18 +63,18 @@ pub struct FusedChain {
 pub struct ChainCx<'a> {
     /// The time of the last mark, µs since 1970: the value of `now()` and `PROCTIME()`.
     pub time_us: i64,
-    /// The watermark in force: the value of `CURRENT_WATERMARK`.
+    /// The current watermark: the value of `CURRENT_WATERMARK`.
     pub watermark: Watermark,
     /// Where rows that fail are accounted for.
     pub rows: &'a mut RowAccounts,
 }
 
-/// Takes a row that has failed, as a batch of its own.
+/// Receives a failed row as a single-row batch.
 type OnFailure<'f> = dyn FnMut(&DeltaBatch, Rejected, &mut RowAccounts) -> Result<()> + 'f;
 
 impl FusedChain {
-    /// A chain of `steps` over `input`. With `uses_time` the first step sees two more columns behind `input`'s: [`EPOCH_TIME_COLUMN`]
-    /// and [`WATERMARK_COLUMN`].
+    /// A chain of `steps` over `input`. With `uses_time` the first step sees two more columns after `input`'s:
+    /// [`EPOCH_TIME_COLUMN`] and [`WATERMARK_COLUMN`].
     #[must_use]
     pub fn new(input: &SchemaRef, steps: Vec<Step>, uses_time: bool) -> Self {
         let output = steps.last().map_or_else(
@@ -86,14 +86,15 @@ impl FusedChain {
         Self { steps: steps.into(), uses_time, output, event_time: None }
     }
 
-    /// Refuses rows whose output column `column`, the event time of later nodes, is NULL. Here their other columns are still known.
+    /// Rejects rows whose output column `column`, the event time of downstream nodes, is NULL. Done here because their other
+    /// columns are still available.
     #[must_use]
     pub fn with_event_time(mut self, column: usize) -> Self {
         self.event_time = Some(column);
         self
     }
 
-    /// The columns that come out.
+    /// The output schema.
     #[must_use]
     pub fn output(&self) -> &SchemaRef {
         &self.output
@@ -111,13 +112,13 @@ impl FusedChain {
         &self.steps
     }
 
-    /// Filters and computes; rows that fail go to `cx.rows`. Weights stay with their rows, and rows in their order. One batch comes out, or
-    /// several of about [`Self::JOINED_BYTES_MAX`] bytes where one would be too large.
+    /// Filters and computes; rows that fail go to `cx.rows`. Weights stay with their rows, and rows in their order. Returns one
+    /// batch, or several of about [`Self::JOINED_BYTES_MAX`] bytes where one would be too large.
     pub fn apply(&self, batch: DeltaBatch, cx: &mut ChainCx<'_>) -> Result<Vec<DeltaBatch>> {
         self.apply_or(batch, cx, &mut |_, bad, accounts| accounts.reject(bad))
     }
 
-    /// The same, but rows that fail go to `failed`.
+    /// Like `apply`, but rows that fail go to `failed`.
     pub(crate) fn apply_or(
         &self,
         batch: DeltaBatch,
@@ -182,7 +183,7 @@ impl FusedChain {
         Ok(DeltaBatch::new(rows, weights))
     }
 
-    /// Halves a failing batch until the bad rows are alone. O(bad · log rows) evaluations.
+    /// Bisects a failing batch to isolate the bad rows. O(bad · log rows) evaluations.
     fn bisect(
         &self,
         batch: &DeltaBatch,
@@ -207,10 +208,10 @@ impl FusedChain {
         Ok(())
     }
 
-    /// Parts of a halved batch are joined up to this size.
+    /// Parts of a bisected batch are concatenated up to this size.
     const JOINED_BYTES_MAX: usize = 256 << 20;
 
-    /// Joins parts in their order.
+    /// Concatenates parts in order.
     fn joined(&self, parts: Vec<DeltaBatch>) -> Result<Vec<DeltaBatch>> {
         let join = |parts: &[DeltaBatch]| -> Result<DeltaBatch> {
             let weights = Weights::from_vec(parts.iter().flat_map(|h| (0..h.num_rows()).map(|i| h.weights.get(i))).collect());
@@ -303,13 +304,13 @@ fn no_event_time() -> DataFusionError {
     DataFusionError::External(Box::new(Diagnostic::new(Code::NullEventTime, NO_EVENT_TIME)))
 }
 
-/// Describes an evaluation error for people, with the row.
+/// Describes an evaluation error for the user, with the row.
 fn rejection(error: &DataFusionError, row: &RecordBatch, node: &str) -> Rejected {
     let (code, message) = classify_for_row(error);
     refused(row, 0, node, code, message)
 }
 
-/// A row that `node` refuses, with its file and line if the source gave them, and its record or else its columns.
+/// Describes a row that `node` rejects, with its file and line if the source provided them, and its record or else its columns.
 #[must_use]
 pub fn refused(rows: &RecordBatch, row: usize, node: &str, code: Code, message: String) -> Rejected {
     let [file, line, record] = PLACE_COLUMNS.map(|name| rows.column_by_name(name).filter(|column| column.is_valid(row)));
@@ -330,14 +331,14 @@ pub fn classify(error: &DataFusionError) -> (Code, String) {
     (code, with_values(&message))
 }
 
-/// The same without values of the row, for an error that ends the job.
+/// Like `classify`, but without values of the row, for an error that ends the job.
 #[doc(hidden)]
 pub fn classify_without_values(error: &DataFusionError) -> (Code, String) {
     let (code, message) = classify_for_row(error);
     (code, without_values(code, &message))
 }
 
-/// The same with values of the row marked.
+/// Like `classify`, but with values of the row marked.
 fn classify_for_row(error: &DataFusionError) -> (Code, String) {
     let root = error.find_root();
     let text = match root {
@@ -385,12 +386,12 @@ pub fn render_row(rows: &RecordBatch, row: usize) -> String {
     row_json(columns.filter(|(field, _)| !is_hidden(field.name())), row, Rejected::RAW_BYTES_MAX)
 }
 
-/// Whether a column was never the user's. Columns that the planner named (`__arg0`) hold values of the row.
+/// Whether a column is purely internal. Columns that the planner named (`__arg0`) hold values of the row.
 fn is_hidden(name: &str) -> bool {
     name == EPOCH_TIME_COLUMN || name == WATERMARK_COLUMN || PLACE_COLUMNS.contains(&name)
 }
 
-/// A chain as a node of its own.
+/// A chain as a standalone node.
 #[derive(Debug)]
 pub struct ChainOperator {
     chain: FusedChain,
@@ -404,7 +405,7 @@ impl ChainOperator {
         Self { chain, failures: None }
     }
 
-    /// The same for the changes of a join: a row that fails is only bad if its epoch doesn't retract it.
+    /// Like `new`, downstream of a join: a failing row is rejected only if its epoch doesn't retract it.
     #[must_use]
     pub fn behind_join(chain: FusedChain) -> Self {
         Self { chain, failures: Some(Failures::default()) }

@@ -15,10 +15,10 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::key::Keys;
 use crate::state::Tables;
 
-/// `EMIT EVERY interval`: holds net changes and emits them at the first mark of each new interval, and at the last mark. Intervals are
-/// counted from 1970-01-01 00:00 in epoch time, so all cores, and later runs of the job, emit together. Rows that cancel within an interval
-/// are never emitted. State: one record for each different waiting row, and the interval of the last mark, so that an interval that ends
-/// between two runs is noticed at the next run's first mark.
+/// `EMIT EVERY interval`: holds net changes and emits them at the first mark of each new interval, and at the last mark.
+/// Intervals are counted from 1970-01-01 00:00 in epoch time, so all cores, and later runs of the job, emit together. Rows that
+/// cancel within an interval are never emitted. State: one record for each distinct pending row, and the interval of the last
+/// mark, so that an interval that ends between two runs is noticed at the next run's first mark.
 #[derive(Debug)]
 pub struct EmitEvery {
     tables: Tables,
@@ -30,7 +30,8 @@ pub struct EmitEvery {
 }
 
 impl EmitEvery {
-    /// Over rows of `schema`, with state in table `state`. Refuses an interval that is not positive, and columns that can't be state keys.
+    /// Creates the operator for rows of `schema`, with state in table `state`. Refuses an interval that is not positive, and
+    /// columns that can't be state keys.
     pub fn new(schema: &SchemaRef, interval_us: i64, state: TableId) -> Result<Self> {
         if interval_us <= 0 {
             return Err(Diagnostic::new(Code::InvalidArgument, "EMIT EVERY needs a positive interval")
@@ -92,10 +93,10 @@ impl Operator for EmitEvery {
     }
 }
 
-/// `EMIT AFTER WATERMARK` without a window: holds each row until the watermark is above its time column, so that no earlier row can follow,
-/// and emits the net of the rows then. The end of all input is above all times. A stop isn't: waiting rows are emitted in the next run. A
-/// row behind the watermark is emitted at the next mark; nothing is dropped. A row whose time is NULL is rejected
-/// ([`Code::NullEventTime`]). State: one ordered record for each different waiting row.
+/// `EMIT AFTER WATERMARK` without a window: holds each row until the watermark is above its time column, so that no earlier row
+/// can follow, and emits the net of the rows then. The end of all input releases all rows. A stop doesn't: waiting rows are
+/// emitted in the next run. A row behind the watermark is emitted at the next mark; nothing is dropped. A row whose time is NULL
+/// is rejected ([`Code::NullEventTime`]). State: one ordered record for each distinct pending row.
 #[derive(Debug)]
 pub struct EmitAfterWatermark {
     tables: Tables,
@@ -109,7 +110,7 @@ pub struct EmitAfterWatermark {
 const TIME_BYTES: usize = 8;
 
 impl EmitAfterWatermark {
-    /// Over rows of `schema` whose `time_column` is a timestamp in µs, with state in table `state`.
+    /// Creates the operator for rows of `schema` whose `time_column` is a timestamp in µs, with state in table `state`.
     pub fn new(schema: &SchemaRef, time_column: usize, state: TableId) -> Result<Self> {
         super::window::timestamp_type(schema, time_column)?;
         let mut tables = Tables::starting_at(state);
@@ -117,7 +118,7 @@ impl EmitAfterWatermark {
         Ok(Self { time_column, tables, codec: RowCodec::new(schema)?, state, keys: Keys::default(), record: Vec::new() })
     }
 
-    /// Order of the bytes = order of the times.
+    /// An order-preserving encoding of a time.
     fn time_bytes(time_us: i64) -> [u8; TIME_BYTES] {
         (time_us as u64 ^ (1 << 63)).to_be_bytes()
     }
@@ -232,7 +233,7 @@ mod tests {
         shard: Shard,
         accounts: RowAccounts,
         mark: EpochMark,
-        /// The most rows of one call.
+        /// Maximum rows per call.
         slice_rows: usize,
     }
 
@@ -291,7 +292,7 @@ mod tests {
 
     #[test]
     fn what_waited_when_a_border_passed_between_two_runs_goes_out_at_the_first_mark() {
-        // The second run begins behind the border; a checkpoint without the interval is as good.
+        // The second run starts after the boundary; a checkpoint without the interval behaves the same.
         for (has_interval, start_us, goes) in [(true, 1200, true), (true, 500, false), (false, 1200, true)] {
             let mut bench = Bench::new(EmitEvery::new(&schema(), 1000, TableId(1)).unwrap());
             assert!(bench.epoch(&[(Some(1), 1, 1)], 400, 0, false).is_empty());

@@ -1,7 +1,7 @@
 //! Rows for which an expression has failed, held until the end of their epoch.
 //!
-//! Inside an epoch a join may pair a new row with an old one of the other side, and retract the pair when that side's update comes. No
-//! result ever has such a pair, so its failure is none.
+//! Inside an epoch a join may pair a new row with an old one of the other side, and retract the pair when that side's update
+//! arrives. No result ever has such a pair, so its failure doesn't count.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use crate::connect::Rejected;
 use crate::error::Result;
 use crate::state::{RowFormat, Rows};
 
-/// The most that a node holds on a core. Further rows go to the row policy at once.
+/// Maximum bytes held per node and core. Further rows go to the row policy at once.
 const HELD_BYTES_MAX: usize = 16 << 20;
 
 /// Empty between epochs, so no checkpoint has it.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
-    /// Row → its net weight, and what is wrong with it.
+    /// Row → its net weight, and its error.
     held: BTreeMap<Vec<u8>, (i64, Rejected)>,
     bytes: usize,
 }

@@ -1,13 +1,13 @@
-//! Finds or makes the record of each row's group.
+//! Finds or creates the record of each row's group.
 
 use tiderace_storage::{Entry, KeyBatch, PointTable, RecordRef};
 
 use crate::key::{KeyGroups, Keys};
 
-/// Batches that go to the table as they are, after one whose keys seldom repeat.
+/// Batches that skip deduplication after one whose keys seldom repeat.
 const BATCHES_OFF: u32 = 32;
 
-/// Asks the table once for each different key of a batch, as long as that at least halves the lookups.
+/// Probes the table once per distinct key of a batch, as long as that at least halves the lookups.
 #[derive(Debug, Default)]
 pub(super) struct GroupFinder {
     groups: KeyGroups,
@@ -34,7 +34,7 @@ impl GroupFinder {
         self.groups.keys(keys, &mut self.keys);
         table.entries(&self.keys.as_batch(), &mut self.entries);
         records.extend(self.groups.places.iter().map(|group| self.entries[*group as usize].record));
-        // A few rows prove nothing.
+        // Small batches aren't representative.
         if 2 * self.entries.len() > keys.len().max(256) {
             self.off_for = BATCHES_OFF;
         }

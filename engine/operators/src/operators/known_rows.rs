@@ -1,5 +1,5 @@
-//! Leaves out the deletes of rows that never came, for `consistency = lenient`. It stands before operators that can't tell: a sum doesn't
-//! know its rows.
+//! Drops deletes of rows that were never inserted, for `consistency = lenient`. Placed before operators that can't detect them,
+//! such as a sum, which doesn't store its rows.
 
 use arrow::array::{RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take_arrays;
@@ -15,14 +15,14 @@ use crate::state::{Consistency, Tables};
 
 const WEIGHT_BYTES: usize = 8;
 
-/// Input: rows by the hash of all columns. State: each different row with its weight. The rows of an epoch have no order, so a delete waits
-/// for its row until the mark; then it is counted and forgotten.
+/// Input: rows by the hash of all columns. State: each distinct row with its weight. The rows of an epoch have no order, so a
+/// delete waits for its row until the mark; then it is counted and dropped.
 #[derive(Debug)]
 pub struct KnownRows {
     tables: Tables,
     rows: TableId,
     codec: KeyCodec,
-    /// Rows whose weight was not above zero at some time of this epoch, and how many of them the mark has looked at.
+    /// Rows whose weight was not above zero at some time of this epoch, and how many of them the mark has checked.
     emptied: Keys,
     settled: usize,
     keys: Keys,

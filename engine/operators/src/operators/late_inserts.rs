@@ -1,11 +1,11 @@
-//! Keeps late retractions from the sink of late rows, which never got their rows.
+//! Keeps late retractions out of the late-row sink, which never received the matching inserts.
 
 use super::rank::take_delta;
 use super::{EpochMark, OpCx, Operator, Output, Port, Progress};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 
-/// Stateless steps that get only the inserts of their input. The node before has counted all rows as late.
+/// Stateless steps that get only the inserts of their input. The upstream node has counted all rows as late.
 pub struct LateInserts(pub Box<dyn Operator>);
 
 impl Operator for LateInserts {

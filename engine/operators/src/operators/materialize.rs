@@ -5,10 +5,11 @@
 //!        ▲                       └───────────▶ core 1: Materialize ─┤
 //!        └──────────────── each core's rows as of e ◀───────────────┘
 //! ```
-//! A reader names a future epoch, and each core answers when it ends that epoch. A core that has ended it already says so, and the reader
-//! asks again for a later one. Cost: Ring 0 looks at an empty channel once a mark. A request costs one pass over the core's part of the
-//! view, in slices of [`SLICE_ROWS`] rows, which delays that epoch's mark; requests for one epoch share it. The answer is a copy that is
-//! charged to the reader, not to the shard. At the last mark the content is copied once more and stays readable as long as a handle lives.
+//! A reader names a future epoch, and each core answers when it ends that epoch. A core that has ended it already reports that,
+//! and the reader retries with a later one. Cost: Ring 0 polls an empty channel once per mark. A request costs one pass over the
+//! core's part of the view, in slices of [`SLICE_ROWS`] rows, which delays that epoch's mark; requests for one epoch share it.
+//! The answer is a copy that is charged to the reader, not to the shard. At the last mark the content is copied once more and
+//! stays readable as long as a handle lives.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -31,16 +32,17 @@ use crate::ids::{CoreId, Epoch};
 use crate::key::{KeyCodec, Keys};
 use crate::state::Tables;
 
-/// Most readers that may wait on one core.
+/// Maximum number of readers that may wait on one core.
 const READERS_MAX: usize = 64;
-/// Most rows of a snapshot; rows of weight n count n times.
+/// Maximum rows in a snapshot; rows of weight n count n times.
 const SNAPSHOT_ROWS_MAX: usize = 100_000_000;
-/// How many epochs ahead a reader asks at first. Doubled when a core had ended that epoch.
+/// The limit on how many epochs ahead a reader requests. The margin doubles whenever a core has already ended the requested
+/// epoch.
 const MARGIN_MAX: u64 = 4096;
 /// How long a reader waits before it checks whether the job has ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// A reader's side of a materialized view; cheap to clone, usable from any thread but a pinned core's (it waits).
+/// A reader's side of a materialized view; cheap to clone, usable from any thread but a pinned core's (it blocks).
 #[derive(Clone, Debug)]
 pub struct ViewHandle {
     shared: Arc<Shared>,
@@ -99,8 +101,9 @@ impl ViewHandle {
         self.shared.cores.get_or_init(|| cores);
     }
 
-    /// The content at one epoch: the same on all cores, none that was ended before the call (but the last one, after the job's end). A row
-    /// of weight n stands n times; order has no meaning. Waits for at most `patience`: a job cuts an epoch each tick, and marks may queue up.
+    /// Returns the content as of one epoch, the same on all cores. That epoch ends after the call, or is the last one if the job
+    /// has ended. A row of weight n appears n times, in no particular order. Waits for at most `patience`: a job cuts an epoch
+    /// each tick, and marks may queue up.
     pub fn snapshot(&self, patience: Duration) -> Result<(Epoch, Vec<RecordBatch>)> {
         let deadline = Instant::now() + patience;
         let mut epoch = Epoch(1);
@@ -146,7 +149,7 @@ impl ViewHandle {
         Some((last, all))
     }
 
-    /// The rows of all cores' parts, each as often as its weight says.
+    /// The rows of all cores' parts, each repeated by its weight.
     fn show(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
         let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let is_negative = |part: &DeltaBatch| matches!(&part.weights, Weights::Signed(w) if w.iter().any(|w| *w < 0));
@@ -203,7 +206,7 @@ impl ViewHandle {
             if self.shared.cores.get() != Some(&parts.len()) {
                 return Ok(Asked::Waiting);
             }
-            // One answer a core: sending never waits.
+            // One slot per core, so sending never blocks.
             let (answer, answers) = sync_channel(parts.len());
             for part in parts.values() {
                 match part.requests.try_send(Request { epoch, answer: answer.clone() }) {
@@ -212,7 +215,7 @@ impl ViewHandle {
                         let message = format!("materialized view `{}` has more than {READERS_MAX} readers waiting", self.name());
                         return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("try again"));
                     }
-                    // This core has ended: its last content is there, or soon will be.
+                    // This core has ended: its final content is available, or soon will be.
                     Err(TrySendError::Disconnected(_)) => return Ok(Asked::Waiting),
                 }
             }
@@ -244,14 +247,14 @@ enum Asked {
     Answered(Vec<DeltaBatch>),
     /// Some core had ended this epoch already.
     Missed(Epoch),
-    /// Not all cores are there, or one ended.
+    /// Not all cores have started, or one has ended.
     Waiting,
 }
 
 /// Keeps a view up to date, and answers its readers at marks. Passes all rows on unchanged.
 ///
-/// Without a key the state is each different row with its weight. With a key it is one row a key: an epoch's changes are netted and applied
-/// at its mark. A second row of a key is rejected as [`Code::DuplicateKey`], and the retraction of a missing row as
+/// Without a key the state is each distinct row with its weight. With a key it is one row per key: an epoch's changes are netted
+/// and applied at its mark. A second row of a key is rejected as [`Code::DuplicateKey`], and the retraction of a missing row as
 /// [`Code::NegativeWeight`], both under the row policy.
 #[derive(Debug)]
 pub struct Materialize {
@@ -280,7 +283,7 @@ struct Keyed {
 enum Phase {
     /// No mark is being processed.
     Idle,
-    /// Applying the epoch's retractions, from a cursor on.
+    /// Applying the epoch's retractions, starting at a cursor.
     Deletes(u64),
     /// Applying its insertions.
     Inserts(u64),
@@ -289,8 +292,8 @@ enum Phase {
 }
 
 impl Materialize {
-    /// One core's part of the view behind `handle`, with state in table `state` and the one after it. `key`: the columns of a declared
-    /// primary key; none: any row may stand any number of times.
+    /// One core's part of the view behind `handle`, with state in table `state` and the one after it. `key`: the columns of a
+    /// declared primary key; if empty, a row may appear any number of times.
     pub fn new(handle: &ViewHandle, core: CoreId, key: &[usize], state: TableId) -> Result<Self> {
         let schema = handle.schema();
         let (sender, requests) = sync_channel(READERS_MAX);
@@ -317,7 +320,7 @@ impl Materialize {
         })
     }
 
-    /// Takes new requests, and refuses those that come too late.
+    /// Accepts new requests, and rejects those for past epochs.
     fn sort_requests(&mut self, now: Epoch) {
         self.waiting.extend(self.requests.try_iter());
         self.waiting.retain(|request| {

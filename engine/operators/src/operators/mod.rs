@@ -3,8 +3,8 @@
 //! An operator is synchronous, owned by one core, and driven by the runtime: [`Operator::on_delta`] for rows, [`Operator::on_mark`] when
 //! every input has reached the end of an epoch. It never blocks, logs per row, or reads a clock: time comes with marks.
 //!
-//! No call takes long. An operator whose rows may become many times as many ([`unnest`], joins) implements [`Operator::on_part`], and
-//! answers [`Progress::More`] until it is done:
+//! Calls must be short. An operator that may multiply its rows ([`unnest`], joins) implements [`Operator::on_part`], and returns
+//! [`Progress::More`] until it is done:
 //! ```text
 //! lane ─▶ batch ─▶ on_part: emits a part ─▶ More ─▶ the core keeps what is left; readers of the part, other nodes, sources, marks of others
 //!                     ▲                                                                       │ in the next turn, when there is room
@@ -45,11 +45,11 @@ use crate::ids::{CoreId, Epoch};
 use crate::state::Tables;
 pub use crate::time::{EpochMark, Watermark};
 
-/// An output of a node. Marks go out on all of them.
+/// An output of a node. Marks are sent on all of them.
 pub type Port = usize;
 /// The result.
 pub const PORT_MAIN: Port = 0;
-/// Rows that came too late (`LATE DATA TO`): the operator's input columns, then `watermark`.
+/// Late rows (`LATE DATA TO`): the operator's input columns, then `watermark`.
 pub const PORT_LATE: Port = 1;
 /// Rows that failed, under `on_error = dead_letter(…)`; schema [`crate::operators::rejected_schema`].
 pub const PORT_REJECTED: Port = 2;
@@ -57,7 +57,7 @@ pub const PORT_REJECTED: Port = 2;
 /// Whether an operator is done with a mark, or with a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Done: the mark can go on downstream, the next batch may come.
+    /// The mark can be forwarded, or the next batch delivered.
     Done,
     /// There is more to emit: call again with the same mark, or with the rest of the batch, after others had their turn. A single call
     /// takes at most about 2 ms ([`SLICE_ROWS`] rows, [`SLICE_BYTES`] bytes).
@@ -73,10 +73,10 @@ pub const SLICE_BYTES: usize = 2 << 20;
 
 /// One node of the dataflow on one core.
 pub trait Operator: Send {
-    /// If its input is routed by hash: which hashes come to this core. Called once, before all others.
+    /// Tells a hash-routed operator which hashes belong to this core. Called once, before all other methods.
     fn place(&mut self, _is_here: &dyn Fn(u64) -> bool) {}
 
-    /// The tables that it keeps. A checkpoint finds declared tables by their roles, and refuses those of another layout.
+    /// The operator's state tables. A checkpoint finds declared tables by their roles, and refuses those of another layout.
     fn tables(&self) -> Option<&Tables> {
         None
     }
@@ -86,7 +86,7 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// State between two epochs that isn't in its tables and can't be derived from them: part of a checkpoint.
+    /// Returns state to checkpoint that isn't in the operator's tables and can't be derived from them. Called between epochs.
     fn save(&self) -> Vec<u64> {
         Vec::new()
     }
@@ -96,49 +96,54 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// Whether it holds rows or results until event time has advanced, so that an input without rows keeps it waiting. For messages.
+    /// Whether it holds rows or results until event time has advanced, so that an input without rows keeps it waiting. Used in
+    /// diagnostics.
     fn waits_for_time(&self) -> bool {
         false
     }
 
-    /// The watermark that goes out on a mark that it is done with: lower than `input` if it may still emit older rows. Must never go back.
+    /// The watermark to forward with a completed mark: lower than `input` if the operator may still emit older rows. Must never
+    /// decrease.
     fn output_watermark(&self, input: Watermark) -> Watermark {
         input
     }
 
-    /// Whether rows will come out without further input, so that its readers must heed its watermark even if all its inputs are idle.
+    /// Whether rows will be emitted without further input, so that its readers must respect its watermark even if all its inputs
+    /// are idle.
     fn owes_rows(&self) -> bool {
         false
     }
 
-    /// Itself, if it can forget keys.
+    /// Returns `self` if the operator supports key expiry.
     fn forgetting(&mut self) -> Option<&mut dyn expiry::Forget> {
         None
     }
 
-    /// Whether its [`Progress::Waiting`] is for a thread of its own, which unparks the core's: the core may then sleep.
+    /// Whether [`Progress::Waiting`] means waiting for a background thread that unparks the core, so that the core may sleep.
     fn is_woken(&self) -> bool {
         false
     }
 
-    /// What it has looked up, if it is a lookup join.
+    /// Lookup counters, if this is a lookup join.
     fn lookups(&self) -> Option<lookup::LookupCounts> {
         None
     }
 
-    /// Requests the state that [`on_delta`](Self::on_delta) of this batch needs; `false`: it is being loaded, ask again. Called before
-    /// `on_delta` if the shard has a device. An operator that requests nothing works, too, but blocks when it uses evicted state.
+    /// Requests the state that [`on_delta`](Self::on_delta) of this batch needs; returns `false` while it is loading, so call
+    /// again. Called before `on_delta` if the shard has a device. An operator that requests nothing works, too, but blocks when
+    /// it uses evicted state.
     fn prepare(&mut self, _port: Port, _batch: &DeltaBatch, _cx: &mut OpCx<'_>) -> Result<bool> {
         Ok(true)
     }
 
-    /// Takes rows of the current epoch from input `port` (the number of the input, from 0).
+    /// Processes rows of the current epoch from input `port` (the index of the input, from 0).
     fn on_delta(&mut self, port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()>;
 
-    /// Like [`on_delta`](Self::on_delta), for an operator that may emit much for few rows. Takes rows from the front of `rest`, emits about
-    /// a slice ([`SLICE_ROWS`], [`SLICE_BYTES`]) and leaves the others in `rest`. After [`Progress::More`] and [`Progress::Waiting`] it is
-    /// called again with the same port and `rest`, even if that is empty: the operator keeps its position inside a row. Until it has taken
-    /// all rows and returned [`Progress::Done`], it gets neither other rows nor a mark, so a checkpoint never falls in between.
+    /// Like [`on_delta`](Self::on_delta), for an operator with a high fan-out. Takes rows from the front of `rest`, emits about a
+    /// slice ([`SLICE_ROWS`], [`SLICE_BYTES`]) and leaves the others in `rest`. After [`Progress::More`] and
+    /// [`Progress::Waiting`] it is called again with the same port and `rest`, even if that is empty: the operator keeps its
+    /// position inside a row. Until it has taken all rows and returned [`Progress::Done`], it gets neither other rows nor a mark,
+    /// so a checkpoint never falls in between.
     ///
     /// The runtime only calls this method. The default passes the whole batch to `on_delta`.
     fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
@@ -146,7 +151,8 @@ pub trait Operator: Send {
         Ok(Progress::Done)
     }
 
-    /// The current epoch ends on all inputs; `mark.watermark` is the least of theirs. State changes become visible downstream here.
+    /// Called when the current epoch has ended on all inputs; `mark.watermark` is their minimum. State changes become visible
+    /// downstream here.
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress>;
 }
 
@@ -156,21 +162,21 @@ pub struct OpCx<'a> {
     pub shard: &'a mut Shard,
     /// This core.
     pub core: CoreId,
-    /// The epoch that is running.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The watermark that judges rows of this epoch: that of the last mark.
+    /// The last mark's watermark, which decides whether rows of this epoch are late.
     pub watermark: Watermark,
     /// The time of the last mark, µs since 1970 (the job's start before the first).
     pub time_us: i64,
-    /// Whether the operator may wait for its state. Not if it has waited long already: then it blocks.
+    /// Whether the operator may wait for its state. False after a long wait, in which case it blocks instead.
     pub may_wait: bool,
     /// Accounts for rows that failed.
     pub rows: &'a mut RowAccounts,
 }
 
 impl OpCx<'_> {
-    /// Loads the records of these keys, if the shard has a device; `false`: they are being loaded, ask again. If there is no room for them
-    /// the caller goes on without, and exceeds the budget until its turn is over.
+    /// Loads the records of these keys, if the shard has a device; returns `false` while they are loading, so call again. If they
+    /// don't fit, the caller proceeds anyway, and exceeds the budget until its turn is over.
     pub fn fetch(&mut self, table: TableId, value_width: usize, keys: &KeyBatch<'_>) -> bool {
         if !self.may_wait || !self.shard.has_device() {
             return true;
@@ -178,8 +184,8 @@ impl OpCx<'_> {
         !matches!(self.shard.fetch(table, value_width, keys), Ok(Residency::Pending(_)))
     }
 
-    /// Like [`fetch`](Self::fetch), for the entries of an ordered table between two keys. A range larger than the memory for it is never
-    /// loaded as a whole: ask for the part that the next slice needs.
+    /// Like [`fetch`](Self::fetch), for the entries of an ordered table between two keys. A range larger than the available
+    /// memory is never loaded as a whole: request the part that the next slice needs.
     pub fn fetch_range(&mut self, table: TableId, from: Bound<&[u8]>, to: Bound<&[u8]>) -> bool {
         if !self.may_wait || !self.shard.has_device() {
             return true;
@@ -191,16 +197,17 @@ impl OpCx<'_> {
 /// The policy for a row that fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum RowPolicy {
-    /// The job fails, and names the row.
+    /// The job fails with an error that identifies the row.
     #[default]
     Fail,
-    /// It is counted and left out.
+    /// The row is counted and dropped.
     Skip,
-    /// It is counted and sent to [`PORT_REJECTED`].
+    /// The row is counted and sent to [`PORT_REJECTED`].
     DeadLetter,
 }
 
-/// Accounts a node and core: every row that doesn't reach the output is in one of these counts. For metrics and the final report.
+/// Counters per node and core: every row that doesn't reach the output is in one of these counts. For metrics and the final
+/// report.
 #[derive(Debug, Default)]
 pub struct RowAccounts {
     /// The node's policy.
@@ -217,21 +224,21 @@ pub struct RowAccounts {
     pub dead_letters: Vec<Rejected>,
 }
 
-/// The last row that a node refused for a cause: the problem and its place, without the row itself.
+/// The last row that a node rejected for a given cause: the problem and its location, without the row itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastRejected {
     /// The cause.
     pub code: crate::error::Code,
     /// One sentence, at most [`Self::MESSAGE_BYTES_MAX`] bytes.
     pub message: String,
-    /// The file, topic or operator it came from, as bounded.
+    /// The file, topic or operator it came from, with the same length limit.
     pub origin: String,
     /// The line (from 1), offset or ordinal in `origin`.
     pub position: Option<u64>,
 }
 
 impl LastRejected {
-    /// The longest text that is kept of a message or an origin.
+    /// The maximum stored length of a message or an origin.
     pub const MESSAGE_BYTES_MAX: usize = 1024;
 
     fn new(bad: Rejected) -> Self {
@@ -254,7 +261,7 @@ impl RowAccounts {
         match self.policy {
             RowPolicy::Fail => {
                 let error = ended_by(&bad);
-                // Kept for the job's owner, as errors go where rows must not.
+                // Keep the row separately for the job's owner: errors reach places that row data must not.
                 self.dead_letters.push(bad);
                 return Err(error);
             }

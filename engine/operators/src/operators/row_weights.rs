@@ -1,4 +1,4 @@
-//! A Z-set in a state table: each different row with its net weight.
+//! A Z-set in a state table: each distinct row with its net weight.
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
@@ -26,7 +26,7 @@ impl RowCodec {
         self.codec.encode(rows, keys)
     }
 
-    /// Rows of the schema, from what `encode` wrote.
+    /// Decodes the output of `encode`.
     pub(super) fn decode<'k>(&self, rows: impl ExactSizeIterator<Item = &'k [u8]>) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
@@ -44,7 +44,7 @@ impl RowCodec {
     }
 }
 
-/// Each different row of one schema with its net weight, which is never 0. Lives in one table of the shard.
+/// Each distinct row of one schema with its net weight, which is never 0. Lives in one table of the shard.
 #[derive(Debug)]
 pub(super) struct RowWeights {
     table: TableId,
@@ -78,7 +78,7 @@ impl RowWeights {
                 cancelled.push(i);
             }
         }
-        // A row with weight 0 may come again further down in the batch.
+        // A row with weight 0 may reappear later in the batch.
         for i in cancelled {
             let key = self.keys.as_batch().key(i);
             if table.get(self.keys.hashes[i], key).is_some_and(|value| weight(value) == 0) {
@@ -88,7 +88,8 @@ impl RowWeights {
         Ok(())
     }
 
-    /// Up to `rows_max` rows with their weights, going on behind `cursor` (0 at first); the next cursor, or `None` at the end.
+    /// Up to `rows_max` rows with their weights, resuming after `cursor` (0 at first). Also returns the next cursor, or `None` at
+    /// the end.
     pub(super) fn scan(&mut self, shard: &mut Shard, cursor: u64, rows_max: usize) -> Result<(DeltaBatch, Option<u64>)> {
         let table = shard.point(self.table, WEIGHT_BYTES);
         self.found.clear();

@@ -1,4 +1,4 @@
-//! A filter that compares a column with the present: rows enter or leave as time passes.
+//! A filter that compares a column with the current time: rows enter or leave as time passes.
 
 use std::sync::Arc;
 
@@ -21,24 +21,24 @@ use crate::state::{Due, RowFormat, Rows, Tables, Timers};
 pub struct TemporalFilterPlan {
     /// The columns of the rows.
     pub input: SchemaRef,
-    /// A timestamp, date or integer. Rows come by its hash.
+    /// A timestamp, date or integer. Rows are routed by its hash.
     pub column: usize,
-    /// A value of the column's type over [`time_fields`] that grows with epoch time.
+    /// An expression of the column's type over [`time_fields`] that grows with epoch time.
     pub present: Arc<dyn PhysicalExpr>,
-    /// Rows leave when the present has passed them (`>`, `>=`); else they enter then.
+    /// Whether rows leave (`>`, `>=`) rather than enter when `present` passes them.
     pub expires: bool,
-    /// The present has passed a value that it equals (`>`, `<=`).
+    /// Whether a value equal to `present` counts as passed (`>`, `<=`).
     pub passes_equal: bool,
 }
 
-/// The operator of a temporal filter. State: each row that the present hasn't passed, as a timer `row → weight`.
+/// The operator of a temporal filter. State: each row that the current time hasn't passed, as a timer `row → weight`.
 pub struct TemporalFilter {
     plan: TemporalFilterPlan,
     codec: KeyCodec,
     format: RowFormat,
     tables: Tables,
     waiting: Timers,
-    /// The greatest value that the present has passed. It never goes back, though a zone's clock does.
+    /// The greatest value that the current time has passed. It never decreases, though a zone's local time can.
     passed: Option<i64>,
     keys: Keys,
     encoded: Rows,

@@ -1,7 +1,7 @@
-//! The groups that an epoch has changed, with their slots from before, from which retractions are made.
+//! The groups that an epoch has changed, with their previous slots, from which retractions are computed.
 //!
-//! In memory, groups are named by reference. In a shard with a device references end with the turn, so groups are named by key; one that
-//! was evicted and loaded meanwhile is still the same.
+//! In memory, groups are identified by reference. In a shard with a device, references last only one turn, so groups are
+//! identified by key, which survives eviction and reloading.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use super::aggregate::numeric::array;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::Keys;
 
-/// See the module. The default is of tables in memory.
+/// The groups changed in an epoch. The default value is for in-memory tables.
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     names: Names,
@@ -33,7 +33,7 @@ impl Default for Names {
 }
 
 impl Touched {
-    /// No groups, of tables of this shard.
+    /// An empty list for tables of this shard.
     pub(super) fn none(shard: &Shard) -> Self {
         let names = if shard.has_device() { Names::Keys(Keys::default()) } else { Names::References(Vec::new()) };
         Self { names, before: Vec::new() }
@@ -48,7 +48,7 @@ impl Touched {
         std::mem::replace(self, Self { names, before: Vec::new() })
     }
 
-    /// Forgets all groups. Memory of a rare large epoch is freed.
+    /// Clears the list. Memory of a rare large epoch is freed.
     pub(super) fn clear(&mut self) {
         match &mut self.names {
             Names::References(records) => {
@@ -74,8 +74,8 @@ impl Touched {
         }
     }
 
-    /// Notes the groups that the epoch touches for the first time, with their slots (`slot_width` bytes at the start of their values) as
-    /// they are. A group's place in this list is in its slot, and valid only if the list has the group there.
+    /// Records the groups that the epoch touches for the first time, with their current slots (`slot_width` bytes at the start of
+    /// their values). A group's index in this list is stored in its slot, and valid only if the list has the group there.
     pub(super) fn note(&mut self, table: &mut PointTable, records: &[RecordRef], slot_width: usize) {
         for record in records {
             let place = u32::from_le_bytes(array(table.value(*record), OPERATOR_SCRATCH_AT)) as usize;
@@ -106,7 +106,7 @@ impl Touched {
         &self.before[which.start * slot_width..which.end * slot_width]
     }
 
-    /// Loads the records of some groups; `false`: they are being loaded, ask again.
+    /// Loads the records of some groups; returns `false` while they are loading, so call again.
     pub(super) fn fetch(&self, which: Range<usize>, table: TableId, record_width: usize, cx: &mut OpCx<'_>) -> bool {
         match &self.names {
             Names::References(_) => true,
@@ -114,7 +114,7 @@ impl Touched {
         }
     }
 
-    /// The records of some groups. None may have been removed since it was noted.
+    /// The records of some groups. None may have been removed since it was recorded.
     pub(super) fn records(&self, which: Range<usize>, table: &PointTable, out: &mut Vec<RecordRef>) -> Result<()> {
         out.clear();
         match &self.names {
@@ -167,7 +167,7 @@ mod tests {
         keys
     }
 
-    /// Counts up the first word of the slots of these groups, as an operator does for a batch.
+    /// Increments the first word of the slots of these groups, as an operator does for a batch.
     fn touch(shard: &mut Shard, touched: &mut Touched, which: Range<u64>) {
         let table = shard.point(TABLE, WIDTH);
         let mut entries: Vec<Entry> = Vec::new();
@@ -193,7 +193,7 @@ mod tests {
             turn(&mut shard);
         }
         assert_eq!(touched.take().len(), 60_000);
-        // The next epoch: old scratch is in all slots, and means nothing.
+        // In the next epoch all slots hold stale scratch, which must be ignored.
         for begin in 0..200_u64 {
             touch(&mut shard, &mut touched, begin * 50..begin * 50 + 100);
             touch(&mut shard, &mut touched, 15_000..15_010);

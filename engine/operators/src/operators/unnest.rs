@@ -12,15 +12,16 @@ use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_
 use crate::batch::{DeltaBatch, Weights, values_bytes};
 use crate::error::{Code, Diagnostic, Result};
 
-/// The meaning of DataFusion's logical `Unnest`: each input row becomes as many rows as its longest list has elements, shorter lists are
-/// filled up with NULL, other columns are repeated, and structs (after lists) become their fields. A row of weight w gives rows of weight w,
-/// so a deletion retracts exactly what the insertion gave. Lists, large lists, fixed-size lists and maps (as entries) can be unnested.
+/// Follows the semantics of DataFusion's logical `Unnest`: each input row becomes as many rows as its longest list has elements,
+/// shorter lists are padded with NULL, other columns are repeated, and structs (after lists) become their fields. A row of weight
+/// w gives rows of weight w, so a deletion retracts exactly what the insertion gave. Lists, large lists, fixed-size lists and
+/// maps (as entries) can be unnested.
 ///
-/// Emits slices of bounded size, and cuts long lists for it, as the output may be many times as large as a row. Keeps nothing between two
-/// batches.
+/// Emits slices of bounded size, and splits long lists if needed, as the output may be many times as large as a row. Keeps
+/// nothing between two batches.
 ///
-/// What an empty or NULL list gives: nothing (`Drop`, the INNER form), a row with NULL for a NULL list (`Preserve`), or a row with NULL for
-/// both (`PreserveAndExpandEmpty`, the LEFT form).
+/// An empty or NULL list yields nothing (`Drop`, the INNER form), a row with NULL for a NULL list (`Preserve`), or a row with
+/// NULL for both (`PreserveAndExpandEmpty`, the LEFT form).
 #[derive(Debug)]
 pub struct Unnest {
     /// Input column and depth of each list that is unnested.
@@ -49,14 +50,14 @@ struct Rows {
     weights: Weights,
 }
 
-/// A place in rows with lists: a row, and an element of its lists.
+/// A position in rows with lists: a row, and an element of its lists.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     row: usize,
     element: usize,
 }
 
-/// The rows to unnest next, at this depth, from a position on.
+/// The rows to unnest next, at this depth, starting at a position.
 #[derive(Debug)]
 struct Level {
     depth: usize,
@@ -111,20 +112,20 @@ impl Unnest {
         Ok(Self { lists, structs, null_handling, schema, deepest, element: 0, open: Vec::new(), rows_max, bytes_max })
     }
 
-    /// The columns that come out, in the order of the input's; those of lists and structs may be NULL.
+    /// The output columns, in input order; those of lists and structs may be NULL.
     #[must_use]
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// Unnests the lists of one depth from a position on, for a slice of output; and the position behind it.
+    /// Unnests one slice of the lists at one depth, starting at `at`. Also returns the position to resume from.
     fn take_apart(&self, rows: &Rows, at: Place, depth: usize) -> Result<(Rows, Place)> {
         let open: Vec<usize> = (0..self.lists.len()).filter(|i| self.lists[*i].1 >= depth).collect();
         let of = |i: usize| rows.elements[i].as_ref().or(rows.columns[self.lists[i].0].as_ref());
         let lists =
             open.iter().map(|i| Spans::of(of(*i).ok_or_else(|| internal("a list that was taken apart is wanted again"))?));
         let lists = lists.collect::<Result<Vec<_>>>()?;
-        // A column whose lists are all unnested isn't repeated: that would give its square.
+        // A column whose lists are all unnested isn't repeated: the output would be quadratic in its size.
         let is_kept = |column: usize| {
             let mut depths = self.lists.iter().filter(|(c, _)| *c == column).map(|(_, depth)| *depth).peekable();
             depths.peek().is_none() || self.structs.contains(&column) || depths.any(|of| of < depth)
@@ -148,7 +149,7 @@ impl Unnest {
         Ok((Rows { columns, elements, weights }, cut.next))
     }
 
-    /// How far a slice goes that begins at `at`: at least one element, or one row that has none.
+    /// The extent of the slice that begins at `at`: at least one element, or one row that has none.
     fn cut(&self, kept: &[Option<ArrayRef>], lists: &[Spans<'_>], row_count: usize, at: Place) -> Cut {
         let wanted = |row: usize| lists.iter().map(|list| self.rows_of(list.span(row))).max().unwrap_or(0);
         let repeated_bytes =
@@ -166,7 +167,7 @@ impl Unnest {
             sum += length;
             longest = longest.max(length);
         }
-        // Usually everything is so short that no row needs a look of its own.
+        // Usually the lists are short enough to skip per-row checks.
         let count = lengths.len();
         let at_most = repeated_bytes(at.row, count).saturating_mul(longest).saturating_add(element_bytes(at.row, count));
         if at_most > self.bytes_max {
@@ -360,14 +361,14 @@ impl<'a> Spans<'a> {
         values_bytes(&self.values, start(row), start(row + count) - start(row))
     }
 
-    /// The elements of a slice, with each list filled up with NULL to its row's length.
+    /// The elements of a slice, with each list padded with NULL to its row's length.
     fn elements(&self, at: Place, lengths: &[usize]) -> Result<ArrayRef> {
         let ranges = lengths.iter().enumerate().map(|(row, length)| {
             let skipped = if row == 0 { at.element } else { 0 };
             let (start, count) = self.span(at.row + row).unwrap_or((0, 0));
             (start + skipped, count.saturating_sub(skipped).min(*length), *length)
         });
-        // Usually they lie like this already.
+        // Usually the elements are already laid out this way.
         let mut whole: Option<(usize, usize)> = None;
         let is_whole = ranges.clone().filter(|(_, _, length)| *length > 0).all(|(start, count, length)| {
             let (first, sum) = *whole.get_or_insert((start, 0));
@@ -385,7 +386,7 @@ impl<'a> Spans<'a> {
     }
 }
 
-/// The same values, NULL also where the struct around them is.
+/// Applies the enclosing struct's NULLs to a field.
 fn with_nulls(member: &ArrayRef, outer: Option<&NullBuffer>) -> Result<ArrayRef> {
     if outer.is_none_or(|nulls| nulls.null_count() == 0) || member.data_type() == &DataType::Null {
         return Ok(member.clone());
@@ -426,7 +427,7 @@ mod tests {
 
     type List = Option<Vec<Option<i64>>>;
 
-    /// What the operator gives for a batch, call by call as the runtime has it.
+    /// The operator's output for a batch, driven call by call as in the runtime.
     fn run(operator: &mut Unnest, mut batch: DeltaBatch) -> Vec<DeltaBatch> {
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
         let mut accounts = RowAccounts::default();
@@ -456,7 +457,7 @@ mod tests {
         rows
     }
 
-    /// What DataFusion makes of the same rows, each times its weight.
+    /// DataFusion's result for the same rows, each multiplied by its weight.
     fn oracle(
         rows: &RecordBatch,
         weights: &[i64],
@@ -513,7 +514,7 @@ mod tests {
         }
     }
 
-    /// Limits by which each batch is cut at other places.
+    /// Limits that split each batch at different points.
     fn limits() -> impl Strategy<Value = Vec<(usize, usize)>> {
         proptest::collection::vec((1_usize..12, prop_oneof![1_usize..200, Just(usize::MAX)]), 1..4)
     }
@@ -590,7 +591,7 @@ mod tests {
         let out = run(&mut operator, DeltaBatch::append(batch));
         assert_eq!(out.iter().map(DeltaBatch::num_rows).collect::<Vec<_>>(), [SLICE_ROWS, SLICE_ROWS, SLICE_ROWS / 2]);
 
-        // A narrow row, one that gives 100 000 times its text, and a narrow one.
+        // A narrow row, one whose text is repeated 100 000 times, and a narrow one.
         let short = || Some(vec![Some(7); 3]);
         let texts = StringArray::from(vec!["a".to_owned(), "x".repeat(100_000), "b".to_owned()]);
         let batch =

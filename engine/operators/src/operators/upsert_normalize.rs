@@ -1,4 +1,4 @@
-//! Makes changes of upserts: keeps each key's last row, and retracts it when the next one or a delete comes.
+//! Converts upserts to a changelog: keeps each key's last row, and retracts it when the next one or a delete arrives.
 
 use arrow::datatypes::SchemaRef;
 use tiderace_storage::{RecordRef, TableId};
@@ -10,7 +10,8 @@ use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
 use crate::state::{RowFormat, Rows, Tables};
 
-/// See the module. Its input is routed by the key: a positive weight is the key's new row, a negative one deletes the key.
+/// Converts upserts to a changelog. Its input is routed by the key: a positive weight is the key's new row, a negative one
+/// deletes the key.
 #[derive(Debug)]
 pub struct UpsertNormalize {
     tables: Tables,
@@ -54,7 +55,7 @@ impl Operator for UpsertNormalize {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.rows)?;
         let table = cx.shard.point(self.last_rows, 0);
-        // Brings the records into the cache together. A key may come twice in a batch, so each is looked up again in its turn.
+        // Prefetch the records in one batch. A key may occur twice, so each is looked up again when processed.
         self.found.clear();
         table.find(&self.keys.as_batch(), &mut self.found);
         self.changes.clear();

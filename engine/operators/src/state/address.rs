@@ -1,9 +1,9 @@
 //! Hashes and keys that put a record into the vnode of the key that it belongs to.
 //!
-//! An address holds the top 16 bits of the key's hash, which name its vnode for any number of vnodes that is a power of two. Point tables
-//! choose buckets and tags by lower bits, so the records of one key spread over the index like any others.
+//! An address holds the top 16 bits of the key's hash, which determine its vnode for any number of vnodes that is a power of two.
+//! Point tables choose buckets and tags by lower bits, so the records of one key spread over the index like any others.
 
-/// The bytes with which the key of an ordered record begins.
+/// The length of the vnode prefix in an ordered record's key.
 pub const VNODE_BYTES: usize = 2;
 
 const VNODE_BITS: u64 = 0xFFFF << 48;
@@ -26,14 +26,14 @@ pub fn hash_of_part(key_hash: u64, n: u64) -> u64 {
     hash_under(key_hash, own ^ (own >> 31))
 }
 
-/// What the ordered records of a key begin with.
+/// The vnode prefix of a key's ordered records.
 #[inline]
 #[must_use]
 pub fn vnode_prefix(key_hash: u64) -> [u8; VNODE_BYTES] {
     ((key_hash >> 48) as u16).to_be_bytes()
 }
 
-/// Sets `out` to the common beginning of a key's ordered records: its vnode, then the key.
+/// Sets `out` to the common prefix of a key's ordered records: its vnode, then the key.
 #[inline]
 pub fn ordered_key(out: &mut Vec<u8>, key_hash: u64, key: &[u8]) {
     out.clear();
@@ -41,14 +41,14 @@ pub fn ordered_key(out: &mut Vec<u8>, key_hash: u64, key: &[u8]) {
     out.extend_from_slice(key);
 }
 
-/// Bytes that ascend as times do.
+/// An order-preserving encoding of a time.
 #[inline]
 #[must_use]
 pub fn time_bytes(time: i64) -> [u8; 8] {
     (time ^ i64::MIN).to_be_bytes()
 }
 
-/// The time that `bytes` begin with; see [`time_bytes`]. Panics when they are fewer than eight.
+/// The time that `bytes` begin with; see [`time_bytes`]. Panics if there are fewer than eight.
 #[inline]
 #[must_use]
 pub fn time_of(bytes: &[u8]) -> i64 {

@@ -3,13 +3,13 @@
 use crate::error::{Code, Diagnostic, Result};
 use crate::operators::{LastRejected, RowAccounts};
 
-/// What becomes of the delete of a row that was never there.
+/// How the delete of a row that was never inserted is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Consistency {
     /// The job fails.
     #[default]
     Strict,
-    /// It is counted among the node's rejected rows, and has no other effect.
+    /// The delete is counted among the node's rejected rows, and has no other effect.
     Lenient,
 }
 

@@ -1,4 +1,4 @@
-//! What operators keep, and where: every record has an address that depends neither on the plan's order nor on the core.
+//! Operator state and its addressing: every record has an address that depends neither on the plan's order nor on the core.
 //!
 //! ```text
 //! operator ─ declares ─▶ Tables: role, layout, kind ─▶ TableId ─▶ the core's shard

@@ -1,9 +1,9 @@
-//! Asks the processor for bytes that will be copied soon. This module is meant for `unsafe`.
+//! CPU prefetching of bytes that will be copied soon. The intrinsic requires `unsafe`.
 
-/// How many rows ahead a loop that copies them asks.
+/// How many rows ahead a copy loop prefetches.
 pub(crate) const ROWS_AHEAD: usize = 12;
 
-/// Prefetches all of up to 192 bytes, and the beginning of more, which the processor follows by itself. No branch depends on the length.
+/// Prefetches up to 192 bytes; the hardware prefetcher handles the rest. No branch depends on the length.
 #[inline(always)]
 pub(crate) fn prefetch(bytes: &[u8]) {
     for at in [0, 64, 128, 192] {

@@ -1,7 +1,7 @@
-//! A table of many rows a key.
+//! A table with many rows per key.
 //!
-//! The rows of a key lie in numbered chunks, each a point record in the key's vnode. The table's owner keeps a [`Head`] for each key.
-//! Adding, finding or removing a row touches at most three chunks, however many rows its key has.
+//! The rows of a key are stored in numbered chunks, each a point record in the key's vnode. The table's owner keeps a [`Head`]
+//! for each key. Adding, finding or removing a row touches at most three chunks, however many rows its key has.
 //!
 //! ```text
 //! record   key ‖ chunk number (u32 LE)  →  entry*
@@ -17,28 +17,28 @@ use crate::key::{self, Keys};
 pub const LAYOUT_VERSION: u16 = 1;
 /// An appended chunk ends with the row that takes it beyond this size.
 const CHUNK_BYTES: usize = 2048;
-/// A last chunk below this size is written again with the next rows; a larger one is worth its record's header.
+/// A last chunk below this size is rewritten with the next rows; a larger one is worth its record's header.
 const REWRITTEN_BYTES: usize = 384;
-/// A key gets one more bucket above this many rows a bucket.
+/// A key gains a bucket above this many rows per bucket.
 const BUCKET_ROWS_MAX: u64 = 8;
-/// It gives one up below this many.
+/// A key loses a bucket below this many rows per bucket.
 const BUCKET_ROWS_MIN: u64 = 2;
 
-/// Which chunk a row lies in.
+/// Which chunk a row is stored in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// The last one. For rows that are never looked for.
+    /// The last chunk. For rows that are never looked up.
     Appended = 0,
     /// The bucket of its own hash, by linear hashing (Litwin, VLDB 1980). Equal rows are one entry.
     Hashed = 1,
-    /// None: the rows have no columns, and the head says how many they are.
+    /// No chunk: the rows have no columns, and the head holds their count.
     Counted = 2,
 }
 
-/// What a table keeps of each row, and where.
+/// What a table stores for each row, and where.
 #[derive(Clone, Copy, Debug)]
 pub struct RowLayout {
-    /// Which chunk a row lies in.
+    /// Which chunk a row is stored in.
     pub placement: Placement,
     /// Whether [`Counts::matches`] is kept.
     pub counts_matches: bool,
@@ -46,7 +46,7 @@ pub struct RowLayout {
     pub expires: bool,
 }
 
-/// What is known of a key without reading a chunk.
+/// A key's metadata, available without reading a chunk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     /// The sum of its rows' weights.
@@ -58,10 +58,10 @@ pub struct Head {
 }
 
 impl Head {
-    /// Its stored size. All zeros is the head of no rows.
+    /// Its stored size. All zeros means no rows.
     pub const BYTES: usize = 16;
 
-    /// From the first [`Self::BYTES`] bytes.
+    /// Reads from the first [`Self::BYTES`] bytes.
     #[must_use]
     #[inline]
     pub fn read(bytes: &[u8]) -> Self {
@@ -69,7 +69,7 @@ impl Head {
         Self { weight: all as i64, chunks: (all >> 64) as u32, fill: (all >> 96) as u32 }
     }
 
-    /// Into the first [`Self::BYTES`] bytes.
+    /// Writes to the first [`Self::BYTES`] bytes.
     #[inline]
     pub fn write(self, bytes: &mut [u8]) {
         let all = u128::from(self.weight as u64) | (u128::from(self.chunks) << 64) | (u128::from(self.fill) << 96);
@@ -77,10 +77,10 @@ impl Head {
     }
 }
 
-/// The numbers beside a row; those that the layout doesn't keep read as 0.
+/// The counters stored with a row; those that the layout doesn't keep read as 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// How often the row is there. Never negative.
+    /// The row's multiplicity. Never negative.
     pub weight: i64,
     /// How many rows of a join's other side it matches.
     pub matches: i64,
@@ -93,7 +93,7 @@ pub struct Counts {
 pub struct StoredRow<'c> {
     /// The row.
     pub bytes: &'c [u8],
-    /// Its numbers.
+    /// Its counters.
     pub counts: Counts,
     /// Where its entry ends in the chunk.
     pub end: usize,
@@ -137,7 +137,7 @@ impl RowLayout {
         chunk[end - 8..end].copy_from_slice(&matches.to_le_bytes());
     }
 
-    /// How many entries a reader of all rows of a key meets, at most.
+    /// An upper bound on the entries visited by a scan of a key's rows.
     #[must_use]
     pub fn entries(self, head: Head) -> u64 {
         match self.placement {
@@ -179,7 +179,8 @@ fn parent_of(bucket: u32) -> u32 {
     bucket - (1 << bucket.ilog2())
 }
 
-/// Many rows a key. Its calls take the point table that [`open`](Self::open) gives, so that a batch looks it up once.
+/// Stores many rows per key. Its methods take the point table that [`open`](Self::open) returns, so that a batch looks it up
+/// once.
 #[derive(Debug)]
 pub struct RowTable {
     id: TableId,
@@ -197,13 +198,13 @@ impl RowTable {
         Self { id, layout, name: Vec::new(), chunk: Vec::new(), spare: Vec::new() }
     }
 
-    /// The point table's number; its width is 0.
+    /// The point table's ID; its width is 0.
     #[must_use]
     pub fn id(&self) -> TableId {
         self.id
     }
 
-    /// What it keeps of each row.
+    /// The layout of its rows.
     #[must_use]
     pub fn layout(&self) -> RowLayout {
         self.layout
@@ -220,7 +221,7 @@ impl RowTable {
         names.push(&self.name, hash);
     }
 
-    /// The chunk that is read when `row` is added or looked for.
+    /// The chunk that is read when `row` is added or looked up.
     #[must_use]
     #[inline]
     pub fn chunk_for(&self, key: Key<'_>, head: Head, row: &[u8]) -> Option<u32> {
@@ -266,7 +267,7 @@ impl RowTable {
         head.chunks += 1;
     }
 
-    /// The numbers of a row of a hashed or counted table; zeros if it isn't there.
+    /// The counters of a row of a hashed or counted table; zeros if absent.
     pub fn get(&mut self, table: &PointTable, key: Key<'_>, head: Head, row: &[u8]) -> Counts {
         if self.layout.placement == Placement::Counted {
             return Counts { weight: head.weight, ..Counts::default() };
@@ -275,12 +276,12 @@ impl RowTable {
         self.layout.rows(bucket).find(|stored| stored.bytes == row).map(|stored| stored.counts).unwrap_or_default()
     }
 
-    /// The chunk of a hashed table in which rows with this hash lie.
+    /// The chunk of a hashed table that holds rows with this hash.
     pub fn bucket<'t>(&mut self, table: &'t PointTable, key: Key<'_>, head: Head, row_hash: u64) -> &'t [u8] {
         if head.chunks == 0 { &[] } else { self.read(table, key, bucket_of(row_hash, head.chunks)) }
     }
 
-    /// Sets the numbers of a row of a hashed or counted table; the weight 0 removes it.
+    /// Sets the counters of a row of a hashed or counted table; the weight 0 removes it.
     pub fn set(&mut self, table: &mut PointTable, key: Key<'_>, head: &mut Head, row: &[u8], counts: Counts) {
         if self.layout.placement == Placement::Counted {
             head.weight = counts.weight;
@@ -322,7 +323,7 @@ impl RowTable {
         table.get(hash, &self.name).unwrap_or_default()
     }
 
-    /// Removes a chunk of a key that goes as a whole.
+    /// Removes a chunk of a key that is being removed entirely.
     pub fn remove(&mut self, table: &mut PointTable, key: Key<'_>, chunk: u32) {
         let hash = self.name(key, chunk);
         table.remove(hash, &self.name);
@@ -362,7 +363,7 @@ impl RowTable {
         self.chunk.clear();
     }
 
-    /// Puts the record key of a chunk into `self.name`; its hash.
+    /// Puts the record key of a chunk into `self.name`; returns its hash.
     fn name(&mut self, key: Key<'_>, chunk: u32) -> u64 {
         self.name.clear();
         self.name.extend_from_slice(key.bytes);

@@ -1,9 +1,9 @@
 //! Encoded rows in one buffer.
 
-/// Strings of bytes, one behind the other. Reused from batch to batch, it allocates nothing.
+/// Concatenated byte strings. Reusing it across batches avoids allocation.
 #[derive(Clone, Debug, Default)]
 pub struct Rows {
-    /// May go on behind the last row, so that the encoder needn't zero its room anew.
+    /// May extend past the last row, so that the encoder needn't zero the space again.
     pub(super) bytes: Vec<u8>,
     pub(super) ends: Vec<usize>,
 }
@@ -17,34 +17,34 @@ impl PartialEq for Rows {
 impl Eq for Rows {}
 
 impl Rows {
-    /// How many rows.
+    /// The number of rows.
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// The bytes of all rows together.
+    /// The total size of all rows, in bytes.
     #[inline]
     #[must_use]
     pub fn byte_len(&self) -> usize {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// Row `i`. Panics when there are not so many.
+    /// Row `i`. Panics if out of bounds.
     #[inline]
     #[must_use]
     pub fn row(&self, i: usize) -> &[u8] {
         self.span(i, i + 1)
     }
 
-    /// Rows `from..to` as one string.
+    /// Rows `from..to` as one byte slice.
     #[inline]
     pub(super) fn span(&self, from: usize, to: usize) -> &[u8] {
         let start = |i: usize| if i == 0 { 0 } else { self.ends[i - 1] };

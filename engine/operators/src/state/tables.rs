@@ -9,20 +9,21 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::operators::aggregate::TableIds;
 
-/// The most tables of a node, beside those of its windows.
+/// Maximum tables per node, excluding window tables.
 const TABLES_MAX: u64 = 1 << 16;
-/// The most tables of one set of aggregates among others: one for long values, one for each DISTINCT column, order and sketch.
+/// Maximum tables for one of an operator's sets of aggregates: one for long values, one for each DISTINCT column, order and
+/// sketch.
 const AGGREGATE_TABLES_MAX: u64 = 256;
-/// The layout of what aggregates keep outside their slots.
+/// The layout of the data that aggregates keep outside their slots.
 const AGGREGATES_LAYOUT: u16 = 1;
 
-/// How a table's records are found, and where their vnode stands.
+/// How a table's records are found, and where their vnode is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TableKind {
     /// By hash, whose top bits are the vnode.
     Point,
-    /// The same, with a time to live.
+    /// Like `Point`, with a time to live.
     Expiring,
     /// In the order of their keys, which begin with the vnode.
     Ordered,
@@ -32,7 +33,7 @@ pub enum TableKind {
     Aggregates,
     /// A point table for each window.
     Windows,
-    /// Records that belong to their core and to no vnode, as the rows of an operator that isn't routed by key.
+    /// Records that belong to their core and to no vnode, such as the rows of an operator that isn't routed by key.
     Local,
 }
 
@@ -56,19 +57,20 @@ impl TableKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TableSpec {
-    /// What it is to its operator.
+    /// Its purpose within the operator.
     pub role: String,
     /// The version of its keys and values.
     pub layout: u16,
     /// How its records are found.
     pub kind: TableKind,
-    /// Bytes of a value; 0: any number.
+    /// The width of a value in bytes; 0 if variable.
     pub width: usize,
-    /// Its numbers in the shard, in this run of the job.
+    /// Its IDs in the shard, in this run of the job.
     pub ids: Range<u64>,
 }
 
-/// The tables of one operator, the same on every core. A checkpoint knows them by their roles, so their numbers must not be stored.
+/// The tables of one operator, the same on every core. A checkpoint identifies them by their roles, so their IDs must not be
+/// stored.
 #[derive(Clone, Debug)]
 pub struct Tables {
     next: u64,
@@ -77,7 +79,7 @@ pub struct Tables {
 }
 
 impl Tables {
-    /// No tables yet.
+    /// An empty declaration for `node`.
     #[must_use]
     pub fn of(node: NodeId) -> Self {
         Self::starting_at(TableId(u64::from(node.0) * TABLES_MAX))
@@ -88,7 +90,7 @@ impl Tables {
         Self { next: first.0, end: first.0.saturating_add(TABLES_MAX), specs: Vec::new() }
     }
 
-    /// The same tables, and numbers for those of an operator around this one. They are those of windows, so `node` must have none.
+    /// The same tables, plus IDs for a wrapping operator. These come from the window range, so `node` must have no windows.
     pub(crate) fn extended(&self, node: NodeId) -> Result<Self> {
         Ok(Self { specs: self.specs()?.to_vec(), ..Self::starting_at(TableId(TableIds::beyond(node))) })
     }
@@ -120,7 +122,7 @@ impl Tables {
         self.declare(role, layout, TableKind::Local, 0, 1)
     }
 
-    /// Declares an order over time.
+    /// Declares a timer table.
     pub fn timers(&mut self, role: &str, layout: u16) -> Timers {
         Timers::new(self.declare(role, layout, TableKind::Timers, 0, 1))
     }
@@ -131,25 +133,25 @@ impl Tables {
         TableIds::within(first.0..self.next, core)
     }
 
-    /// The same with all numbers that are left.
+    /// Like `aggregates`, but takes all remaining IDs.
     pub(crate) fn only_aggregates(&mut self, core: CoreId) -> TableIds {
         let first = self.declare("aggregates", AGGREGATES_LAYOUT, TableKind::Aggregates, 0, self.end - self.next);
         TableIds::within(first.0..self.next, core)
     }
 
-    /// Declares a point table for each window of `node`; their numbers.
+    /// Declares a point table for each window of `node`; returns their IDs.
     pub(crate) fn windows(&mut self, node: NodeId, layout: u16, width: usize) -> Range<u64> {
         let ids = TableIds::beyond(node)..TableIds::beyond(node) + (1 << 31);
         self.specs.push(TableSpec { role: "groups".to_owned(), layout, kind: TableKind::Windows, width, ids: ids.clone() });
         ids
     }
 
-    /// Tells the width of a table that had to be declared before it was known.
+    /// Sets the width of a table that was declared before its width was known.
     pub(crate) fn set_width(&mut self, table: TableId, width: usize) {
         self.specs.iter_mut().filter(|spec| spec.ids.start == table.0).for_each(|spec| spec.width = width);
     }
 
-    /// What was declared. Refuses a role that stands twice, and more tables than a node has.
+    /// The declared tables. Rejects duplicate roles, and more tables than a node may have.
     pub fn specs(&self) -> Result<&[TableSpec]> {
         if self.next > self.end {
             return Err(Diagnostic::new(Code::QueryTooLarge, format!("it needs more than {TABLES_MAX} tables of state"))

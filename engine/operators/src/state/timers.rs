@@ -1,7 +1,8 @@
-//! An order over time: timers of keys, and rows that wait for their time.
+//! A table ordered by time, for per-key timers and rows that wait until their time.
 //!
-//! A record's key is `time ‖ hash ‖ key`. So the vnodes of a core are merged as they are written: new timers go to one end of the table,
-//! due ones leave the other in whole blocks, and a mark looks at one record, not at one a vnode. The hash tells the vnode when keys move.
+//! A record's key is `time ‖ hash ‖ key`. So the vnodes of a core are merged as they are written: new timers go to one end of the
+//! table, due ones leave the other in whole blocks, and a mark checks one record instead of one per vnode. The hash determines
+//! the vnode when keys move.
 
 use std::ops::Bound;
 
@@ -14,14 +15,14 @@ use crate::operators::SLICE_BYTES;
 const HASH_AT: usize = 8;
 const KEY_AT: usize = 16;
 
-/// The timers of one operator on one core, from [`Tables::timers`](super::Tables::timers). A time and a key name one timer.
+/// The timers of one operator on one core, from [`Tables::timers`](super::Tables::timers). A time and a key identify a timer.
 #[derive(Clone, Debug)]
 pub struct Timers {
     table: TableId,
     record: Vec<u8>,
 }
 
-/// Timers whose time has come, ascending by time, hash and key.
+/// Due timers, ascending by time, hash and key.
 #[derive(Debug, Default)]
 pub struct Due {
     /// The time of each.
@@ -33,13 +34,13 @@ pub struct Due {
 }
 
 impl Due {
-    /// How many timers.
+    /// The number of timers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.times.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no timers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.times.is_empty()
@@ -70,7 +71,8 @@ impl Timers {
         shard.ordered(self.table).put(self.record(time, key_hash, key), value);
     }
 
-    /// Makes a key's only timer, which is at `set` if there is one, fire by `due`; its time. An earlier one stays.
+    /// Ensures that a key's only timer, currently at `set` if any, fires by `due`. An earlier timer is kept. Returns the timer's
+    /// time.
     pub fn bring_forward(&mut self, shard: &mut Shard, set: Option<i64>, due: i64, key_hash: u64, key: &[u8]) -> i64 {
         match set {
             Some(set) if set <= due => return set,
@@ -86,7 +88,7 @@ impl Timers {
         shard.ordered(self.table).get(self.record(time, key_hash, key))
     }
 
-    /// Removes a timer; whether it was set.
+    /// Removes a timer; returns whether it was set.
     pub fn cancel(&mut self, shard: &mut Shard, time: i64, key_hash: u64, key: &[u8]) -> bool {
         shard.ordered(self.table).remove(self.record(time, key_hash, key))
     }
@@ -96,13 +98,13 @@ impl Timers {
         shard.ordered(self.table).range(Bound::Unbounded, Bound::Unbounded).next().map(|(record, _)| time_of(record))
     }
 
-    /// Whether none is set.
+    /// Whether no timer is set.
     pub fn is_empty(&self, shard: &mut Shard) -> bool {
         shard.ordered(self.table).is_empty()
     }
 
-    /// Moves the first timers at or before `through` into `due`, which is emptied first: at most `max`, and about [`SLICE_BYTES`]. Whether
-    /// more are due.
+    /// Moves the first timers at or before `through` into `due`, which is emptied first: at most `max`, and about
+    /// [`SLICE_BYTES`]. Returns whether more are due.
     pub fn take_due(&mut self, shard: &mut Shard, through: i64, max: usize, due: &mut Due) -> bool {
         due.times.clear();
         due.keys.clear();

@@ -1,6 +1,6 @@
 //! A number of 64 bits, or NULL, in 1 to 9 bytes.
 //!
-//! The trailing zeros of the first byte tell the length, so a number is read with one load and two shifts, without a loop.
+//! The trailing zeros of the first byte encode the length, so a number is read with one load and two shifts, without a loop.
 //!
 //! ```text
 //! NULL              01
@@ -12,12 +12,12 @@ pub(super) const NULL: u8 = 1;
 const SHORT_END: u64 = (1 << 56) - 1;
 pub(super) const BYTES_MAX: usize = 9;
 
-/// Writes `number` at `*at` and moves that on. Needs room for [`BYTES_MAX`] bytes, and may change them all.
+/// Writes `number` at `*at` and advances it. Needs room for [`BYTES_MAX`] bytes, and may overwrite them all.
 #[inline(always)]
 pub(super) fn write(bytes: &mut [u8], at: &mut usize, number: u64) {
     let to = &mut bytes[*at..][..BYTES_MAX];
     if number < SHORT_END {
-        // A seventh, for numbers below 64.
+        // Divides by 7; exact for numbers below 64.
         let more = ((number + 1).ilog2() * 37) >> 8;
         to[..8].copy_from_slice(&((((number + 1) << 1) | 1) << more).to_le_bytes());
         *at += more as usize + 1;
@@ -66,7 +66,7 @@ pub fn push_varint(out: &mut Vec<u8>, number: u64) {
     out.truncate(at);
 }
 
-/// Takes what [`push_varint`] wrote off the front; `None` when there is no such number.
+/// Reads a number written by [`push_varint`] from the front of `bytes`; `None` if there is no valid one.
 #[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     read(bytes)?

@@ -32,7 +32,7 @@ pub struct TableIds {
 }
 
 impl TableIds {
-    /// The tables of a node: 65536 of them.
+    /// The 65536 table IDs of a node.
     #[must_use]
     pub fn of(node: NodeId, core: CoreId) -> Self {
         Self::within(u64::from(node.0) << 16..(u64::from(node.0) + 1) << 16, core)
@@ -67,24 +67,24 @@ impl TableIds {
     }
 }
 
-/// Bytes before the states of a slot: `rows: i64`, the group's place in the current batch (`u32`, scratch), and a `u32` for the operator's
-/// own scratch. Scratch is valid only if the list that it points to agrees, so it needs no reset.
+/// Bytes before the states of a slot: `rows: i64`, the group's index in the current batch (`u32`, scratch), and a `u32` for the
+/// operator's own scratch. Scratch is valid only if the list that it points to agrees, so it needs no reset.
 ///
-/// Groups with sets have a number behind it, `u64`, with which the keys of their entries begin.
+/// In groups with sets, the header is followed by the group's number (`u64`), which prefixes the keys of their entries.
 pub(crate) const HEADER_BYTES: usize = 16;
 const ID_AT: usize = HEADER_BYTES;
 const PLACE_AT: usize = 8;
-/// Where the operator's own `u32` lies in a slot.
+/// The offset of the operator's scratch `u32` in a slot.
 pub const OPERATOR_SCRATCH_AT: usize = 12;
 
 /// Which rows a state counts, and how often.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Source {
-    /// True here.
+    /// A column that must be true.
     pub(crate) filter: Option<usize>,
-    /// True here as well.
+    /// A second column that must be true.
     pub(crate) truth: Option<usize>,
-    /// Not NULL here.
+    /// A column that must not be NULL.
     pub(crate) present: Option<usize>,
     /// Only rows that add or remove a value of this set and lane.
     pub(crate) distinct: Option<(usize, usize)>,
@@ -106,7 +106,7 @@ pub(crate) struct State {
     pub(crate) locals: Locals,
 }
 
-/// An order by which the rows of growing input compete for first or last place.
+/// The sort order that picks the first or last row of append-only input.
 #[derive(Debug)]
 pub(crate) struct Order {
     columns: Vec<(usize, SortOptions)>,
@@ -114,14 +114,14 @@ pub(crate) struct Order {
     keys: Keys,
 }
 
-/// The states that a batch is summed up for.
+/// The states that a batch is accumulated into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// All.
+    /// All states.
     All,
-    /// Those without distinct values.
+    /// States without distinct values.
     Plain,
-    /// Those over the distinct values of one set.
+    /// States over the distinct values of one set.
     Distinct(usize),
 }
 
@@ -159,7 +159,7 @@ pub struct Aggregates {
     orders: Vec<Order>,
     values: Values,
     next_id: u64,
-    /// Whether sums were ever kept with the values; then groups must be forgotten one by one.
+    /// Whether sums were ever moved to the value table; then groups must be forgotten one by one.
     has_far: bool,
     has_layout_1: bool,
     extra: usize,
@@ -199,7 +199,7 @@ impl Aggregates {
             group_ids: Vec::new(),
             row_ids: Vec::new(),
         };
-        // The count of all rows is a state like others that lies at the start.
+        // The row count is an ordinary state, stored at the start of the slot.
         this.sources.push(Source::default());
         this.states.push(State { kind: StateKind::Count, source: 0, at: 0, locals: StateKind::Count.locals() });
         for call in calls {
@@ -223,12 +223,12 @@ impl Aggregates {
         Ok(this)
     }
 
-    /// The next numbers of groups and values, between two epochs; and whether sums are kept with the values.
+    /// Saves the next group and value numbers, and whether any sums are in the value table. Call between epochs.
     pub(crate) fn save(&self) -> Vec<u64> {
         vec![self.next_id, self.values.next(), self.has_far.into()]
     }
 
-    /// Continues the numbers of a previous run. Slots of layout 1 had two numbers.
+    /// Resumes the numbering of a previous run. Layout 1 saved only two numbers.
     pub(crate) fn restore(&mut self, saved: &[u64]) -> Result<()> {
         let (next_id, next_value, has_far) = match saved {
             [next_id, next_value] => (next_id, next_value, false),
@@ -280,7 +280,7 @@ impl Aggregates {
         !(self.distincts.is_empty() && self.multisets.is_empty() && self.sketches.is_empty())
     }
 
-    /// The same with so many bytes of the operator's own behind each slot. All records must then be made with
+    /// Reserves `bytes` for the operator after each slot. All records must then be created with
     /// [`record_width`](Self::record_width).
     #[must_use]
     pub fn with_extra(mut self, bytes: usize) -> Self {
@@ -300,7 +300,7 @@ impl Aggregates {
         self.width + self.extra
     }
 
-    /// An order for competing rows, shared by calls with the same order.
+    /// Registers a sort order; calls with the same order share it.
     pub(super) fn order(&mut self, columns: Vec<(usize, SortOptions)>, codec: RowCodec) -> usize {
         self.orders.iter().position(|o| o.columns == columns).unwrap_or_else(|| {
             self.orders.push(Order { columns, codec, keys: Keys::default() });
@@ -308,32 +308,32 @@ impl Aggregates {
         })
     }
 
-    /// Whether parts of a group can be merged: what [`merge_slots`](Self::merge_slots) and a two-phase aggregation need.
+    /// Whether parts of a group can be merged, as [`merge_slots`](Self::merge_slots) and a two-phase aggregation need.
     #[must_use]
     pub fn can_merge(&self) -> bool {
         self.states.iter().all(|s| s.kind.merges())
     }
 
-    /// Whether the first phase of a two-phase aggregation can send partial results if one more operator for each set of different values
-    /// ([`distinct_columns`](Self::distinct_columns)) does so too.
+    /// Whether the first phase of a two-phase aggregation can send partial results if one more operator for each set of distinct
+    /// values ([`distinct_columns`](Self::distinct_columns)) does so too.
     #[must_use]
     pub fn can_split(&self) -> bool {
         self.states.iter().all(|s| s.kind.merges() || matches!(s.kind, StateKind::Entries(_) | StateKind::NegativeValues(_)))
     }
 
-    /// How many more values of a set have a negative weight since the last batch.
+    /// The change, due to the last batch, in the number of a set's values with a negative weight.
     pub(crate) fn values_below_zero(&self, set: usize) -> i64 {
         self.distincts[set].negative_tally.iter().sum()
     }
 
-    /// The columns with distinct values, a set each.
+    /// The columns with distinct values, one per set.
     #[must_use]
     pub fn distinct_columns(&self) -> Vec<usize> {
         self.distincts.iter().map(|s| s.column).collect()
     }
 
-    /// Loads what the groups of a batch keep outside their slots: row `i` belongs to the group `records[i]` of table `groups`, if that
-    /// exists. `false`: it is being loaded from the device.
+    /// Loads the state that the groups of a batch keep outside their slots: row `i` belongs to the group `records[i]` of table
+    /// `groups`, if that exists. Returns `false` while it is being loaded from the device.
     pub(crate) fn prepare(
         &mut self,
         cx: &mut OpCx<'_>,
@@ -447,7 +447,7 @@ impl Aggregates {
                 }
                 state.locals.add_best(&self.places, WeightSlice::Ones, keys, last);
                 rest = &rest[1..];
-                // Several states may share the order's keys: each is placed before the next one fills them.
+                // Several states may share the order's keys, so store each state's rows before the next one overwrites the keys.
                 Self::place_best_of(state, &self.orders, &mut self.values, shard, groups, self.width + self.extra, &self.groups);
             } else {
                 rest = state.locals.add_partial(&state.kind, &self.places, rest);
@@ -457,8 +457,8 @@ impl Aggregates {
         Ok(())
     }
 
-    /// Sums up a batch by the caller's groups: row `i` belongs to group `places[i]` of `count`. [`to_partial`](Self::to_partial) returns
-    /// the result.
+    /// Accumulates a batch by the caller's groups: row `i` belongs to group `places[i]` of `count`.
+    /// [`to_partial`](Self::to_partial) returns the result.
     pub(crate) fn sum_up_local(&mut self, batch: &DeltaBatch, places: &[u32], count: usize, scope: Scope) -> Result<()> {
         self.places.clear();
         self.places.extend_from_slice(places);
@@ -484,7 +484,7 @@ impl Aggregates {
         self.sum_up(batch, &mut columns, count, Scope::Distinct(set))
     }
 
-    /// The rows of a batch that may bring a new value to a set, ascending; `groups[i]` is a number of row `i`'s group.
+    /// The rows of a batch that may add a new value to a set, ascending; `groups[i]` identifies row `i`'s group.
     pub(crate) fn select_unknown(&mut self, set: usize, batch: &DeltaBatch, groups: &[u64]) -> Result<&[u32]> {
         let mut columns = Columns::new(&batch.rows);
         let filters = self.filters_of(set, &mut columns)?;
@@ -530,7 +530,7 @@ impl Aggregates {
         self.row_ids.extend(self.places.iter().map(|place| self.group_ids[*place as usize]));
     }
 
-    /// Sums the rows of a batch up by `places`.
+    /// Accumulates the rows of a batch, grouped by `places`.
     fn sum_up(&mut self, batch: &DeltaBatch, columns: &mut Columns<'_>, count: usize, scope: Scope) -> Result<()> {
         if let (true, Weights::Signed(weights)) = (self.append_only, &batch.weights)
             && weights.iter().any(|w| *w < 0)
@@ -564,7 +564,7 @@ impl Aggregates {
         Ok(())
     }
 
-    /// Puts the best rows of the batch into the slots where they beat what is there.
+    /// Stores the batch's best rows in the slots whose current row they beat.
     fn place_best(&mut self, shard: &mut Shard, groups: TableId) {
         for state in &self.states {
             Self::place_best_of(state, &self.orders, &mut self.values, shard, groups, self.width + self.extra, &self.groups);
@@ -606,7 +606,7 @@ impl Aggregates {
     fn merge_locals(&mut self, shard: &mut Shard, groups: TableId) {
         let record_width = self.record_width();
         let table = shard.point(groups, record_width);
-        // Sums without room in their slot.
+        // Sums that don't fit in their slot.
         let mut far: Vec<(usize, usize)> = Vec::new();
         for (local, record) in self.groups.iter().enumerate() {
             let slot = table.value_mut(*record);
@@ -628,7 +628,7 @@ impl Aggregates {
         }
     }
 
-    /// Makes the weights of each source for a batch.
+    /// Computes the weights of each source for a batch.
     fn resolve(&mut self, batch: &DeltaBatch, columns: &mut Columns<'_>, scope: Scope) -> Result<()> {
         let rows = batch.num_rows();
         self.resolved.clear();
@@ -670,7 +670,8 @@ impl Aggregates {
         Ok(())
     }
 
-    /// Completes the slots of touched groups before they are evaluated. `Err` (TR-2006) when a group has less than no rows of a kind.
+    /// Completes the slots of touched groups before they are evaluated. `Err` (TR-2006) when one of a group's row counts is
+    /// negative.
     pub fn settle(&mut self, shard: &mut Shard, groups: TableId, records: &[RecordRef]) -> Result<()> {
         let table = shard.point(groups, self.record_width());
         let is_looked_at = |state: &&State| {
@@ -754,8 +755,8 @@ impl Aggregates {
         }
     }
 
-    /// The results of concatenated slots, a column a call. A slot of zeros gives the results over no rows. A result that its type can't
-    /// hold is NULL and listed in [`Evaluated::failures`].
+    /// The results of concatenated slots, one column per call. A slot of zeros gives the results over no rows. A result that its
+    /// type can't hold is NULL and listed in [`Evaluated::failures`].
     pub fn evaluate(&mut self, shard: &mut Shard, slots: &[u8]) -> Result<Evaluated> {
         let mut evaluated = Evaluated { columns: Vec::with_capacity(self.evaluations.len()), failures: Vec::new() };
         let values = shard.point(self.values.table, 0);
@@ -770,13 +771,14 @@ impl Aggregates {
         Ok(evaluated)
     }
 
-    /// Adds slot `from[i]` to slot `into[i]`, both among concatenated slots as of [`gather`](Self::gather); see
-    /// [`can_merge`](Self::can_merge). The result owns its values: write it back to a record that is [forgotten](Self::forget) one day.
+    /// Adds slot `from[i]` to slot `into[i]`, both among concatenated slots from [`gather`](Self::gather); see
+    /// [`can_merge`](Self::can_merge). The result owns its values: write it back to a record that is eventually
+    /// [forgotten](Self::forget).
     pub fn merge_slots(&mut self, shard: &mut Shard, from: &[u8], into: &mut [u8]) {
         self.merge_groups(shard, from, into, &[]);
     }
 
-    /// The same for groups with these hashes, one a slot, so that their long values lie in their vnodes.
+    /// Like `merge_slots`, given each slot's group hash, so that long values are stored in their group's vnode.
     pub fn merge_groups(&mut self, shard: &mut Shard, from: &[u8], into: &mut [u8], hashes: &[u64]) {
         let values = shard.point(self.values.table, 0);
         for (group, (from, into)) in from.chunks_exact(self.width).zip(into.chunks_exact_mut(self.width)).enumerate() {
@@ -854,7 +856,7 @@ impl Aggregates {
         }
     }
 
-    /// The columns of partial results behind the group's keys: what a first phase sends to a second one.
+    /// The partial-result columns that follow the group's keys, sent from the first phase to the second.
     #[must_use]
     pub fn partial_fields(&self) -> Vec<Field> {
         self.states.iter().enumerate().flat_map(|(i, s)| s.kind.partial_fields(i)).collect()
@@ -874,7 +876,7 @@ fn weights_of<'w>(resolved: &[Resolved], own: &'w [Vec<i64>], batch: &'w Weights
     }
 }
 
-/// The columns of a batch, as numbers when asked for, each made once.
+/// The columns of a batch, converted to numbers on demand and cached.
 struct Columns<'a> {
     rows: &'a RecordBatch,
     plain: Vec<Option<ArrayRef>>,
@@ -886,7 +888,7 @@ impl<'a> Columns<'a> {
         Self { rows, plain: vec![None; rows.num_columns()], numbers: Vec::new() }
     }
 
-    /// The column, its values instead of a dictionary.
+    /// The column, with any dictionary unpacked.
     fn array(&mut self, column: usize) -> Result<ArrayRef> {
         if let Some(array) = &self.plain[column] {
             return Ok(array.clone());

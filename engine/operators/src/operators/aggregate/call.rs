@@ -1,4 +1,4 @@
-//! What is to be computed: a call of an aggregate function over columns of a batch, and the type it gives.
+//! Aggregate function calls over the columns of a batch, and their result types.
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, FieldRef};
@@ -7,12 +7,13 @@ use datafusion::common::ScalarValue;
 use crate::error::{Code, Diagnostic, Result};
 use crate::types::data_type_name;
 
-/// An aggregate function. All ignore NULL arguments but `count(*)`, `array_agg`, `first_value`, `last_value` (which can be told to).
+/// An aggregate function. All ignore NULL arguments except `count(*)`, `array_agg`, `first_value`, `last_value` (where that is
+/// optional).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AggregateFunction {
-    /// `count(*)` without arguments, `count(x)`: rows where `x` is not NULL. BIGINT, 0 over nothing.
+    /// `count(*)` without arguments, `count(x)`: rows where `x` is not NULL. BIGINT, 0 for empty input.
     Count,
-    /// Integers give BIGINT, DECIMAL(p,s) gives DECIMAL(38,s), both checked; floats give DOUBLE. NULL over nothing.
+    /// Integers give BIGINT, DECIMAL(p,s) gives DECIMAL(38,s), both checked; floats give DOUBLE. NULL for empty input.
     Sum,
     /// Integers and decimals give DECIMAL(38, s) with s of at least 16 where the integer digits leave room, rounded half away from zero; floats DOUBLE.
     Avg,
@@ -22,25 +23,27 @@ pub enum AggregateFunction {
     Max,
     /// Population variance, DOUBLE.
     VarPop,
-    /// Sample variance, DOUBLE; NULL below two values.
+    /// Sample variance, DOUBLE; NULL for fewer than two values.
     VarSamp,
     /// Population standard deviation, DOUBLE.
     StddevPop,
-    /// Sample standard deviation, DOUBLE; NULL below two values.
+    /// Sample standard deviation, DOUBLE; NULL for fewer than two values.
     StddevSamp,
     /// Whether all are true.
     BoolAnd,
     /// Whether any is true.
     BoolOr,
-    /// The value of the first row by `order_by`, rows of equal rank by the value itself; without `order_by` the least value. NULL sorts first.
+    /// The value of the first row by `order_by`, with ties broken by the value itself; without `order_by` the least value. NULL
+    /// sorts first.
     FirstValue,
     /// The value of the last row by `order_by`, as for `FirstValue`.
     LastValue,
-    /// All values by `order_by`, then by the value itself (NULL first), so that the result does not depend on arrival. NULL over nothing.
+    /// All values by `order_by`, then by the value itself (NULL first), so that the result does not depend on arrival order. NULL
+    /// for empty input.
     ArrayAgg,
     /// All values that are not NULL, joined by `constants[0]`, in the order of `ArrayAgg`.
     StringAgg,
-    /// About how many different values, BIGINT: HyperLogLog with 4096 registers, standard error 1.6 %. Append-only.
+    /// Approximate distinct count, BIGINT: HyperLogLog with 4096 registers, standard error 1.6 %. Append-only.
     ApproxDistinct,
     /// `arg_min(x, y)`: `x` where `y` is least, the least `x` among equals. Rows with NULL `y` don't count.
     ArgMin,
@@ -71,7 +74,7 @@ impl AggregateFunction {
         (Self::ArgMax, &["arg_max", "max_by"]),
     ];
 
-    /// The function of that SQL name, in any case of letters.
+    /// Looks up a function by SQL name, ignoring case.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::NAMES.iter().find(|(_, names)| names.iter().any(|n| n.eq_ignore_ascii_case(name))).map(|(f, _)| *f)
@@ -83,7 +86,7 @@ impl AggregateFunction {
         Self::NAMES.iter().find(|(f, _)| *f == self).map_or("?", |(_, names)| names[0])
     }
 
-    /// How it is called, and what it gives: for the list of functions.
+    /// Its syntax and description, for the function reference.
     #[must_use]
     pub fn usage(self) -> (&'static str, &'static str) {
         match self {
@@ -138,7 +141,7 @@ impl AggregateFunction {
         self != Self::ApproxDistinct
     }
 
-    /// The type of its result for arguments of these types; refuses arguments it has no meaning for. A dictionary counts as its values.
+    /// The type of its result for arguments of these types; rejects unsupported arguments. A dictionary counts as its values.
     pub fn return_type(self, arguments: &[DataType]) -> Result<DataType> {
         let arguments: Vec<&DataType> = arguments.iter().map(plain).collect();
         let refuse = || {
@@ -207,15 +210,15 @@ pub struct AggregateCall {
     pub args: Vec<usize>,
     /// Only rows where this BOOLEAN column is true count.
     pub filter: Option<usize>,
-    /// Each different value counts once. Without effect on functions that don't care for multiplicity.
+    /// Each distinct value counts once. Has no effect on functions that ignore duplicates.
     pub distinct: bool,
     /// The order of `first_value`, `last_value`, `array_agg` and `string_agg`.
     pub order_by: Vec<(usize, SortOptions)>,
-    /// NULL arguments don't count for `first_value`, `last_value`, `array_agg` either.
+    /// Whether `first_value`, `last_value` and `array_agg` also ignore NULL arguments.
     pub ignore_nulls: bool,
     /// Constant arguments: the separator of `string_agg`.
     pub constants: Vec<ScalarValue>,
-    /// The result's name and type: what [`AggregateFunction::return_type`] says.
+    /// The result's name and type, according to [`AggregateFunction::return_type`].
     pub output: FieldRef,
 }
 

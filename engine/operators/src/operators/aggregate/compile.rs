@@ -1,4 +1,4 @@
-//! From calls to states: which parts a call needs, what calls share.
+//! Compiles calls to states, sharing them between calls where possible.
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
@@ -25,7 +25,7 @@ impl Aggregates {
         })
     }
 
-    /// The slot offset of a state, which calls share when it is the same.
+    /// The slot offset of a state. Calls share identical states.
     fn state(&mut self, kind: StateKind, source: Source) -> usize {
         let source = self.source(source);
         if let Some(state) = self.states.iter().find(|s| s.kind == kind && s.source == source) {
@@ -42,7 +42,7 @@ impl Aggregates {
         RowCodec::new(columns.iter().map(|(c, o)| (plain(self.input.field(*c).data_type()).clone(), *o)).collect())
     }
 
-    /// The lane of a table of different values; a group keeps how many entries it has, and how many are below zero.
+    /// A lane of a distinct-value table. Each group counts its entries, and those with a negative weight.
     fn distinct(&mut self, column: usize, filter: Option<usize>, tables: &mut TableIds) -> Result<(usize, usize)> {
         let found =
             self.distincts.iter().position(|s| s.column == column && (s.lanes.len() < LANES_MAX || s.lanes.contains(&filter)));
@@ -254,7 +254,7 @@ fn separator(call: &AggregateCall) -> Result<String> {
     }
 }
 
-/// How many digits an average gets more than its argument.
+/// How many more fractional digits an average has than its argument.
 fn digits_to_add(argument: &DataType, result: &DataType) -> u32 {
     let scale = |t: &DataType| if let DataType::Decimal128(_, scale) = t { i32::from(*scale) } else { 0 };
     (scale(result) - scale(argument)).max(0) as u32

@@ -1,21 +1,21 @@
-//! Sums of any doubles and of their squares: a digit for each 32 powers of two that they can have.
+//! Wide accumulators for doubles and their squares: base-2³² digits covering the whole exponent range.
 
 use super::rounding::Magnitude;
 
-/// The digits before the point: the least square of a double is 2⁻²¹⁴⁸.
+/// The number of fractional digits: the smallest square of a double is 2⁻²¹⁴⁸.
 const POINT: usize = 70;
 /// All digits: the greatest sum of 2⁶³ squares is 2²¹¹¹.
 const DIGITS: usize = 2 * POINT;
 const DIGIT_BITS: i32 = 32;
-/// So many numbers can be added until digits must be carried.
+/// How many numbers can be added before carries must be propagated.
 const ADDED_MAX: u32 = 1 << 29;
 
-/// An exact number; digit `i` stands for 2^(32 · (i − [`POINT`])). Digits have a sign each, and room for carries.
+/// An exact number; digit `i` stands for 2^(32 · (i − [`POINT`])). Each digit is signed and has headroom for carries.
 #[derive(Clone, Debug)]
 pub(super) struct Digits {
     digits: [i64; DIGITS],
     added: u32,
-    /// Nothing was ever added: most operations are over then.
+    /// Nothing was ever added, so most operations can return early.
     is_empty: bool,
 }
 
@@ -25,8 +25,8 @@ impl Default for Digits {
     }
 }
 
-/// Brings each digit to −2³¹ up to 2³¹ (`balanced`: few digits are left of small numbers of both signs), or to 0 up to 2³².
-/// The last digit takes what is left, with its sign.
+/// Normalizes each digit to −2³¹..2³¹ (`balanced`, so small numbers of either sign need few digits) or to 0..2³². The last digit
+/// takes the signed remainder.
 fn carry(digits: &mut [i128], balanced: bool) {
     let mut over = 0;
     let Some((last, digits)) = digits.split_last_mut() else { return };
@@ -38,7 +38,7 @@ fn carry(digits: &mut [i128], balanced: bool) {
     *last += over;
 }
 
-/// A number of many digits, the first of which stands for 2^exponent: whether it is negative, and how large; `None` for 0.
+/// The sign and magnitude of a number whose first digit has weight 2^exponent; `None` for 0.
 fn magnitude(digits: &mut [i128], exponent: i32) -> Option<(bool, Magnitude)> {
     carry(digits, true);
     let is_negative = digits.iter().rfind(|d| **d != 0).is_some_and(|d| *d < 0);
@@ -55,7 +55,7 @@ fn magnitude(digits: &mut [i128], exponent: i32) -> Option<(bool, Magnitude)> {
 }
 
 impl Digits {
-    /// Adds `magnitude · 2^exponent`, or takes it away.
+    /// Adds or subtracts `magnitude · 2^exponent`.
     pub(super) fn add(&mut self, magnitude: u128, exponent: i32, is_negative: bool) {
         if magnitude == 0 {
             return;
@@ -79,7 +79,7 @@ impl Digits {
         }
     }
 
-    /// Adds `magnitude · factor · 2^exponent`, or takes it away.
+    /// Adds or subtracts `magnitude · factor · 2^exponent`.
     pub(super) fn add_product(&mut self, magnitude: u128, factor: u64, exponent: i32, is_negative: bool) {
         self.add(u128::from(magnitude as u64) * u128::from(factor), exponent, is_negative);
         self.add((magnitude >> 64) * u128::from(factor), exponent + 64, is_negative);
@@ -107,7 +107,7 @@ impl Digits {
         self.added = 0;
     }
 
-    /// Multiplied by 10^power, then rounded to an integer.
+    /// Multiplies by 10^power, then rounds to an integer.
     pub(super) fn scale_to_integer(&mut self, power: u32) {
         self.carry();
         for _ in 0..power {
@@ -122,7 +122,7 @@ impl Digits {
         self.carry();
     }
 
-    /// Whether it is negative, and how large; `None` for 0.
+    /// Whether it is negative, and its magnitude; `None` for 0.
     pub(super) fn magnitude(&self) -> Option<(bool, Magnitude)> {
         magnitude(&mut self.digits.map(i128::from), -(POINT as i32) * DIGIT_BITS)
     }
@@ -144,8 +144,8 @@ impl Digits {
         magnitude(&mut spread, -2 * POINT as i32 * DIGIT_BITS)
     }
 
-    /// The number as `integer · 2^exponent` with the greatest exponent, if the integer has at most 190 bits: its low 128, its high ones, the
-    /// exponent.
+    /// The number as `integer · 2^exponent` with the greatest exponent, if the integer has at most 190 bits. Returns the low 128
+    /// bits, the high bits and the exponent.
     pub(super) fn to_window(&self) -> Option<(u128, i64, i32)> {
         if self.is_empty {
             return Some((0, 0, i32::MAX));
@@ -157,7 +157,7 @@ impl Digits {
         if last - first >= 7 {
             return None;
         }
-        // 7 digits have 224 bits: the low 128 and the rest, with its sign, which the zeros at the end make room for.
+        // 7 digits have 224 bits: the low 128 and the signed rest, which fits once trailing zeros are shifted out.
         let zeros = digits[first].trailing_zeros();
         let (mut low, mut high) = (0_u128, 0_i128);
         for i in (first..=last).rev() {
@@ -178,7 +178,7 @@ impl Digits {
         Some((low, high, (first as i32 - POINT as i32) * DIGIT_BITS + zeros as i32))
     }
 
-    /// Writes the digits that are not 0 at both ends: place, number, 4 bytes each.
+    /// Writes the digits, trimmed of zeros at both ends: offset, count, then 4 bytes per digit.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         if self.is_empty {
             return out.extend_from_slice(&[0, 0]);
@@ -191,7 +191,7 @@ impl Digits {
         digits.digits[first.min(end)..end].iter().for_each(|digit| out.extend_from_slice(&(*digit as i32).to_le_bytes()));
     }
 
-    /// What [`write`](Self::write) wrote, and the bytes behind it.
+    /// Reads the output of [`write`](Self::write); also returns the remaining bytes.
     pub(super) fn read(from: &[u8]) -> (Self, &[u8]) {
         let mut read = Self::default();
         let [first, count, rest @ ..] = from else { return (read, &[]) };
@@ -204,7 +204,7 @@ impl Digits {
     }
 }
 
-/// A finite double without its sign: an integer of 53 bits, and the power of two that it is multiplied by.
+/// Splits the magnitude of a finite double into a 53-bit mantissa and a binary exponent.
 pub(super) fn parts(value: f64) -> (u64, i32) {
     let (fraction, exponent) = (value.to_bits() & ((1 << 52) - 1), (value.to_bits() >> 52) as i32 & 0x7ff);
     if exponent == 0 { (fraction, -1074) } else { (fraction | 1 << 52, exponent - 1075) }

@@ -1,7 +1,7 @@
 //! States of layout 1: sums as two doubles, about 106 bits, rounded when they needed more.
 //!
-//! Restored slots of this layout stay as they are until a row comes to their group, so that an emitted result is retracted with the same
-//! digits. Then [`Exact`](super::exact::Exact) continues from the value of the old sum.
+//! Restored slots of this layout stay as they are until their group receives a row, so that an emitted result is retracted with
+//! the same digits. Then [`Exact`](super::exact::Exact) continues from the value of the old sum.
 
 use super::numeric::array;
 
@@ -95,7 +95,7 @@ impl DoubledSum {
     }
 }
 
-/// Sum and squares of numbers as doubles, also of whole numbers and decimals.
+/// Sum and squares of numbers as doubles, even for integers and decimals.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DoubledMoments {
     pub(super) sum: Doubled,

@@ -22,7 +22,7 @@ use crate::key::ordinal::{from_ordinals64, from_ordinals128};
 /// Results of groups.
 #[derive(Debug)]
 pub struct Evaluated {
-    /// A column a call, a row a slot.
+    /// One column per call, one row per slot.
     pub columns: Vec<ArrayRef>,
     /// Results that don't fit their types.
     pub failures: Vec<Failure>,
@@ -37,7 +37,7 @@ pub struct Failure {
     pub call: usize,
 }
 
-/// How a call's result is made. Numbers are offsets in the slot.
+/// How a call's result is computed. Numbers are offsets in the slot.
 #[derive(Clone, Debug)]
 pub(crate) enum Evaluation {
     Count {
@@ -143,7 +143,7 @@ impl Evaluation {
     /// Moves all offsets.
     pub(crate) fn shift(&mut self, by: usize) {
         match self {
-            // The count of all rows lies in the header, which does not move.
+            // The count of all rows is in the header, which does not move.
             Self::Count { count } => *count += if *count > 0 { by } else { 0 },
             Self::SumInteger { sum: a, count: b }
             | Self::SumDecimal { sum: a, count: b, .. }
@@ -176,7 +176,7 @@ impl Evaluation {
             let valid: NullBuffer = each().map(|s| long(s, count) != 0).collect();
             Some(valid).filter(|n| n.null_count() > 0)
         };
-        // A number of each slot, NULL without rows; a failure where there are rows but no number.
+        // Computes a number per slot: NULL if it has no rows, a failure if it has rows but yields no number.
         let mut checked = |count: usize, number: &dyn Fn(&[u8], i64) -> Option<i128>| -> Vec<Option<i128>> {
             let mut out = Vec::with_capacity(slots.len() / width);
             for (row, slot) in each().enumerate() {

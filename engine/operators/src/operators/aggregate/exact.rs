@@ -1,9 +1,9 @@
-//! Exact sums of numbers and of their squares: retractions leave nothing behind, and the order doesn't matter.
+//! Exact sums of numbers and of their squares: retractions leave no residue, and the order doesn't matter.
 //!
-//! Each double is an integer times a power of two, so a sum is an integer, too, with the power of two that its terms share. A *window* has
-//! 128 bits for the sum and 192 for the squares, which holds usual numbers whose magnitudes differ by up to 10¹⁰ or more. What doesn't fit
-//! (1e20 beside 20.5, infinite values, NaN) goes to [`Far`], and returns when the window can hold the rest. Results are rounded once, to
-//! the nearest double, so they depend on the present rows alone.
+//! Each double is an integer times a power of two, so a sum is an integer, too, with the power of two that its terms share. A
+//! *window* has 128 bits for the sum and 192 for the squares, which holds usual numbers whose magnitudes differ by up to 10¹⁰ or
+//! more. Anything that doesn't fit (1e20 beside 20.5, infinite values, NaN) goes to [`Far`], and returns when the window can hold
+//! the rest. Results are rounded once, to the nearest double, so they depend on the present rows alone.
 //!
 //! ```text
 //! slot: sum i128 ‖ squares 192 bits ‖ count 40 bits ‖ exponent 16 bits ‖ form 8 bits
@@ -25,27 +25,27 @@ pub(crate) const EXACT_BYTES: usize = 48;
 const FORM_AT: usize = EXACT_BYTES - 1;
 /// The state is a window.
 const WINDOW: u8 = 1;
-/// The state lies in the table of values.
+/// The state is stored in the value table.
 const FAR: u8 = 2;
-/// It began with a sum of layout 1, which was rounded: its last digits may be noise until no row is left.
+/// The state started from a sum of layout 1, which was rounded: its last digits may be noise until no row is left.
 const ROUNDED: u8 = 4;
-/// It began with a sum of layout 1 that was out of range: nothing is known of it until no row is left.
+/// The state started from a sum of layout 1 that was out of range: its value is unknown until no row is left.
 const LOST: u8 = 8;
 
-/// By how much a value may be shifted in a window: it has 53 bits, or 106, and the sum of some thousands of them has to fit as well.
+/// The maximum shift of a value in a window. A value has 53 or 106 bits, and the sum of a few thousand must fit too.
 const SHIFT_MAX: i32 = 72;
 const SQUARES_SHIFT_MAX: i32 = 40;
-/// Weights that a window takes at once, beside 1 and −1.
+/// The limit on weights, other than 1 and −1, that a window accepts directly.
 const WEIGHT_MAX: u64 = 1 << 32;
 
-/// What numbers a state is made from.
+/// The input type of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numeric {
     /// Doubles.
     Float,
-    /// Whole numbers of up to 64 bits.
+    /// Integers of up to 64 bits.
     Whole,
-    /// The digits of decimals with so many behind the point.
+    /// Unscaled decimals with the given scale.
     Decimal(u32),
 }
 
@@ -63,7 +63,7 @@ pub struct Exact<const SQUARES: bool> {
     far: Option<Box<Far>>,
 }
 
-/// What a window has no room for, beside it.
+/// Overflow storage for terms that don't fit in the window.
 #[derive(Clone, Debug, Default)]
 struct Far {
     sum: Digits,
@@ -88,7 +88,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         }
     }
 
-    /// Where a window begins whose first value has this exponent: with room below it, and at the same place as for others of about its size.
+    /// The window exponent for a first value with this exponent. It leaves spare low bits and is the same for values of similar
+    /// size.
     #[inline]
     fn exponent_for(exponent: i32) -> i32 {
         if SQUARES { (exponent - 8) & !15 } else { (exponent - 16) & !31 }
@@ -102,7 +103,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         }
     }
 
-    /// Adds `digits · 2^shift` to the window; `false` where that isn't so simple.
+    /// Adds `digits · 2^shift` to the window; returns `false` if this fast path doesn't apply.
     #[inline]
     fn add_near(&mut self, digits: u64, shift: u32, is_negative: bool, weight: i64) -> bool {
         if weight != 1 && weight != -1 {
@@ -146,7 +147,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         *far = far.wrapping_add(weight);
     }
 
-    /// Adds `digits · 2^exponent` by moving the window, or beside it.
+    /// Adds `digits · 2^exponent` by moving the window, or to the overflow storage.
     #[cold]
     fn add_number(&mut self, digits: u128, exponent: i32, is_negative: bool, weight: i64) {
         let factor = weight.unsigned_abs();
@@ -156,7 +157,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             return;
         }
         if digits <= 1 << 63 && factor <= WEIGHT_MAX {
-            // Whole numbers stay at 2^0.
+            // Integers stay at 2^0.
             let below = if exponent == 0 { 0 } else { exponent - Self::exponent_for(exponent) };
             let term = ((digits * u128::from(factor)) as i128) << below;
             let sum = if is_taken { -term } else { term };
@@ -191,12 +192,12 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         self.sum == 0 && (!SQUARES || self.squares_low == 0 && self.squares_high == 0)
     }
 
-    /// Whether nothing came to it.
+    /// Whether nothing was added.
     pub(crate) fn is_identity(&self) -> bool {
         self.count == 0 && self.is_blank() && self.far.is_none()
     }
 
-    /// The sums at another exponent, if they have room there.
+    /// The sums rescaled to another exponent, if they fit.
     fn at(&self, exponent: i32) -> Option<(i128, I192)> {
         let by = self.exponent - exponent;
         if by == 0 {
@@ -219,7 +220,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         self.exponent + zeros as i32
     }
 
-    /// The sum of two windows; `None` where no window has room for both.
+    /// The sum of two windows; `None` if no window can hold both.
     #[inline]
     fn joined(&self, other: &Self) -> Option<Self> {
         let near = self.exponent.min(other.exponent);
@@ -252,7 +253,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         Some(joined)
     }
 
-    /// Adds another window, moving this one, or putting what it held aside.
+    /// Adds another window, shifting this one or moving its contents to the overflow storage.
     fn add_window(&mut self, other: Self) {
         let joined = self.joined(&other);
         let far = self.far.take();
@@ -267,7 +268,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         }
     }
 
-    /// Empties the window, but for the count.
+    /// Moves the window's sums to the overflow storage; keeps the count.
     fn put_aside(&mut self) {
         if self.is_blank() {
             return;
@@ -303,7 +304,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         });
     }
 
-    /// Brings what lies beside the window back into it, where it has room.
+    /// Moves the overflow back into the window if it fits.
     fn return_near(&mut self) {
         if self.far.as_ref().is_none_or(|far| far.nan | far.positive | far.negative != 0) {
             return;
@@ -321,7 +322,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             return;
         }
         let sums = Self { sum, exponent: sum_exponent, ..Self::default() };
-        // Whole numbers belong to 2^0.
+        // Integers use exponent 0.
         for exponent_now in [most.min(0), most] {
             let sum = if sum == 0 { Some(0) } else { sums.at(exponent_now).map(|(sum, _)| sum) };
             let squares = I192 { low, high };
@@ -335,7 +336,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         }
     }
 
-    /// The window as bytes of a slot; `None` where it has no room.
+    /// The window as bytes of a slot; `None` if it doesn't fit.
     fn to_slot(&self) -> Option<[u8; EXACT_BYTES]> {
         const COUNT_BITS: u32 = 40;
         let fits = self.count << (64 - COUNT_BITS) >> (64 - COUNT_BITS) == self.count;
@@ -358,7 +359,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         let form = slot[FORM_AT];
         let last = u64::from_le_bytes(array(slot, 40));
         if !is_exact(form) {
-            // A new group: zeros, which are nothing in each layout.
+            // A new group is all zeros, which is the empty state in every layout.
             return (last == 0 && slot[..40].iter().all(|byte| *byte == 0)).then(Self::default);
         }
         (form & WINDOW != 0).then(|| Self {
@@ -372,12 +373,12 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         })
     }
 
-    /// Adds it to the state in a slot; `false`, and nothing is done, where one of both lies beside its window, or has to: see
+    /// Adds `self` to the state in a slot. Returns `false` and changes nothing if either has or would need overflow storage: see
     /// [`merge_far`](Self::merge_far).
     #[inline]
     pub(crate) fn merge_into(&self, slot: &mut [u8]) -> bool {
         if self.is_identity() {
-            // A state of layout 1 is made anew with the rest of its group's row.
+            // A state of layout 1 is rebuilt with the rest of its group's row.
             return is_exact(slot[FORM_AT]) || slot[..EXACT_BYTES].iter().all(|byte| *byte == 0);
         }
         if self.far.is_none() && slot[FORM_AT] == WINDOW && self.merge_near(slot) {
@@ -389,7 +390,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         true
     }
 
-    /// The usual case of [`merge_into`](Self::merge_into): both windows are at the same place.
+    /// The usual case of [`merge_into`](Self::merge_into): both windows have the same exponent.
     #[inline]
     fn merge_near(&self, slot: &mut [u8]) -> bool {
         let last = u64::from_le_bytes(array(slot, 40));
@@ -412,14 +413,14 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         true
     }
 
-    /// Adds it to the state in a slot, whatever their forms. `of`: what a state of layout 1 was made from.
+    /// Adds `self` to the state in a slot, whatever their forms. `of` is the input type, needed for a state of layout 1.
     pub(crate) fn merge_far(&self, slot: &mut [u8], of: Numeric, values: &mut Values, table: &mut PointTable) {
         let mut sum = Self::read(slot, of, table);
         sum.merge(self);
         sum.write(slot, values, table);
     }
 
-    /// At the end of an epoch, for a state that [was rounded](is_rounded): that is forgotten with its last row.
+    /// Called at the end of an epoch for a state that [was rounded](is_rounded); resets it once its last row is gone.
     pub(crate) fn settle(slot: &mut [u8], of: Numeric, values: &mut Values, table: &mut PointTable) {
         let sum = Self::read(slot, of, table);
         if sum.count == 0 {
@@ -440,7 +441,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         }
     }
 
-    /// Puts it in the place of what a slot holds.
+    /// Replaces the state in a slot.
     pub(crate) fn write(mut self, slot: &mut [u8], values: &mut Values, table: &mut PointTable) {
         if let Some(handle) = far_handle(slot) {
             values.retire(table, handle);
@@ -459,7 +460,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         slot[..EXACT_BYTES].copy_from_slice(&bytes);
     }
 
-    /// Goes on from a sum that was kept as two doubles: from its value, which was rounded.
+    /// Resumes from the rounded value of a sum stored as two doubles.
     fn of_sum(from: &DoubledSum) -> Self {
         let mut far = Far { nan: from.nan, positive: from.positive, negative: from.negative, ..Far::default() };
         let is_known = from.high.is_finite();
@@ -470,7 +471,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         Self { count: from.finite, form: if is_known { ROUNDED } else { LOST }, far: Some(Box::new(far)), ..Self::default() }
     }
 
-    /// The same for the sum and the squares. What comes from integers is one: that undoes the rounding unless they are huge.
+    /// Like `of_sum`, for the sum and the squares. Sums of integers are rounded to integers, which removes the error unless they
+    /// are huge.
     fn of_moments(from: &DoubledMoments, of: Numeric) -> Self {
         // Which kind of infinite value it was does not matter to a deviation.
         let mut far = Far { nan: from.infinite, ..Far::default() };
@@ -492,7 +494,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         Self { count: from.finite, form, far: Some(Box::new(far)), ..Self::default() }
     }
 
-    /// As bytes of any length: those of a slot, or an odd number.
+    /// Encodes the state either in slot format or as an odd number of bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         if let Some(slot) = self.to_slot() {
             out.extend_from_slice(&slot);
@@ -509,12 +511,12 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         far.squares.write(out);
     }
 
-    /// What [`encode`](Self::encode) wrote.
+    /// Decodes the output of [`encode`](Self::encode).
     pub fn decode(bytes: &[u8]) -> Self {
         if bytes.len() == EXACT_BYTES {
             return Self::of_slot(bytes).unwrap_or_default();
         }
-        // Bytes that were lost with their device are an empty state; the shard says that they are gone.
+        // Bytes lost to a device failure decode as an empty state; the shard reports the loss.
         let Some((head, digits)) = bytes.split_at_checked(33) else { return Self::default() };
         let long = |at: usize| i64::from_le_bytes(array(head, at));
         let (sum, rest) = Digits::read(digits);
@@ -523,7 +525,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         Self { count: long(1), form: head[0], far: Some(Box::new(far)), ..Self::default() }
     }
 
-    /// The sum divided by a whole number above 0, as the nearest double.
+    /// The sum divided by a positive integer, as the nearest double.
     pub fn over(&self, divisor: i64) -> f64 {
         let far = self.far.as_deref();
         if let Some(far) = far {
@@ -567,7 +569,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             let far = all.far.unwrap_or_default();
             (Digits::spread(count, &far.sum, &far.squares), far.squares.magnitude().map(|squares| squares.1))
         };
-        // Below 0 it is noise of what was rounded.
+        // A negative value is rounding noise.
         let Some((false, spread)) = spread else { return Some(0.0) };
         let (count, divisor) = (count.unsigned_abs(), divisor.unsigned_abs());
         if self.form & ROUNDED != 0
@@ -605,7 +607,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
 }
 
 impl Numeric {
-    /// Digits behind the point of the numbers that integers stand for.
+    /// The number of fractional decimal digits.
     fn scale(self) -> u32 {
         if let Self::Decimal(scale) = self { scale } else { 0 }
     }
@@ -616,12 +618,12 @@ pub(crate) fn is_exact(form: u8) -> bool {
     form != 0 && form != u8::MAX
 }
 
-/// Whether a state began with one of layout 1.
+/// Whether a state was converted from layout 1.
 pub(crate) fn is_rounded(slot: &[u8]) -> bool {
     is_exact(slot[FORM_AT]) && slot[FORM_AT] & (ROUNDED | LOST) != 0
 }
 
-/// The handle in a slot whose state lies with the values.
+/// The handle in a slot whose state is in the value table.
 pub(crate) fn far_handle(slot: &[u8]) -> Option<&[u8]> {
     (is_exact(slot[FORM_AT]) && slot[FORM_AT] & FAR != 0).then(|| &slot[..HANDLE_BYTES])
 }
@@ -636,14 +638,14 @@ fn signed(size: Magnitude, is_negative: bool, divisor: i64) -> f64 {
     if is_negative { -value } else { value }
 }
 
-/// The result of a sum in a slot, divided by a whole number above 0.
+/// The result of a sum in a slot, divided by a positive integer.
 pub(crate) fn sum_of(slot: &[u8], divisor: i64, table: &PointTable) -> f64 {
     if slot[FORM_AT] == WINDOW {
         near_over(i128::from_le_bytes(array(slot, 0)), i32::from(i16::from_le_bytes(array(slot, 45))), divisor)
     } else if is_exact(slot[FORM_AT]) {
         Exact::<false>::read(slot, Numeric::Float, table).over(divisor)
     } else {
-        // What went out before a restart is retracted with the same digits.
+        // A result emitted before a restart is retracted with the same digits.
         DoubledSum::read(slot).value() / divisor as f64
     }
 }

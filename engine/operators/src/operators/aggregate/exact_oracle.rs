@@ -1,4 +1,4 @@
-//! Exact sums and deviations against fractions of large integers.
+//! Checks exact sums and deviations against big-integer fractions.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use num_bigint::BigInt;
@@ -35,7 +35,7 @@ fn is_nearest(value: f64, numerator: &BigInt, denominator: &BigInt) -> bool {
             .all(|next| distance(value) <= distance(next))
 }
 
-/// The state after `rows`, with merges of what came before at `cuts`; every other part travels between cores.
+/// The state after `rows`, merged in parts split at `cuts`; every other part is encoded as if sent between cores.
 fn state<const SQUARES: bool>(rows: &[(f64, i64)], cuts: &[usize], of: Numeric, shard: &mut Shard) -> [u8; EXACT_BYTES] {
     let mut values = Values::new(TableId(0), CoreId(0));
     let table = shard.point(TableId(0), 0);
@@ -70,7 +70,7 @@ fn double() -> BoxedStrategy<f64> {
     .boxed()
 }
 
-/// Rows that stay, rows that come and go, all in any order.
+/// Rows that stay and rows that are retracted, in random order.
 fn rows(value: BoxedStrategy<f64>) -> impl Strategy<Value = (Vec<f64>, Vec<(f64, i64)>)> {
     (prop::collection::vec(value.clone(), 1..12), prop::collection::vec(value, 0..8)).prop_flat_map(|(live, gone)| {
         let come = live.iter().chain(&gone).map(|v| (*v, 1));
@@ -140,7 +140,7 @@ fn a_deviation_beside_squares_out_of_range_is_there() {
     }
 }
 
-/// A slot as an earlier program wrote it: the sum of 0.1, 0.2 and 1e17 as two doubles, with their number.
+/// A slot as an earlier version wrote it: the sum of 0.1, 0.2 and 1e17 as two doubles, with their count.
 #[test]
 fn a_sum_of_layout_1_is_shown_as_it_was_and_gone_on_from() {
     let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });

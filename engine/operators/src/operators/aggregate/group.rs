@@ -31,7 +31,7 @@ use crate::types::data_type_name;
 pub struct GroupPlan {
     /// The group's columns, of `input`; none for one group over all rows, which then has a row even when there is no input.
     pub keys: Vec<usize>,
-    /// What is computed for each group; none for `SELECT DISTINCT`.
+    /// The aggregates computed for each group; none for `SELECT DISTINCT`.
     pub calls: Vec<AggregateCall>,
     /// The columns of the rows that are grouped.
     pub input: SchemaRef,
@@ -40,7 +40,7 @@ pub struct GroupPlan {
 }
 
 impl GroupPlan {
-    /// The result's columns: the keys, then a column a call.
+    /// The result's columns: the keys, then one column per call.
     #[must_use]
     pub fn output_schema(&self) -> SchemaRef {
         let keys = self.keys.iter().map(|c| Arc::new(self.input.field(*c).clone()));
@@ -58,7 +58,7 @@ impl GroupPlan {
         Aggregates::new(&self.calls, &self.input, self.append_only, &mut TableIds::of(NodeId(0), CoreId(0)))
     }
 
-    /// Refuses what can't be computed, as the operator itself would.
+    /// Rejects a plan that the operator would reject.
     pub fn check(&self) -> Result<()> {
         self.compiled().map(|_| ())
     }
@@ -83,9 +83,9 @@ impl GroupPlan {
 /// The operator of `GROUP BY` and `SELECT DISTINCT`. Input: rows by [`crate::route::Route::Hash`] of the keys, or `Single` without
 /// keys. Output at each mark: for each group whose result changed in the epoch the old row with weight −1 and the new one with +1.
 ///
-/// State: a slot a group ([`Aggregates`]). The emitted row isn't kept: the slot is copied when the epoch first touches its group, and
-/// evaluating the copy gives the same bits. The copies live until the mark, so their memory is bounded by the groups that one epoch
-/// touches. A group without rows is deleted.
+/// State: one slot per group ([`Aggregates`]). The emitted row isn't kept: the slot is copied when the epoch first touches its
+/// group, and evaluating the copy gives the same bits. The copies live until the mark, so their memory is bounded by the groups
+/// that one epoch touches. A group without rows is deleted.
 ///
 /// A result that its type can't hold leaves the group without a row, under the node's row policy, until it fits again.
 ///
@@ -154,7 +154,7 @@ impl GroupAggregate {
         })
     }
 
-    /// The last key is the number of a grouping set. Sets with these numbers have no other key, so each has a row even without input.
+    /// The last key identifies a grouping set. Sets listed in `sets` have no other key, so each has a row even without input.
     pub fn with_totals(mut self, sets: &[u64]) -> Result<Self> {
         let ascending = SortOptions { descending: false, nulls_first: true };
         let keys = &self.schema.fields()[..self.schema.fields().len() - self.aggregates.calls()];
@@ -187,13 +187,13 @@ impl GroupAggregate {
         self.touched.note(table, self.aggregates.touched(), self.aggregates.slot_width());
     }
 
-    /// Finds or makes the record of each row of the last `keys`.
+    /// Finds or creates the record of each row of the last `keys`.
     fn find_records(&mut self, shard: &mut Shard) {
         let table = shard.point(self.groups, self.aggregates.record_width());
         self.finder.find(table, &self.keys.as_batch(), &mut self.records);
     }
 
-    /// The global group's record, once a row.
+    /// The global group's record, repeated for each row.
     fn global_records(&mut self, shard: &mut Shard, rows: usize) {
         self.keys = Keys { bytes: Vec::new(), offsets: vec![0, 0], hashes: vec![crate::key::hash(&[])] };
         self.find_records(shard);
@@ -201,7 +201,7 @@ impl GroupAggregate {
         self.records.resize(rows, one);
     }
 
-    /// Emits the changes of the next groups of the epoch; `false`: they are being loaded from the device.
+    /// Emits the changes of the next groups of the epoch; returns `false` while they are being loaded from the device.
     fn emit_slice(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
         let width = self.aggregates.slot_width();
         let which = self.emitted..(self.emitted + SLICE_ROWS / 2).min(self.touched.len());
@@ -212,7 +212,7 @@ impl GroupAggregate {
         self.touched.records(which.clone(), cx.shard.point(self.groups, self.aggregates.record_width()), &mut records)?;
         let count = records.len();
         self.aggregates.settle(cx.shard, self.groups, &records).map_err(|e| self.named(e, cx))?;
-        // The old slots of all, then the new ones.
+        // All old slots, then all new ones.
         let mut slots = self.touched.before(which.clone(), width).to_vec();
         self.emitted = which.end;
         self.aggregates.gather(cx.shard, self.groups, &records, &mut slots);
@@ -342,7 +342,7 @@ impl Operator for GroupAggregate {
 
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
         self.aggregates.restore(saved)?;
-        // Under layout 1 a total had no row before its first one.
+        // In layout 1, a total had no output row before its first input row.
         self.are_totals_out = !self.aggregates.has_layout_1();
         Ok(())
     }

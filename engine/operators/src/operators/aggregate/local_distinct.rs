@@ -1,4 +1,4 @@
-//! Reduces the exchange of distinct values: only rows that may bring a new one are sent.
+//! Reduces the exchange of distinct values: only rows that may add a new one are sent.
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
@@ -12,11 +12,11 @@ use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, KeyGroups, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 
-/// Most groups that are known by number; then all numbers are forgotten, and some rows are sent needlessly.
+/// Maximum number of numbered groups. Beyond it the numbering is cleared, and some rows are sent needlessly.
 const GROUPS_MAX: usize = 1 << 14;
 
-/// Passes on the rows of growing input whose value wasn't seen in their group lately, for one distinct column: those that
-/// [`DistinctCount`](super::phases::DistinctCount) behind the exchange may count. Keeps no state that an answer depends on.
+/// Forwards the rows of append-only input whose value wasn't seen in their group recently, for one distinct column: those that
+/// [`DistinctCount`](super::phases::DistinctCount) after the exchange may count. Keeps no state that results depend on.
 pub struct LocalDistinct {
     key_columns: Vec<usize>,
     set: usize,

@@ -9,7 +9,7 @@ pub(crate) struct I192 {
 
 impl I192 {
     pub(crate) const BYTES: usize = 24;
-    /// Where `high` of the numbers to be added is below it, their sum wraps nowhere.
+    /// Addition can't overflow if `high` of both operands is below this.
     pub(crate) const ROOM: u64 = 1 << 62;
 
     pub(crate) fn add(self, other: Self) -> Self {
@@ -53,7 +53,7 @@ impl I192 {
         Self { low: self.low >> by | (high as u128) << (128 - by), high: (high >> by) as i64 }
     }
 
-    /// By how many twos it can be divided; 192 for 0.
+    /// The number of trailing zero bits; 192 for 0.
     pub(crate) fn trailing_zeros(self) -> u32 {
         if self.low == 0 { 128 + self.high.trailing_zeros() } else { self.low.trailing_zeros() }
     }
@@ -69,7 +69,7 @@ impl I192 {
         let negative = self.high < 0;
         let magnitude = if negative { self.negated() } else { self };
         let divisor = u128::from(count.unsigned_abs());
-        // One division where 128 bits hold the dividend, instead of one a digit.
+        // If the dividend fits in 128 bits, divide once instead of once per digit.
         let scaled = 10_u128.checked_pow(digits).and_then(|factor| magnitude.low.checked_mul(factor)?.checked_add(divisor / 2));
         if let (0, Some(scaled)) = (magnitude.high, scaled) {
             let result = i128::try_from(scaled / divisor).ok().filter(|r| *r < DECIMAL_END)?;

@@ -3,13 +3,15 @@
 //! ```text
 //!            ┌─ Local ─▶ LocalAggregate ──────────────────── Hash(keys) ─▶┐
 //! input ─────┤                                                            ├─ GroupAggregate::merging
-//!            └─ Local ─▶ LocalDistinct ─ Hash(keys, column) ─▶ DistinctCount ─ Hash(keys) ─▶┘   (one such pair a column)
+//!            └─ Local ─▶ LocalDistinct ─ Hash(keys, column) ─▶ DistinctCount ─ Hash(keys) ─▶┘   (one such pair per column)
 //! ```
-//! [`GroupPlan::first_phases`] lists the nodes of the first phase with the routes of their inputs, and [`GroupPlan::merging_route`] is the route
-//! of all edges to the merging node. In words: one `LocalAggregate` beside the input (`Route::Local`); for each column of [`GroupPlan::distinct_columns`] one
-//! `DistinctCount` (`Route::Hash` of the group's columns *and* that column, over the input, or over what a `LocalDistinct` beside the input lets pass); and a merging `GroupAggregate` whose inputs are all
-//! of them, by `Route::Hash` of columns `0..keys.len()` of their common schema [`GroupPlan::partial_schema`], or `Route::Single` without keys.
-//! [`GroupPlan::splits`] says whether that is possible: multisets and sketches need all rows of a group in one place.
+//! [`GroupPlan::first_phases`] lists the nodes of the first phase with the routes of their inputs, and
+//! [`GroupPlan::merging_route`] is the route of all edges to the merging node. In words: one `LocalAggregate` beside the input
+//! (`Route::Local`); for each column of [`GroupPlan::distinct_columns`] one `DistinctCount` (`Route::Hash` of the group's columns
+//! *and* that column, over the input, or over the output of a `LocalDistinct` beside the input); and a merging `GroupAggregate`
+//! whose inputs are all of them, by `Route::Hash` of columns `0..keys.len()` of their common schema
+//! [`GroupPlan::partial_schema`], or `Route::Single` without keys. [`GroupPlan::splits`] returns whether that is possible:
+//! multisets and sketches need all rows of a group in one place.
 //!
 //! A partial row is a message: its weight is always +1, and retractions are in its columns.
 
@@ -30,7 +32,7 @@ use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progr
 use crate::route::Route;
 use crate::state::Tables;
 
-/// Makes a first phase's operator for a node on a core.
+/// Creates a first phase's operator for a node on a core.
 pub type PhaseFactory = Arc<dyn Fn(NodeId, CoreId) -> Result<Box<dyn Operator>> + Send + Sync>;
 
 /// A node of the first phase; its output has the columns of [`GroupPlan::partial_schema`].
@@ -38,19 +40,19 @@ pub type PhaseFactory = Arc<dyn Fn(NodeId, CoreId) -> Result<Box<dyn Operator>> 
 pub struct FirstPhase {
     /// For names and EXPLAIN.
     pub kind: &'static str,
-    /// How the rows to be grouped come to it.
+    /// The route of its input rows.
     pub route: Route,
-    /// Its operators.
+    /// Creates its operators.
     pub factory: PhaseFactory,
-    /// What stands between the input and that route, beside the input: name and operators; its output has the input's columns.
+    /// The name and factory of a local node between the input and `route`. Its output has the input's columns.
     pub before: Option<(&'static str, PhaseFactory)>,
 }
 
 impl GroupPlan {
     /// The nodes of the first phase. Only for plans that [split](Self::splits).
     ///
-    /// Without distinct values a first phase costs little where it doesn't help, as it turns itself off. Each distinct column costs another
-    /// exchange of the rows, which pays for few, large groups.
+    /// Without distinct values a first phase costs little where it doesn't help, as it turns itself off. Each distinct column
+    /// costs another exchange of the rows, which pays off for few, large groups.
     pub fn first_phases(&self) -> Result<Vec<FirstPhase>> {
         let plan = self.clone();
         let local: PhaseFactory = Arc::new(move |node, core| Ok(Box::new(LocalAggregate::new(&plan, node, core)?)));
@@ -69,14 +71,14 @@ impl GroupPlan {
         Ok(phases)
     }
 
-    /// How partial results come to the merging node.
+    /// The route of partial results to the merging node.
     #[must_use]
     pub fn merging_route(&self) -> Route {
         if self.keys.is_empty() { Route::Single } else { Route::Hash((0..self.keys.len()).collect()) }
     }
 }
 
-/// Emits the groups of a batch to which something came.
+/// Emits the groups of a batch that accumulated anything.
 fn emit_partial(
     aggregates: &Aggregates,
     schema: &SchemaRef,
@@ -109,10 +111,10 @@ fn refuse_unsplittable(plan: &GroupPlan, aggregates: &Aggregates) -> Result<()> 
     Err(Diagnostic::new(Code::Internal, format!("an aggregation of {} can't be split", calls.join(", "))))
 }
 
-/// The first phase: sums up each batch by group. Keeps no state.
+/// The first phase: pre-aggregates each batch by group. Keeps no state.
 ///
-/// Turns itself off while it makes less than two rows into one (each row is then its own partial result, without a look at keys), and tries
-/// again from time to time.
+/// Turns itself off while it reduces rows by less than half (each row is then its own partial result, without examining keys),
+/// and tries again from time to time.
 pub struct LocalAggregate {
     schema: SchemaRef,
     key_columns: Vec<usize>,
@@ -123,7 +125,7 @@ pub struct LocalAggregate {
     reduction: Reduction,
 }
 
-/// How well the first phase does.
+/// Tracks how much the first phase reduces its input.
 #[derive(Debug, Default)]
 struct Reduction {
     rows: usize,
@@ -133,12 +135,12 @@ struct Reduction {
 }
 
 impl Reduction {
-    /// Rows after which it is judged.
+    /// Rows after which the reduction is evaluated.
     const ROWS: usize = 1 << 16;
     /// Batches that pass before an idle first phase is tried again.
     const BATCHES_OFF: u32 = 256;
 
-    /// Whether the next batch is summed up.
+    /// Whether the next batch is pre-aggregated.
     fn is_on(&mut self) -> bool {
         if self.off {
             self.batches_off += 1;
@@ -201,7 +203,7 @@ impl Operator for LocalAggregate {
 /// Keeps the distinct values of one column in each group, and sends the changes of `count(DISTINCT …)` and the like. Its rows are spread by
 /// group *and* value, so the values of one group are on all cores.
 ///
-/// State: a record for each group and value: for growing input a bit, else a weight, for each FILTER.
+/// State: one record per group and value. For each FILTER it holds a weight, or just a bit for append-only input.
 pub struct DistinctCount {
     tables: Tables,
     schema: SchemaRef,

@@ -1,12 +1,12 @@
-//! A cache of recent values a group: rows that bring nothing new needn't look at the table.
+//! A cache of each group's recent values, so that duplicates skip the table lookup.
 //!
-//! A stream's values repeat: half of all bids are for the few auctions that are hot now. Over growing input a value needs counting once, so
-//! a small cache in front of the table of distinct values saves most rows their key, its hash and the table's cache misses. It only
-//! forgets; whatever it doesn't know goes to the table.
+//! A stream's values repeat: half of all bids are for the few auctions that are hot now. With append-only input a value is
+//! counted only once, so a small cache in front of the distinct-value table spares most rows the key encoding, hashing and cache
+//! misses. There are no false hits, and misses fall through to the table.
 
 /// Slots of the cache: 24 bytes each, so that a query's caches stay in a core's second-level cache.
 const SLOTS: usize = 1 << 13;
-/// Rows after which its benefit is judged.
+/// Rows after which its benefit is evaluated.
 const JUDGED_ROWS: usize = 1 << 16;
 /// Batches that are skipped before a cache that helped little is tried again.
 const BATCHES_OFF: u32 = 256;
@@ -31,7 +31,7 @@ pub(crate) struct RecentValues {
 }
 
 impl RecentValues {
-    /// Whether the next batch is to be passed through [`Self::is_known`]. Called once a batch.
+    /// Whether the next batch is to be passed through [`Self::is_known`]. Called once per batch.
     pub(crate) fn is_on(&mut self) -> bool {
         if self.off_for > 0 {
             self.off_for -= 1;
@@ -49,8 +49,8 @@ impl RecentValues {
         self.off_for == 0
     }
 
-    /// Whether `value` was counted in `group`, by its number, for all of `lanes`, which are not none; from now on it is known to be, so the
-    /// caller counts it at once when it was not. A group's number is never given to another group.
+    /// Whether `value` was counted in `group` for all `lanes` (nonzero). Also marks it as counted, so on `false` the caller must
+    /// count it immediately. Group numbers are never reused.
     #[inline]
     pub(crate) fn is_known(&mut self, group: u64, value: i64, lanes: u64) -> bool {
         let mixed = (group.rotate_left(32) ^ value as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);

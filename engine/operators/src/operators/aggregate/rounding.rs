@@ -1,6 +1,6 @@
-//! From exact numbers to the nearest double.
+//! Rounds exact numbers to the nearest double.
 
-/// A number above 0: `digits · 2^exponent`, the highest of 128 bits set; `more`: and a part of the last digit.
+/// A positive number `digits · 2^exponent`, with the top of its 128 bits set. `more` is the sticky bit: a nonzero remainder.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Magnitude {
     digits: u128,
@@ -9,12 +9,13 @@ pub(super) struct Magnitude {
 }
 
 const MANTISSA_BITS: i32 = 53;
-/// The powers of two between which doubles have all their digits.
+/// The exponent range of normal doubles.
 const POWER_MIN: i32 = -1022;
 const POWER_MAX: i32 = 1023;
 
 impl Magnitude {
-    /// `(high · 2¹²⁸ + low) · 2^exponent`, and a part of the last digit if `more`, which needs a `high` above 0. `None` for 0.
+    /// `(high · 2¹²⁸ + low) · 2^exponent`, plus a fraction of the last digit if `more`, which needs a `high` above 0. `None` for
+    /// 0.
     pub(super) fn new(high: u128, low: u128, exponent: i32, more: bool) -> Option<Self> {
         if high == 0 {
             let zeros = low.leading_zeros();
@@ -25,7 +26,7 @@ impl Magnitude {
         Some(Self { digits, exponent: exponent + 128 - zeros as i32, more: more || low << zeros != 0 })
     }
 
-    /// Divided by integers above 0. All of the quotient's digits are right but for a last division by more than 1, which leaves 63.
+    /// Divides by positive integers. All bits of the quotient are exact, or only 63 if the last divisor exceeds 1.
     pub(super) fn over(self, divisors: impl IntoIterator<Item = u64>) -> Self {
         let (mut quotient, mut last) = (self, 1_u64);
         for divisor in divisors {
@@ -38,7 +39,7 @@ impl Magnitude {
         if last == 1 { quotient } else { quotient.divided_at_last(last) }
     }
 
-    /// The quotient with all of its digits.
+    /// The quotient at full precision.
     fn divided(self, divisor: u64) -> Self {
         let divisor = u128::from(divisor);
         let (quotient, remainder) = (self.digits / divisor, self.digits % divisor);
@@ -52,7 +53,7 @@ impl Magnitude {
         }
     }
 
-    /// The quotient with 63 digits: a quotient of 64 bits costs one machine instruction.
+    /// The quotient with 63 bits: a quotient of 64 bits costs one machine instruction.
     fn divided_at_last(self, divisor: u64) -> Self {
         let up = divisor.leading_zeros();
         let (half, divisor) = (self.digits >> 1, u128::from(divisor << up));
@@ -62,13 +63,13 @@ impl Magnitude {
         Self { digits: quotient << zeros, exponent: self.exponent + 1 + up as i32 - zeros as i32, more }
     }
 
-    /// The nearest double, the even one of two; infinity above them all.
+    /// Rounds to the nearest double, ties to even; infinity on overflow.
     pub(super) fn to_double(self) -> f64 {
         let power = self.exponent + 127;
         if power > POWER_MAX {
             return f64::INFINITY;
         }
-        // Below the least power fewer digits are left, at last none.
+        // Subnormals have fewer mantissa bits, down to none.
         let bits = MANTISSA_BITS - (POWER_MIN - power).max(0);
         if bits < 0 {
             return 0.0;
@@ -78,15 +79,15 @@ impl Magnitude {
             if cut == 128 { (0, self.digits) } else { (self.digits >> cut, self.digits << (128 - cut) >> (128 - cut)) };
         let half = 1 << (cut - 1);
         let up = rest > half || rest == half && (self.more || kept & 1 == 1);
-        // The highest digit counts the exponent up by one; so does one that rounding brings.
+        // The leading bit increments the exponent, as does a carry from rounding.
         let exponent = (power - POWER_MIN).max(0) as u64;
         f64::from_bits((exponent << 52) + kept as u64 + u64::from(up))
     }
 
-    /// The root of the nearest double, as if doubles had any exponent.
+    /// The square root of the nearest double, as if doubles had an unbounded exponent.
     pub(super) fn root(self) -> f64 {
         let half = (self.exponent + 127).div_euclid(2);
-        // From 1 to 4, and its root from 1 to 2.
+        // Scale to between 1 and 4, so the root is between 1 and 2.
         let root = Self { exponent: self.exponent - 2 * half, ..self }.to_double().sqrt().to_bits();
         let digits = root & ((1 << 52) - 1) | 1 << 52;
         let exponent = (root >> 52) as i32 - 1075 + half;

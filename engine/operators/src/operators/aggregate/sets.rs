@@ -1,7 +1,7 @@
 //! State of a group outside its slot: distinct values with their weights, ordered multisets, sketches.
 //!
-//! Entries begin with the group's number (8 bytes, big endian; it stands in the slot), so the vnode of an entry is that of its group, not of
-//! its own hash.
+//! Entries begin with the group's number (8 bytes, big endian; stored in the slot), so the vnode of an entry is that of its
+//! group, not of its own hash.
 
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::SortOptions;
@@ -18,15 +18,15 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::key::ordinal::{View, numbers, ordinal_of};
 use crate::key::{Keys, RowCodec};
 
-/// The most filters over one column that share a table: the bits of a word.
+/// Maximum number of filters over one column that share a table: the bits of a word.
 pub(crate) const LANES_MAX: usize = 64;
 /// How many entries a sweep visits at once.
 const SWEEP_ENTRIES: usize = 8192;
 
 /// The distinct values of one column in each group, with a weight for each FILTER that calls have over it.
 ///
-/// Growing input: a bit for each lane, set when the value was seen. Otherwise a weight for each; a value exists while its weight is
-/// positive.
+/// Append-only input: a bit for each lane, set when the value was seen. Otherwise a weight for each; a value exists while its
+/// weight is positive.
 #[derive(Debug)]
 pub(crate) struct DistinctSet {
     pub(crate) column: usize,
@@ -37,18 +37,18 @@ pub(crate) struct DistinctSet {
     codec: RowCodec,
     recent: RecentValues,
     sweep: Sweep,
-    /// Which rows matter, where not all do.
+    /// The relevant rows, if only some are.
     selected: Vec<u32>,
     keys: Keys,
     entries: Vec<Entry>,
     active: Vec<u64>,
-    /// Growing input: the lanes for which a row brings a new value.
+    /// Append-only input: the lanes for which a row adds a new value.
     fresh: Vec<u64>,
-    /// Else: what a row adds to the number of values, by lane.
+    /// Otherwise: each row's change to the distinct count, by lane.
     deltas: Vec<Vec<i64>>,
-    /// New entries less removed ones, by group of the batch.
+    /// New entries minus removed ones, by group of the batch.
     pub(crate) entry_tally: Vec<i64>,
-    /// Entries below zero, by group of the batch.
+    /// Entries with a negative weight, by group of the batch.
     pub(crate) negative_tally: Vec<i64>,
 }
 
@@ -73,12 +73,12 @@ impl DistinctSet {
         }
     }
 
-    /// The table of entries, and the bytes of their values.
+    /// The table of entries, and the width of their values.
     pub(crate) fn table(&self) -> (TableId, usize) {
         (self.table, self.value_width())
     }
 
-    /// The keys of the entries of all rows, to load them beforehand.
+    /// The keys of the entries of all rows, for prefetching.
     pub(crate) fn keys_of(&self, column: &ArrayRef, ids: &[u64], keys: &mut Keys) -> Result<()> {
         entry_keys(&self.codec, column, ids, keys)
     }
@@ -87,8 +87,8 @@ impl DistinctSet {
         if self.append_only { 8 } else { 8 * self.lanes.len() }
     }
 
-    /// Marks the lanes that each row counts for, and encodes the values of rows that count at all behind the number of their group; then
-    /// [`apply`](Self::apply) has work.
+    /// Prepares [`apply`](Self::apply): marks the lanes that each row counts for, and encodes the values of those rows, prefixed
+    /// with their group's number.
     pub(crate) fn encode(&mut self, column: &ArrayRef, filters: &[Option<BooleanArray>], ids: &[u64]) -> Result<()> {
         self.activate(filters, column.len());
         self.leave_out_known(column, ids)?;
@@ -102,7 +102,7 @@ impl DistinctSet {
         entry_keys(&self.codec, &values, &ids, &mut self.keys)
     }
 
-    /// The rows that may bring a new value, ascending, judged by recent values alone.
+    /// The rows that may add a new value, ascending, judged by recent values alone.
     pub(crate) fn select_unknown(
         &mut self,
         column: &ArrayRef,
@@ -114,7 +114,7 @@ impl DistinctSet {
         Ok(&self.selected)
     }
 
-    /// Of the rows that count, leaves out those that can bring nothing new.
+    /// Deselects rows whose values are already known.
     fn leave_out_known(&mut self, column: &ArrayRef, ids: &[u64]) -> Result<()> {
         if !self.append_only || ordinal_of(column.data_type()) != Some(View::Ordinal64) || !self.recent.is_on() {
             return Ok(());
@@ -136,7 +136,7 @@ impl DistinctSet {
         Ok(())
     }
 
-    /// The same with keys made by the caller: a row's group and value.
+    /// Like `encode`, with keys (group and value) supplied by the caller.
     pub(crate) fn encode_by(&mut self, filters: &[Option<BooleanArray>], rows: usize, keys: &mut Keys) {
         self.activate(filters, rows);
         self.selected.clear();
@@ -214,7 +214,7 @@ impl DistinctSet {
                 zero.push(i);
             }
         }
-        // A value may have come back behind its zero, and may occur twice.
+        // A value may have been reinserted after reaching zero, and may be listed twice.
         zero.retain(|i| table.value(self.entries[*i].record).iter().all(|b| *b == 0));
         for i in zero {
             if table.remove(self.keys.hashes[i], self.keys.key(i)) {
@@ -253,7 +253,7 @@ impl DistinctSet {
         }
     }
 
-    /// Removes entries of dead groups, a limited number a call, once there are more of them than live ones.
+    /// Removes entries of dead groups, a limited number per call, once there are more of them than live ones.
     pub(crate) fn sweep(&mut self, shard: &mut Shard) {
         let table = shard.point(self.table, self.value_width());
         self.sweep.step(table);
@@ -271,7 +271,7 @@ fn entry_keys(codec: &RowCodec, values: &ArrayRef, ids: &[u64], keys: &mut Keys)
 struct Sweep {
     dead: HashSet<u64>,
     dead_entries: usize,
-    /// The groups whose entries the current pass removes, and where it is.
+    /// The groups whose entries the current pass removes, and its cursor.
     dying: HashSet<u64>,
     cursor: u64,
 }
@@ -294,7 +294,7 @@ impl Sweep {
     }
 }
 
-/// Removes entries of some groups, going on behind `cursor`; the next cursor, or `None` at the end.
+/// Removes entries of some groups, resuming after `cursor`. Returns the next cursor, or `None` at the end.
 fn remove_some(table: &mut PointTable, cursor: u64, is_dead: impl Fn(u64) -> bool) -> Option<u64> {
     let mut records = Vec::with_capacity(SWEEP_ENTRIES);
     let next = table.scan(cursor, SWEEP_ENTRIES, &mut records);
@@ -311,7 +311,7 @@ fn remove_some(table: &mut PointTable, cursor: u64, is_dead: impl Fn(u64) -> boo
     next
 }
 
-/// The rows of each group in an order, each with its weight.
+/// The rows of each group in sorted order, each with its weight.
 #[derive(Debug)]
 pub(crate) struct Multiset {
     /// The order's columns, then the value's.
@@ -321,7 +321,7 @@ pub(crate) struct Multiset {
     pub(crate) table: TableId,
     pub(crate) codec: RowCodec,
     keys: Keys,
-    /// Entries below zero, by group of the batch.
+    /// Entries with a negative weight, by group of the batch.
     pub(crate) negative_tally: Vec<i64>,
 }
 

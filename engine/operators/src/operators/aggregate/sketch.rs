@@ -1,13 +1,13 @@
-//! HyperLogLog: about how many different values, in 4096 bytes.
+//! HyperLogLog: an approximate distinct count in 4096 bytes.
 
 /// Registers of a sketch, one byte each.
 pub(crate) const REGISTERS: usize = 1 << PRECISION;
 const PRECISION: u32 = 12;
 
-/// Takes a value's hash in.
+/// Adds a value's hash.
 pub(crate) fn add(registers: &mut [u8], hash: u64) {
     let register = (hash >> (64 - PRECISION)) as usize;
-    // The bits below, with a stop behind them: the rank is at most 64 − PRECISION + 1.
+    // The remaining bits, followed by a stop bit: the rank is at most 64 − PRECISION + 1.
     let rank = ((hash << PRECISION) | 1 << (PRECISION - 1)).leading_zeros() as u8 + 1;
     registers[register] = registers[register].max(rank);
 }

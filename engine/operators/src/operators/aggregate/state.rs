@@ -1,4 +1,4 @@
-//! The states of a group: as columns while a batch is summed up, and as bytes in the group's slot.
+//! The states of a group: as columns while a batch is accumulated, and as bytes in the group's slot.
 
 use std::sync::Arc;
 
@@ -25,21 +25,22 @@ pub(crate) enum StateKind {
     SumFloat(usize),
     /// Count, sum and sum of squares.
     Moments { column: usize, of: Numeric },
-    /// The greatest ordinal, or the least (`least`), of rows that are never retracted. Kept so that zero bytes are below all.
+    /// The greatest ordinal, or the least (`least`), of rows that are never retracted. Encoded so that all-zero bytes rank
+    /// lowest.
     Extremum64 { column: usize, least: bool },
     /// The same with 128 bits.
     Extremum128 { column: usize, least: bool },
-    /// The first (or last) canonical row of an order, of rows that are never retracted: a handle into the values.
+    /// The first (or last) canonical row of an order, of rows that are never retracted: a handle into the value table.
     Best { order: usize, last: bool },
-    /// How many entries a group has in a set of different values.
+    /// How many entries a group has in a set of distinct values.
     Entries(usize),
-    /// How many of them are below zero.
+    /// How many entries of a distinct set have a negative weight.
     NegativeValues(usize),
-    /// How many entries of a multiset are below zero.
+    /// How many entries of a multiset have a negative weight.
     NegativeRows(usize),
-    /// A result made from a multiset when the group settles: a handle into the values.
+    /// A result computed from a multiset when the group settles: a handle into the value table.
     SetValue { set: usize, part: Part },
-    /// An estimate made from a sketch when the group settles.
+    /// An estimate computed from a sketch when the group settles.
     Estimate(usize),
 }
 
@@ -51,7 +52,7 @@ pub(crate) enum Part {
     All,
 }
 
-/// A handle into the values; see [`super::value`].
+/// A handle into the value table; see [`super::value`].
 pub(crate) const HANDLE_BYTES: usize = 16;
 
 impl StateKind {
@@ -110,7 +111,7 @@ impl StateKind {
         types.into_iter().enumerate().map(|(i, t)| Field::new(format!("state_{index}_{i}"), t, true)).collect()
     }
 
-    /// The numbers of an exact sum; `None` for other states.
+    /// The input type of an exact sum; `None` for other states.
     pub(crate) fn exact_of(&self) -> Option<Numeric> {
         match self {
             Self::SumFloat(_) => Some(Numeric::Float),
@@ -147,7 +148,7 @@ impl StateKind {
                 let best = u128::from_le_bytes(array(into, at)).max(u128::from_le_bytes(array(from, at)));
                 into[at..at + 16].copy_from_slice(&best.to_le_bytes());
             }
-            // Best rows are compared by their bytes, which lie elsewhere; sets don't merge.
+            // Best rows are compared by their bytes, which are stored elsewhere; sets don't merge.
             _ => {}
         }
     }
@@ -184,12 +185,12 @@ pub(crate) enum Locals {
     Moments(Vec<Exact<true>>),
     Greatest64(Vec<u64>),
     Greatest128(Vec<u128>),
-    /// The best row so far, plus one.
+    /// The index of the best row so far, plus one.
     Row(Vec<u32>),
     Nothing,
 }
 
-/// An ordinal so that 0 is least and larger is better.
+/// Maps an ordinal so that 0 is least and larger is better.
 #[inline]
 fn rank64(ordinal: i64, least: bool) -> u64 {
     let up = ordinal as u64 ^ (1 << 63);
@@ -210,7 +211,7 @@ pub(crate) fn unrank128(rank: u128, least: bool) -> i128 {
     ((if least { !rank } else { rank }) ^ (1 << 127)) as i128
 }
 
-/// Calls `each(row, group, weight)` for all rows; twice compiled, for weights that are all 1 and others.
+/// Calls `each(row, group, weight)` for all rows. Specialized for unit weights.
 #[inline]
 pub(crate) fn each_row(groups: &[u32], weights: WeightSlice<'_>, mut each: impl FnMut(usize, usize, i64)) {
     match weights {
@@ -228,7 +229,7 @@ pub(crate) fn each_row(groups: &[u32], weights: WeightSlice<'_>, mut each: impl 
 }
 
 impl Locals {
-    /// Forgets all and makes room for `count` groups.
+    /// Resets to `count` empty groups.
     pub(crate) fn reset(&mut self, count: usize) {
         fn fill<T: Default>(values: &mut Vec<T>, count: usize) {
             values.clear();
@@ -247,7 +248,7 @@ impl Locals {
         }
     }
 
-    /// Adds the rows of a batch. `numbers` is what the kind's `view` asks for. Sets and best rows have steps of their own.
+    /// Adds the rows of a batch. `numbers` is the column in the kind's `view`. Sets and best rows are handled separately.
     pub(crate) fn add(&mut self, kind: &StateKind, groups: &[u32], weights: WeightSlice<'_>, numbers: Option<&Numbers>) {
         let rows = groups.len();
         let integers = || numbers.map_or(&[][..], Numbers::as_i64);
@@ -315,7 +316,7 @@ impl Locals {
         }
     }
 
-    /// Compares rows by their keys; an empty key takes no part.
+    /// Compares rows by their keys; an empty key is skipped.
     pub(crate) fn add_best(&mut self, groups: &[u32], weights: WeightSlice<'_>, keys: &Keys, last: bool) {
         let Self::Row(best) = self else { return };
         each_row(groups, weights, |row, group, weight| {
@@ -333,7 +334,7 @@ impl Locals {
         });
     }
 
-    /// Whether group `local` got anything.
+    /// Whether group `local` accumulated nothing.
     pub(crate) fn is_identity(&self, local: usize) -> bool {
         match self {
             Self::Count(v) => v[local] == 0,
@@ -348,8 +349,8 @@ impl Locals {
         }
     }
 
-    /// Puts group `local` of the batch into a slot; `false`: the slot has no room, which [`merge_far`](Self::merge_far) makes. Best rows
-    /// have a step of their own.
+    /// Merges group `local` of the batch into a slot. Returns `false` if it doesn't fit; use [`merge_far`](Self::merge_far) then.
+    /// Best rows are handled separately.
     #[inline]
     pub(crate) fn merge_into(&self, local: usize, slot: &mut [u8], at: usize) -> bool {
         match self {
@@ -377,7 +378,7 @@ impl Locals {
         true
     }
 
-    /// Puts group `local` of the batch into the state of a slot that has no room for it: the state goes to the values.
+    /// Merges group `local` of the batch into a state that outgrows its slot, moving the state to the value table.
     pub(crate) fn merge_far(&self, local: usize, state: &mut [u8], of: Numeric, values: &mut Values, table: &mut PointTable) {
         match self {
             Self::Float(v) => v[local].merge_far(state, of, values, table),
@@ -402,7 +403,7 @@ impl Locals {
             Arc::new(out.finish())
         }
         fn wides(values: impl Iterator<Item = i128>) -> ArrayRef {
-            // 38 digits is the type's name only: all 128 bits are carried.
+            // The precision of 38 is nominal: all 128 bits are used.
             Arc::new(Decimal128Array::from_iter_values(values).with_data_type(DataType::Decimal128(38, 0)))
         }
         if !kind.travels() {
@@ -427,7 +428,8 @@ impl Locals {
         }
     }
 
-    /// Adds rows of partial columns, the first of which are its own; gives back the rest. Best rows have a step of their own.
+    /// Adds partial results from this state's leading `columns`, and returns the remaining ones. Best rows are handled
+    /// separately.
     pub(crate) fn add_partial<'c>(&mut self, kind: &StateKind, groups: &[u32], columns: &'c [ArrayRef]) -> &'c [ArrayRef] {
         let long = |i: usize| columns[i].as_primitive::<Int64Type>().values();
         let wide = |i: usize| columns[i].as_primitive::<Decimal128Type>().values();

@@ -1,4 +1,4 @@
-//! Every function against a model that knows nothing of slots: rows in a vector, each result computed anew.
+//! Checks every function against a naive model that keeps rows in a vector and recomputes each result.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ fn text<T: ToString>(value: Option<T>) -> String {
     value.map_or(String::new(), |v| v.to_string())
 }
 
-/// Doubles as text, so that what differs in the last bits is equal.
+/// Formats a double so that differences in the last bits are ignored.
 fn double(value: Option<f64>) -> String {
     value.map_or(String::new(), |v| if v.is_nan() { "NaN".into() } else { format!("{:.9e}", v + 0.0) })
 }
@@ -334,7 +334,7 @@ fn plan(cases: &[Case], keys: &[usize], append_only: bool) -> GroupPlan {
     GroupPlan { keys: keys.to_vec(), calls: cases.iter().map(|c| c.call.clone()).collect(), input: schema(), append_only }
 }
 
-/// A row of a result, to the bit.
+/// A bit-exact rendering of a result row.
 fn exact(batch: &RecordBatch, row: usize) -> Vec<String> {
     let show = |c: &ArrayRef| match c.data_type() {
         DataType::Float64 if c.is_valid(row) => format!("f{}", c.as_primitive::<Float64Type>().value(row).to_bits()),
@@ -343,7 +343,7 @@ fn exact(batch: &RecordBatch, row: usize) -> Vec<String> {
     batch.columns().iter().map(show).collect()
 }
 
-/// The same as the model writes it.
+/// A result row in the model's format.
 fn shown(row: &[String]) -> Vec<String> {
     let show = |v: &String| match v.strip_prefix('f').and_then(|bits| bits.parse().ok()) {
         Some(bits) => double(Some(f64::from_bits(bits))),
@@ -352,7 +352,7 @@ fn shown(row: &[String]) -> Vec<String> {
     row.iter().map(show).collect()
 }
 
-/// Operators on one shard, and what came out of the last one.
+/// Operators on one shard, and the output of the last one.
 struct Bench {
     shard: Shard,
     accounts: RowAccounts,
@@ -421,7 +421,7 @@ fn expected(cases: &[Case], rows: &[Row], keys: &[usize]) -> Vec<Vec<String>> {
     out
 }
 
-/// Epochs of changes, shuffled inside; `live` is what is there after each.
+/// Epochs of shuffled changes, each with the rows that are live after it.
 fn script(random: &mut Random, append_only: bool) -> Vec<(Vec<(Row, i64)>, Vec<Row>)> {
     let mut live: Vec<Row> = Vec::new();
     let epochs = 1 + random.below(5);
@@ -536,7 +536,7 @@ fn a_total_has_a_row_without_rows_and_after_its_last_row() {
     bench.delta(&mut operator, batch(&rows(1)));
     bench.mark(&mut operator);
     assert_eq!(bench.result, of(&[",3,2", "1,3,1"]));
-    // Layout 1 has two numbers, and its totals had no row before their first one.
+    // Layout 1 saves two numbers, and its totals had no output before their first input row.
     for numbers in [3, 2] {
         let saved = operator.save();
         operator = make(0);
@@ -583,13 +583,13 @@ fn distinct_rows_of_growing_input_are_only_added() {
     }
 }
 
-/// Two cores that sum up locally, two that keep different values, one that merges.
+/// Two cores that aggregate locally, two that keep distinct values, one that merges.
 fn run_in_phases(cases: &[Case], keys: &[usize], append_only: bool, seed: u64) {
     let mut random = Random(seed);
     let plan = plan(cases, keys, append_only);
     let phases = plan.first_phases().unwrap();
     let mut benches: Vec<Bench> = (0..2).map(|_| Bench::new()).collect();
-    // Of each node an operator a core.
+    // One operator per node and core.
     let mut nodes: Vec<Vec<_>> = (0..)
         .zip(&phases)
         .map(|(node, phase)| (0..2).map(|core| (phase.factory)(NodeId(node), CoreId(core)).unwrap()).collect())
@@ -668,10 +668,10 @@ fn a_first_phase_without_use_switches_itself_off_and_stays_right() {
         rows_out += out.iter().map(DeltaBatch::num_rows).sum::<usize>();
     }
     assert_eq!(rows_out, 40 * 4096);
-    // It is off: even one group goes out row by row.
+    // Pre-aggregation is off: even a single group is emitted row by row.
     let same: Vec<(Row, i64)> = (0..100).map(|_| (template.clone(), 1)).collect();
     assert_eq!(bench.delta(&mut local, batch(&same))[0].num_rows(), 100);
-    // And tries again later.
+    // It is retried later.
     for _ in 0..300 {
         bench.delta(&mut local, batch(&same));
     }
@@ -764,7 +764,7 @@ fn taking_back_what_was_never_there_is_an_error() {
             let mut rows = sum_of(&[5, 6, 7]);
             rows[0].1 = -1;
             bench.delta(&mut operator, batch(&rows));
-            // The group has rows enough, but not this one.
+            // The group has enough rows, but not this one.
             let result = bench.try_mark(&mut operator);
             if function != AggregateFunction::Count || distinct {
                 assert_eq!(result.unwrap_err().code, Code::NegativeWeight, "{function:?} {distinct}");

@@ -23,7 +23,7 @@ fn hash(number: &[u8; 8]) -> u64 {
     record_hash(u64::from_le_bytes(*number), number)
 }
 
-/// Assigns numbers to values, and frees them in time.
+/// Assigns numbers to values, and frees them once unused.
 #[derive(Debug)]
 pub(crate) struct Values {
     pub(crate) table: TableId,
@@ -41,7 +41,7 @@ impl Values {
         Self { table, next, epoch_begin: next, retired: Vec::new(), group_hash: None }
     }
 
-    /// The number that is given out next, between two epochs.
+    /// The next number to assign. Call between epochs.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
@@ -75,7 +75,8 @@ impl Values {
         handle
     }
 
-    /// Frees a value that no slot has any more: at once if it was made in this epoch, else at [`release`](Self::release).
+    /// Frees a value that no slot references any more: at once if it was created in this epoch, else at
+    /// [`release`](Self::release).
     pub(crate) fn retire(&mut self, table: &mut PointTable, handle: &[u8]) {
         if u32::from_le_bytes(array(handle, 0)) as usize <= INLINE_MAX {
             return;
@@ -89,7 +90,7 @@ impl Values {
         }
     }
 
-    /// Frees a value that neither a slot nor a copy of one has.
+    /// Frees a value that neither a slot nor a copy of one references.
     pub(crate) fn forget(table: &mut PointTable, handle: &[u8]) {
         if u32::from_le_bytes(array(handle, 0)) as usize > INLINE_MAX {
             let number: [u8; 8] = array(handle, 8);
@@ -97,7 +98,7 @@ impl Values {
         }
     }
 
-    /// The epoch is over.
+    /// Frees retired values at the end of an epoch.
     pub(crate) fn release(&mut self, table: &mut PointTable) {
         for number in self.retired.drain(..) {
             let number = number.to_le_bytes();

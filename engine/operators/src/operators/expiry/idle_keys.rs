@@ -1,7 +1,7 @@
-//! When each key last had a row: `key → time (i64 LE)`, and one timer a key.
+//! When each key last had a row: `key → time (i64 LE)`, and one timer per key.
 //!
-//! A row only writes the record. The timer stays at an earlier time of its key, and is set again when it fires too early. Both hold times
-//! of rows, not deadlines, so another time to live applies to old keys, too.
+//! A row only writes the record. The timer stays at an earlier time of its key, and is rescheduled when it fires too early. Both
+//! hold times of rows, not deadlines, so a changed TTL applies to old keys, too.
 
 use tiderace_storage::{Entry, TableId};
 
@@ -14,7 +14,7 @@ use crate::operators::time_join::step_rows;
 use crate::state::{Due, Tables, Timers};
 
 const TIME_BYTES: usize = 8;
-/// The most keys that expire in one call; each may have many rows.
+/// Maximum number of keys that expire in one call; each may have many rows.
 const KEYS_MAX: usize = 512;
 
 pub(super) struct IdleKeys {
@@ -54,7 +54,7 @@ impl IdleKeys {
         }
     }
 
-    /// Sets `expired` to some keys whose time is over, perhaps none; whether any timer was due.
+    /// Fills `expired` with some expired keys, possibly none. Returns whether any timer was due.
     pub(super) fn take(&mut self, now_us: i64, cx: &mut OpCx<'_>, expired: &mut Keys) -> Result<bool> {
         let (through_us, most) = (now_us.saturating_sub(self.ttl_us), step_rows(cx).min(KEYS_MAX));
         self.timers.take_due(cx.shard, through_us, most, &mut self.due);

@@ -1,5 +1,5 @@
-//! The current rows of each key of a changing input. The delete of an expired row must not reach the operator, which would take it from a
-//! sum that it isn't part of.
+//! The current rows of each key of a changing input. The delete of an expired row must not reach the operator, which would
+//! subtract it from a sum that it isn't part of.
 
 use arrow::datatypes::SchemaRef;
 use tiderace_storage::{Shard, TableId};
@@ -32,7 +32,7 @@ impl KeptRows {
         })
     }
 
-    /// Stores `batch`, whose keys are `keys`, and gives it without the deletes of rows that aren't there.
+    /// Stores `batch`, whose keys are `keys`, and returns it without the deletes of missing rows.
     pub(super) fn admit(&mut self, batch: &DeltaBatch, keys: &Keys, shard: &mut Shard) -> Result<DeltaBatch> {
         self.format.encode(&batch.rows, &mut self.encoded)?;
         let (table, mut passed, mut weights) = (shard.ordered(self.table), Vec::new(), Vec::new());
@@ -55,7 +55,8 @@ impl KeptRows {
         self.owed.settle(Consistency::Lenient, accounts)
     }
 
-    /// Removes about a slice of the rows of `keys[*next..]`, and gives their deletes. `next` passes the keys that have none left.
+    /// Removes about a slice of the rows of `keys[*next..]`, and returns their deletes. `next` advances past the keys that have
+    /// none left.
     pub(super) fn take(&mut self, keys: &Keys, next: &mut usize, shard: &mut Shard) -> Result<Option<DeltaBatch>> {
         let (table, mut weights) = (shard.ordered(self.table), Vec::new());
         self.encoded.clear();

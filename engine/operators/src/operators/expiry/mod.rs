@@ -1,8 +1,8 @@
 //! A time to live for the keys of an operator with one input: groups, Top-N, deduplication, OVER.
 //!
 //! ```text
-//! rows ─▶ notes when each key came ─▶ operator ─▶ results
-//! mark ─▶ operator ─▶ idle keys ─┬─ growing input:  the operator forgets them  ─┬─▶ retractions, if they are wanted
+//! rows ─▶ records when each key was seen ─▶ operator ─▶ results
+//! mark ─▶ operator ─▶ idle keys ─┬─ append-only:    the operator forgets them  ─┬─▶ retractions, if they are wanted
 //!                                └─ changing input: their rows are deleted     ─┘
 //! ```
 
@@ -22,7 +22,7 @@ use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
 use crate::state::Tables;
 
-/// An operator over append-only input that can drop all that it knows of a key.
+/// An operator over append-only input that can drop all state of a key.
 pub trait Forget {
     /// Called once, after [`Operator::open`], if keys may have been forgotten in an earlier run.
     fn clean_up(&mut self, _shard: &mut Shard) {}
@@ -31,7 +31,7 @@ pub trait Forget {
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()>;
 }
 
-/// When keys expire, and what follows.
+/// When keys expire, and with what effect.
 #[derive(Clone, Debug)]
 pub struct ExpiryPlan {
     /// The operator's input.
@@ -40,7 +40,7 @@ pub struct ExpiryPlan {
     pub keys: Vec<usize>,
     /// The time to live, in epoch time.
     pub ttl_us: i64,
-    /// Whether each row starts the time again, or only a key's first.
+    /// Whether each row restarts the TTL, or only a key's first.
     pub renews: bool,
     /// Whether the results of an expired key are retracted.
     pub retracts: bool,
@@ -48,19 +48,19 @@ pub struct ExpiryPlan {
     pub keeps_rows: bool,
 }
 
-/// How far a mark has come.
+/// The stage of processing a mark.
 enum Stage {
     /// The operator ends the epoch.
     Ending,
-    /// The next idle keys are looked for.
+    /// Searching for the next idle keys.
     Searching,
-    /// The operator takes deletes of their rows.
+    /// The operator receives deletes of the expired keys' rows.
     Deleting(DeltaBatch),
-    /// It applies them, as at the end of an epoch.
+    /// The operator applies the deletes, as at the end of an epoch.
     Settling,
 }
 
-/// See the module.
+/// Wraps an operator to expire its idle keys.
 pub struct Expiring {
     operator: Box<dyn Operator>,
     retracts: bool,
@@ -76,7 +76,7 @@ pub struct Expiring {
 }
 
 impl Expiring {
-    /// `operator`, of `node`, with a time to live.
+    /// Adds a time to live to the `operator` of `node`.
     pub fn new(operator: Box<dyn Operator>, plan: &ExpiryPlan, node: NodeId) -> Result<Self> {
         let mut tables = operator.tables().ok_or_else(cannot_forget)?.extended(node)?;
         Ok(Self {

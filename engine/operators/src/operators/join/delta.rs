@@ -1,4 +1,4 @@
-//! Changes of one side, grouped by key: each key's state is then read and written once a batch.
+//! Changes of one side, grouped by key: each key's state is then read and written once per batch.
 
 use std::ops::Range;
 
@@ -16,24 +16,24 @@ use crate::state::row_table::{Counts, Head};
 pub(super) enum Origin {
     #[default]
     Input,
-    /// Deletes that didn't find their rows when they came, at the end of their epoch.
+    /// Deletes that arrived before their rows, retried at the end of the epoch.
     EarlyDeletes,
-    /// Rows whose time to live is over.
+    /// Rows whose time to live has expired.
     Expiry,
 }
 
 /// The change of one row.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Change {
-    /// Its place in the batch.
+    /// Its index in the batch.
     pub row: u32,
     /// The size of its values.
     pub bytes: u32,
-    /// What is added to the row's weight.
+    /// The change in the row's weight.
     pub weight: i64,
     /// The weight with which the other side sees the change.
     pub effect: i64,
-    /// The row's numbers before. Probing counts the matches of a new row here.
+    /// The row's counts before the change. Probing counts the matches of a new row here.
     pub stored: Counts,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Group {
     pub heads: [Head; 2],
 }
 
-/// A batch on its way through the join. The buffers are used again for the next one.
+/// A batch on its way through the join. The buffers are reused for the next one.
 #[derive(Debug, Default)]
 pub(super) struct Delta {
     pub side: usize,
@@ -65,12 +65,12 @@ pub(super) struct Delta {
     pub groups: Vec<Group>,
     pub changes: Vec<Change>,
     by_key: KeyGroups,
-    /// Changes by the hash of key and row: that hash, their group and their place.
+    /// Changes by the hash of key and row: that hash, their group and their index.
     seen: HashTable<(u64, u32, u32)>,
 }
 
 impl Delta {
-    /// Puts the side's number behind the keys with a NULL, so that they equal no key of the other side.
+    /// Appends the side's number to keys with a NULL, so that they equal no key of the other side.
     pub(super) fn set_apart(&mut self, nulls: &NullBuffer) {
         self.keys.clear();
         for (row, hash) in self.row_keys.hashes.iter().enumerate() {
@@ -106,7 +106,7 @@ impl Delta {
         }
     }
 
-    /// Adds up equal rows among the changes from `start` on, which have one key.
+    /// Adds up equal rows among the changes from `start` on, which share a key.
     fn net(&mut self, start: usize) {
         for at in start..self.changes.len() {
             let row = self.changes[at].row as usize;

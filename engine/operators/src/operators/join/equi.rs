@@ -1,4 +1,4 @@
-//! The operator: takes each delta through its stages.
+//! The equi-join operator, which drives each delta through its stages.
 
 use arrow::array::{Array, UInt32Array};
 use arrow::buffer::NullBuffer;
@@ -28,7 +28,7 @@ pub(super) fn step_rows(cx: &OpCx<'_>) -> usize {
     if cx.shard.has_device() { (cx.shard.budget_bytes() / PAGES_OF_A_ROW_BYTES).clamp(16, SLICE_ROWS) } else { SLICE_ROWS }
 }
 
-/// What is done next with the delta.
+/// The next processing stage of the delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Idle,
@@ -72,7 +72,7 @@ impl EquiJoin {
         })
     }
 
-    /// Makes rows of an input the delta.
+    /// Starts a delta from input rows.
     fn begin(&mut self, side: usize, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         if let Some(windows) = &self.windows {
             batch = windows.in_time(side, batch, cx, out)?;
@@ -80,7 +80,7 @@ impl EquiJoin {
         let strict = batch.rows.columns().iter().zip(&self.plan.null_safe).filter(|(_, is_null_safe)| !**is_null_safe);
         let nulls = strict.fold(None, |all, (key, _)| NullBuffer::union(all.as_ref(), key.logical_nulls().as_ref()));
         let mut nulls = nulls.filter(|nulls| nulls.null_count() > 0);
-        // A row with NULL in its key never matches. It is only kept if it comes out and may have to be retracted.
+        // A row with NULL in its key never matches. It is only kept if it is emitted and may have to be retracted.
         let own = &self.plan.sides[side];
         if let Some(nulls) = nulls.take_if(|_| !own.alone.is_provisional() || (own.append_only && own.ttl_us.is_none())) {
             batch = self.without_null_keys(side, &batch, &nulls, out)?;
@@ -98,7 +98,7 @@ impl EquiJoin {
         Ok(())
     }
 
-    /// Makes the next deletes that are due at a mark the delta, if there are any.
+    /// Starts a delta from the next deletes due at a mark, if any.
     fn begin_deletes(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>) -> Result<()> {
         let most = step_rows(cx);
         for (origin, at) in [(Origin::EarlyDeletes, 0), (Origin::EarlyDeletes, 1), (Origin::Expiry, 0), (Origin::Expiry, 1)] {
@@ -124,7 +124,7 @@ impl EquiJoin {
         self.stage = Stage::Admit;
     }
 
-    /// Emits the rows with NULL in their keys, if unmatched rows come out, and gives the others.
+    /// Emits the rows with NULL in their keys, if the join emits unmatched rows, and returns the others.
     fn without_null_keys(&self, side: usize, batch: &DeltaBatch, nulls: &NullBuffer, out: &mut Output) -> Result<DeltaBatch> {
         let [keyed, others] = partition(batch, |row| nulls.is_valid(row))?;
         let mut singles = Singles::new(side, self.plan.sides[side].alone);
@@ -134,7 +134,7 @@ impl EquiJoin {
         Ok(keyed)
     }
 
-    /// Goes on with the delta for about a slice.
+    /// Processes the delta for about a slice.
     fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         if self.stage == Stage::Admit {
             if !self.look_up(cx) {
@@ -162,7 +162,7 @@ impl EquiJoin {
         Ok(Progress::Done)
     }
 
-    /// Reads the heads of the delta's keys; `false` while they, or the chunks that will change, are on their way from the device.
+    /// Reads the heads of the delta's keys; `false` while they, or the chunks that will change, are being loaded from the device.
     fn look_up(&mut self, cx: &mut OpCx<'_>) -> bool {
         let keys = self.delta.keys.as_batch();
         if !cx.fetch(self.heads, HEADS_BYTES, &keys) {
@@ -188,7 +188,7 @@ impl EquiJoin {
         true
     }
 
-    /// Emits the delta's own rows that come out alone.
+    /// Emits the delta's own rows that appear in the result without a partner.
     fn emit_singles(&self, out: &mut Output) -> Result<()> {
         let delta = &self.delta;
         let (alone, counts_matches) = (self.plan.alone_at_once(delta.side), self.plan.counts_matches(delta.side));
@@ -205,7 +205,7 @@ impl EquiJoin {
         singles.emit(&self.plan, &delta.key_columns, &delta.value_columns, out)
     }
 
-    /// Emits what the delta changes in the result of a set operation.
+    /// Emits the delta's changes to the result of a set operation.
     fn emit_keys(&self, out: &mut Output) -> Result<()> {
         let (mut keys, mut weights) = (Vec::new(), Vec::new());
         for (at, group) in self.delta.groups.iter().enumerate() {
@@ -218,7 +218,7 @@ impl EquiJoin {
                 weights.push(weight);
             }
         }
-        // From the canonical keys, so that −0.0 retracts what 0.0 has added.
+        // Decode from the canonical keys, so that −0.0 retracts what 0.0 has added.
         let columns = self.sides[0].codec.decode(keys.into_iter())?;
         let rows = UInt32Array::from_iter_values(0..weights.len() as u32);
         Parts { keys: (&columns, &rows), values: [Some((&[], &rows)), None], marks: &[] }.emit(&self.plan, weights, out)
@@ -297,7 +297,8 @@ impl Operator for EquiJoin {
     }
 }
 
-/// How many rows are taken from the front of a batch: `most`, or fewer long ones. Views of one text may be gigabytes when encoded.
+/// How many rows are taken from the front of a batch: `most`, or fewer if they are long. Views of one string may be gigabytes
+/// when encoded.
 fn front_rows(batch: &DeltaBatch, most: usize) -> usize {
     let count = batch.num_rows().min(most);
     let bytes: usize = batch.rows.columns().iter().map(|column| crate::batch::values_bytes(column, 0, count)).sum();

@@ -6,7 +6,7 @@
 //!            ▲                                 │ no
 //! mark ──────┴── early deletes ◀───────────────┘        expired rows come the same way; closed windows are swept
 //! ```
-//! `docs/design/joins.md` has the reasons.
+//! See `docs/design/joins.md` for the rationale.
 
 mod delta;
 mod equi;
@@ -27,7 +27,7 @@ fn internal(error: impl std::fmt::Display) -> Diagnostic {
     Diagnostic::new(Code::Internal, error.to_string())
 }
 
-/// The most often that a join emits one row. Far enough below the end of `i64` that weights can be added up.
+/// The maximum weight of an output row. Far enough below `i64::MAX` that weights can be summed.
 const WEIGHT_MAX: u64 = 1 << 48;
 
 #[inline]

@@ -1,7 +1,8 @@
 //! Holds a join's changes until the end of their epoch, and passes on their sum.
 //!
-//! Inside an epoch a join may pair a new row with an old one of the other side, and retract the pair when that side's update comes. Sinks
-//! never see such a pair, but an expression on the way would, and might fail for it: a count divided by a total that is still 0.
+//! Inside an epoch a join may pair a new row with an old one of the other side, and retract the pair when that side's update
+//! arrives. Sinks never see such a pair, but an expression in between would, and might fail for it: a count divided by a total
+//! that is still 0.
 
 use arrow::datatypes::SchemaRef;
 
@@ -19,7 +20,7 @@ use crate::state::{Due, RowFormat, Rows, Tables, Timers};
 pub struct NetChanges {
     format: RowFormat,
     tables: Tables,
-    /// Row → weight (i64 LE). Empty between epochs, so it doesn't matter whose vnodes the rows' hashes are.
+    /// Row → weight (i64 LE). Empty between epochs, so it doesn't matter which vnodes the rows hash to.
     changes: Timers,
     rows: Rows,
     due: Due,

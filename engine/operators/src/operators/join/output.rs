@@ -15,7 +15,7 @@ use crate::operators::{Output, PORT_MAIN};
 /// Columns, and which of their rows are wanted.
 pub(super) type Picked<'a> = (&'a [ArrayRef], &'a UInt32Array);
 
-/// What rows of the result are made of.
+/// The inputs from which result rows are built.
 pub(super) struct Parts<'a> {
     pub keys: Picked<'a>,
     pub values: [Option<Picked<'a>>; 2],
@@ -39,7 +39,7 @@ impl Parts<'_> {
                 Some((arrays, rows)) => take(&arrays[at], rows, None).map_err(internal)?,
                 None => new_null_array(kind, self.keys.1.len()),
             };
-            // The sides may hold equal keys in different layouts of text.
+            // The sides may hold equal keys in different string layouts.
             columns.push(if array.data_type() == kind { array } else { cast(&array, kind).map_err(internal)? });
         }
         Ok(columns)
@@ -59,7 +59,7 @@ pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, weights: Weights
     Ok(DeltaBatch::new(RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(internal)?, weights))
 }
 
-/// Rows of one side that come out without a partner.
+/// Rows of one side that are emitted without a partner.
 pub(super) struct Singles {
     side: usize,
     alone: Alone,
@@ -74,7 +74,7 @@ impl Singles {
         Self { side, alone, key_rows: Vec::new(), value_rows: Vec::new(), weights: Vec::new(), marks: Vec::new() }
     }
 
-    /// Adds a row, if the join shows it in this state.
+    /// Adds a row, if the join emits it in this match state.
     #[inline]
     pub(super) fn push(&mut self, key_row: u32, value_row: u32, weight: i64, is_matched: bool) {
         if self.alone.shows(is_matched) {

@@ -1,4 +1,4 @@
-//! What the planner tells a join. Side 0 is the left one, side 1 the right one.
+//! The plan of a join. Side 0 is the left one, side 1 the right one.
 
 use arrow::datatypes::SchemaRef;
 
@@ -6,27 +6,27 @@ use crate::operators::chain::FusedChain;
 use crate::state::Consistency;
 use crate::state::row_table::{Placement, RowLayout};
 
-/// Which rows come out.
+/// Which rows are emitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinKind {
-    /// Each pair that matches, and the rows that [`JoinSide::alone`] names: inner and outer joins.
+    /// Each pair that matches, and the rows that [`JoinSide::alone`] selects: inner and outer joins.
     Pairs,
-    /// Only the rows that [`JoinSide::alone`] names: semi, anti and mark joins.
+    /// Only the rows that [`JoinSide::alone`] selects: semi, anti and mark joins.
     Existence,
     /// Each key that both sides have.
     Intersect {
-        /// As often as both have it, not once.
+        /// `INTERSECT ALL`: emits the smaller of a key's two counts.
         all: bool,
     },
     /// Each key that only the left side has.
     Except {
-        /// Each key as often as the left side has it more than the right one.
+        /// `EXCEPT ALL`: emits the excess of a key's left count over its right count.
         all: bool,
     },
 }
 
 impl JoinKind {
-    /// How often a set operation gives a key that its sides have so often.
+    /// How many copies of a key a set operation emits, given its count on each side.
     pub(super) fn copies(self, [left, right]: [i64; 2]) -> i64 {
         match self {
             Self::Pairs | Self::Existence => 0,
@@ -38,7 +38,7 @@ impl JoinKind {
     }
 }
 
-/// When a row comes out without a row of the other side.
+/// When a row is emitted without a row of the other side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alone {
     /// Never.
@@ -61,7 +61,7 @@ impl Alone {
         }
     }
 
-    /// Whether a later match takes such a row back.
+    /// Whether a later match retracts such a row.
     pub(super) fn is_provisional(self) -> bool {
         matches!(self, Self::Unmatched | Self::Marked)
     }
@@ -72,7 +72,7 @@ impl Alone {
 pub enum JoinColumn {
     /// Side, and column of the key. It isn't stored with each row, so equal values must be identical: no floats.
     Key(usize, usize),
-    /// Side, and number of the value.
+    /// Side, and index of the value.
     Value(usize, usize),
     /// Whether the row has a match.
     Mark,
@@ -81,26 +81,26 @@ pub enum JoinColumn {
 /// One input.
 #[derive(Clone, Debug)]
 pub struct JoinSide {
-    /// The key's columns, then the values, then columns that only late rows show.
+    /// The key's columns, then the values, then columns used only in late-row output.
     pub input: SchemaRef,
-    /// How many values there are. They are what is stored.
+    /// The number of value columns, which are the ones stored.
     pub values: usize,
     /// Whether rows are only added.
     pub append_only: bool,
-    /// When its rows come out without a partner.
+    /// When its rows are emitted without a partner.
     pub alone: Alone,
     /// For how long a row is kept, in the job's time.
     pub ttl_us: Option<i64>,
 }
 
-/// What a pair must fulfil besides equal keys.
+/// The join condition beyond key equality.
 #[derive(Clone, Debug)]
 pub struct Residual {
     /// The columns that it reads.
     pub columns: Vec<JoinColumn>,
-    /// Those columns, then the number of the pair as `UInt32`.
+    /// Those columns, then the index of the pair as `UInt32`.
     pub input: SchemaRef,
-    /// Leaves only the numbers of the pairs that match.
+    /// Outputs only the indexes of the pairs that match.
     pub filter: FusedChain,
 }
 
@@ -118,7 +118,7 @@ pub struct JoinWindow {
 /// The late rows of both sides as one stream.
 #[derive(Clone, Debug)]
 pub struct LateRows {
-    /// For each column its place in each side's input; it is NULL in rows of a side that lacks it.
+    /// For each column its index in each side's input; it is NULL in rows of a side that lacks it.
     pub columns: Vec<[Option<usize>; 2]>,
     /// Those columns, then `watermark`.
     pub schema: SchemaRef,
@@ -127,7 +127,7 @@ pub struct LateRows {
 /// A join.
 #[derive(Clone, Debug)]
 pub struct JoinPlan {
-    /// Which rows come out.
+    /// Which rows are emitted.
     pub kind: JoinKind,
     /// The inputs.
     pub sides: [JoinSide; 2],
@@ -143,9 +143,9 @@ pub struct JoinPlan {
     pub window: Option<JoinWindow>,
     /// Whether the results of a row that expires are retracted.
     pub retracts_expired: bool,
-    /// The most rows of the smaller side of a join without a key.
+    /// The row limit for the smaller side of a join without a key.
     pub cross_rows_max: u64,
-    /// What the delete of a missing row does.
+    /// How the delete of a missing row is handled.
     pub consistency: Consistency,
 }
 
@@ -159,13 +159,14 @@ impl JoinPlan {
         !matches!(self.kind, JoinKind::Except { .. }) && self.sides.iter().enumerate().all(only_adds)
     }
 
-    /// Which rows of a side come out alone as rows arrive. A window join keeps provisional ones until the window closes.
+    /// Which rows of a side are emitted without a partner as rows arrive. A window join keeps provisional ones until the window
+    /// closes.
     pub(super) fn alone_at_once(&self, side: usize) -> Alone {
         let alone = self.sides[side].alone;
         if self.window.is_some() && alone.is_provisional() { Alone::Never } else { alone }
     }
 
-    /// Whether it only matters which rows a side has, not how often.
+    /// Whether only the presence of a side's rows matters, not their multiplicity.
     pub(super) fn is_witness(&self, side: usize) -> bool {
         self.kind == JoinKind::Existence && self.sides[side].alone == Alone::Never
     }
@@ -176,7 +177,7 @@ impl JoinPlan {
         self.sides[side].alone != Alone::Never && (self.residual.is_some() || forgets_matches)
     }
 
-    /// Whether each pair of rows with equal keys is looked at.
+    /// Whether each pair of rows with equal keys is visited.
     #[must_use]
     pub fn visits_pairs(&self) -> bool {
         self.kind == JoinKind::Pairs || self.counts_matches(0) || self.counts_matches(1)

@@ -24,7 +24,7 @@ use crate::state::row_table::Key;
 
 /// How many chunks are looked up at once.
 const LOADED_CHUNKS_MAX: usize = 1024;
-/// The same where each may bring a page from the device.
+/// The same limit when each lookup may load a page from the device.
 const FETCHED_CHUNKS_MAX: usize = 32;
 
 /// A loaded row of the other side.
@@ -38,7 +38,7 @@ struct Partner {
     bytes: u32,
     weight: i64,
     matches: i64,
-    /// What the delta adds to `matches`.
+    /// The delta's contribution to `matches`.
     gained: i64,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Probe {
     records: Vec<Option<RecordRef>>,
     partners: Vec<Partner>,
     columns: Vec<ArrayRef>,
-    /// The partner that is paired next, and how many changes of its group it has met.
+    /// The partner that is paired next, and how many changes of its group it has been paired with.
     paired: (usize, usize),
     /// Partner and change.
     pairs: Vec<(u32, u32)>,
@@ -61,7 +61,7 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Goes on for about a slice. After [`Progress::Done`] it is ready for the next delta.
+    /// Runs for about a slice. After [`Progress::Done`] it is ready for the next delta.
     pub(super) fn run(
         &mut self,
         plan: &JoinPlan,
@@ -93,7 +93,7 @@ impl Probe {
         Ok(Progress::Done)
     }
 
-    /// Loads the next partners; `false` while they are on their way from the device.
+    /// Loads the next partners; `false` while they are being read from the device.
     fn load(&mut self, plan: &JoinPlan, delta: &Delta, other: &mut Side, cx: &mut OpCx<'_>) -> Result<bool> {
         let side = 1 - delta.side;
         let most = if cx.shard.has_device() { FETCHED_CHUNKS_MAX } else { LOADED_CHUNKS_MAX };
@@ -235,7 +235,7 @@ impl Probe {
             let table = other.rows.open(cx.shard);
             let chunks = self.partners.chunk_by(|a, b| a.chunk == b.chunk);
             for partners in chunks.filter(|partners| partners.iter().any(|partner| partner.gained != 0)) {
-                // By name: records may have moved since they were loaded.
+                // Look up by key: records may have moved since they were loaded.
                 let name = Key::of(&self.names, partners[0].chunk as usize);
                 table.change(name.hash, name.bytes, |chunk, is_new| {
                     // Only a failed device loses a chunk, and that ends the job after this call.

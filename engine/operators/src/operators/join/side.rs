@@ -1,4 +1,4 @@
-//! The state of one side of a join: its rows, when they expire, and deletes that came before their rows.
+//! The state of one side of a join: its rows, when they expire, and deletes that arrived before their rows.
 
 use arrow::array::RecordBatch;
 use tiderace_storage::{Shard, TableId};
@@ -30,7 +30,8 @@ pub(super) struct Side {
     /// A timer for each row: its hash (u64 LE) ‖ key.
     expiry: Timers,
     ttl_us: Option<i64>,
-    /// Whether the time of arrival stands behind a row's values, so that equal rows expire one by one. A delete couldn't find such a row.
+    /// Whether the arrival time is appended to a row's values, so that equal rows expire one by one. A delete couldn't find such
+    /// a row.
     stamps_rows: bool,
     is_witness: bool,
     consistency: Consistency,
@@ -92,7 +93,8 @@ impl Side {
         }
     }
 
-    /// Looks up each changed row. A delete whose row isn't there waits for the end of the epoch, inside which order has no meaning.
+    /// Looks up each changed row. A delete whose row isn't there waits for the end of the epoch, as rows within an epoch are
+    /// unordered.
     pub(super) fn admit(&mut self, delta: &mut Delta, cx: &mut OpCx<'_>) -> Result<()> {
         if self.appends() {
             return Ok(());
@@ -175,7 +177,7 @@ impl Side {
         }
     }
 
-    /// Moves up to `max` early deletes into `delta`; their weights, if there were any.
+    /// Moves up to `max` early deletes into `delta`; returns their weights, if there were any.
     pub(super) fn take_early_deletes(&mut self, shard: &mut Shard, max: usize, delta: &mut Delta) -> Option<Weights> {
         self.early_deletes.take_due(shard, 0, max, &mut self.due);
         delta.row_keys.clear();
@@ -190,7 +192,7 @@ impl Side {
             .then(|| Weights::Signed(self.due.values.iter().map(|value| split_number(value).0 as i64).collect()))
     }
 
-    /// Puts deletes of up to `max` expired rows into `delta`; their weights, if any timer was due.
+    /// Puts deletes of up to `max` expired rows into `delta`; returns their weights, if any timer was due.
     pub(super) fn take_expired(
         &mut self,
         shard: &mut Shard,
@@ -199,7 +201,7 @@ impl Side {
         max: usize,
         delta: &mut Delta,
     ) -> Option<Weights> {
-        /// Timers are taken few at a time, as they don't say how long their rows are.
+        /// Take only a few timers at a time, as the size of their rows is unknown.
         const STEP: usize = 32;
         self.expiry.earliest(shard).filter(|earliest| *earliest <= now_us)?;
         delta.row_keys.clear();
@@ -232,7 +234,7 @@ fn concat<'b>(buffer: &'b mut Vec<u8>, parts: &[&[u8]]) -> &'b [u8] {
     buffer
 }
 
-/// The number that `bytes` begin with, and the rest.
+/// Splits `bytes` into a leading number and the rest.
 pub(super) fn split_number(bytes: &[u8]) -> (u64, &[u8]) {
     bytes.split_first_chunk().map_or((0, bytes), |(number, rest)| (u64::from_le_bytes(*number), rest))
 }

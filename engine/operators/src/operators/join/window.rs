@@ -1,4 +1,4 @@
-//! What a window adds to a join: late rows, and keys that go when their window closes.
+//! Window joins: handles late rows, and removes keys when their window closes.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Windows {
         if self.window.is_processing && watermark != Watermark::MAX { time_us } else { watermark.0 }
     }
 
-    /// Counts the rows whose window is closed, and gives the others.
+    /// Counts the rows whose window is closed, and returns the others.
     pub(super) fn in_time(&self, side: usize, rows: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<DeltaBatch> {
         let now_us = self.now(cx.watermark, cx.time_us);
         let ends = rows.rows.column(self.window.end).as_primitive::<TimestampMicrosecondType>();
@@ -60,7 +60,7 @@ impl Windows {
         Ok(in_time)
     }
 
-    /// Notes the keys that get their first rows.
+    /// Registers the keys that get their first rows.
     pub(super) fn open(&mut self, delta: &Delta, shard: &mut Shard) {
         let ends = delta.key_columns[self.window.end].as_primitive::<TimestampMicrosecondType>();
         for (at, group) in delta.groups.iter().enumerate().filter(|(_, group)| group.heads == [Head::default(); 2]) {

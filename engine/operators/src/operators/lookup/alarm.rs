@@ -1,4 +1,4 @@
-//! A fixed delay by the machine's clock. Epoch time won't do: no mark reaches a join that has no room for the rows before it.
+//! A fixed delay by the machine's clock. Epoch time won't do: no mark reaches a join that has no capacity for the rows before it.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::error::Result;
 use crate::operators::time_join::internal;
 
-/// Gives numbers back after the delay, and wakes the thread that made it. Its owner bounds how many are set.
+/// Returns numbers after the delay, and wakes the thread that created it. Its owner bounds how many are set.
 pub(super) struct Alarm {
     set: Sender<u64>,
     rung: Receiver<u64>,
@@ -42,7 +42,7 @@ impl Alarm {
         let _sent = self.set.send(number);
     }
 
-    /// The next number whose delay is over.
+    /// The next number whose delay has elapsed.
     pub(super) fn rung(&self) -> Option<u64> {
         self.rung.try_recv().ok()
     }

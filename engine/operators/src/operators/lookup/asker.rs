@@ -1,4 +1,4 @@
-//! The thread that asks a table by key for one core. All batches that came during a question are asked for together in the next.
+//! The thread that queries a table by key for one core. Batches that arrive during a query are combined into the next one.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
@@ -20,12 +20,12 @@ use crate::key::{KeyCodec, Keys};
 use crate::operators::time_join::{JoinInput, assemble, internal, taken};
 use crate::state::{RowFormat, Rows};
 
-/// The most batches of a core that wait for an answer.
+/// Maximum outstanding batches per core.
 pub(super) const BATCHES_MAX: usize = 256;
 
 /// The rows for the keys of some batches.
 pub(super) struct Answer {
-    /// For how many, from the oldest.
+    /// How many batches this answers, oldest first.
     pub batches: usize,
     pub index: Arc<Index>,
     pub rejected: Vec<Rejected>,
@@ -41,7 +41,7 @@ pub(super) struct Asker {
 }
 
 impl Asker {
-    /// `found`: the columns of the table's answers, and those that it is asked by. Answers wake the calling thread.
+    /// `found`: the columns of the table's results, and the lookup key columns. Answers wake the calling thread.
     pub(super) fn start(
         table: &LookupRef,
         found: &JoinInput,
@@ -78,16 +78,16 @@ impl Asker {
         Ok(Self { questions, answers, cache, _owner: owner })
     }
 
-    /// Asks for the keys of a batch. At most [`BATCHES_MAX`] may be unanswered.
+    /// Looks up the keys of a batch. At most [`BATCHES_MAX`] may be unanswered.
     pub(super) fn ask(&self, keys: Vec<ArrayRef>, shard: &Shard) {
         if let Some(cache) = &self.cache {
             cache.fit_beside(shard);
         }
-        // If the thread has ended, its last answer says why.
+        // If the thread has ended, its last answer carries the error.
         let _ended = self.questions.try_send(keys);
     }
 
-    /// The next answer, if it is there.
+    /// The next answer, if available.
     pub(super) fn answer(&self) -> Result<Option<Answer>> {
         match self.answers.try_recv() {
             Ok(answer) => answer.map(Some),
@@ -161,7 +161,7 @@ impl Client {
         Ok(Answer { batches: batches.len(), index: Arc::new(self.rows.index(&parts)?), rejected, counts })
     }
 
-    /// A connection that fails isn't used again.
+    /// A connection that fails isn't reused.
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch> {
         let mut connection = self.connection.take().map_or_else(|| self.table.connect(), Ok)?;
         let rows = connection.find(keys)?;

@@ -1,4 +1,5 @@
-//! The batches of a core that wait for a lookup, numbered as they came. Those that see a mark are copied into state:
+//! The batches of a core that wait for a lookup, numbered in arrival order. Batches still pending at a mark are copied into
+//! state:
 //!
 //! ```text
 //! number (u64 BE) → watermark (i64 LE) ‖ attempts (varint) ‖ for each row: weight ‖ length (varints) ‖ row
@@ -16,12 +17,12 @@ use crate::operators::Watermark;
 use crate::operators::rank::{damaged, take_bytes, take_count, take_i64};
 use crate::state::{RowFormat, Rows, Tables, push_varint};
 
-/// Rows that are asked for together.
+/// Rows that are looked up together.
 pub(super) struct Waiting {
     pub batch: DeltaBatch,
-    /// That of their epoch: a higher one could make them late.
+    /// The watermark of their epoch: a higher one could make them late.
     pub watermark: Watermark,
-    /// How often they were answered with a miss.
+    /// How many lookups of them have missed.
     pub attempts: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Recent answers of a lookup table, bounded in rows, bytes and age. Answers leave by CLOCK: the oldest, unless it was used meanwhile.
+//! Recent answers of a lookup table, bounded in rows, bytes and age. Eviction uses CLOCK: oldest first, unless recently used.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +11,7 @@ use tiderace_storage::Shard;
 use crate::connect::lookup::{CacheLimits, Caching, LookupOptions};
 use crate::state::Rows;
 
-/// About what an answer takes beside its key and rows, and a row beside its columns.
+/// Approximate overhead per answer and per row.
 const ANSWER_BYTES: usize = 192;
 const ROW_BYTES: usize = 8;
 
@@ -22,7 +22,7 @@ struct Answer {
     is_spared: bool,
 }
 
-/// See the module.
+/// A cache of lookup results by key.
 pub(super) struct Cache {
     limits: CacheLimits,
     bytes_max: usize,
@@ -33,7 +33,7 @@ pub(super) struct Cache {
     bytes: usize,
 }
 
-/// In rows and bytes.
+/// An entry's size in rows and bytes.
 fn size(key: &[u8], rows: &Rows) -> (usize, usize) {
     (rows.len().max(1), ANSWER_BYTES + key.len() + rows.byte_len() + rows.len() * ROW_BYTES)
 }
@@ -53,7 +53,7 @@ impl Cache {
         Some(&answer.rows)
     }
 
-    /// Keeps the answer to a key that [`Self::get`] didn't have.
+    /// Caches the answer to a key that [`Self::get`] missed.
     pub(super) fn put(&mut self, key: &[u8], rows: Rows, now: Instant) {
         let (count, bytes) = size(key, &rows);
         if (rows.is_empty() && !self.limits.keeps_missing) || count > self.limits.rows_max || bytes > self.bytes_max {
@@ -86,7 +86,7 @@ impl Cache {
     }
 }
 
-/// The cache of one core's connections. It lives in the memory that state leaves, and shrinks as that grows.
+/// The cache of one core's connections. It uses the memory left over by state, and shrinks as state grows.
 pub(super) struct SharedCache {
     cache: Mutex<Cache>,
     bytes_max: usize,
@@ -103,12 +103,12 @@ impl SharedCache {
         }))
     }
 
-    /// For the core. Half of what is free stays so, for queues and for the next rows' state.
+    /// Called by the core. Leaves half of the free memory for queues and new state.
     pub(super) fn fit_beside(&self, shard: &Shard) {
         self.room_bytes.store(shard.budget_bytes().saturating_sub(shard.used_bytes()) / 2, Ordering::Relaxed);
     }
 
-    /// For its threads.
+    /// Called by the lookup threads.
     pub(super) fn lock(&self) -> MutexGuard<'_, Cache> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         cache.bytes_max = self.bytes_max.min(self.room_bytes.load(Ordering::Relaxed));

@@ -1,4 +1,4 @@
-//! The lookup join of the hint LOOKUP: marks pass the rows that wait, which are state meanwhile and hold the watermark back.
+//! The lookup join for the LOOKUP hint. Marks overtake pending rows, which are kept in state and hold the watermark back.
 //!
 //! ```text
 //! batch ─▶ unasked ─▶ a connection ─▶ answered ─▶ in its turn, or at once ─▶ probe
@@ -29,24 +29,24 @@ use crate::operators::time_join::internal;
 use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, Watermark};
 use crate::state::Tables;
 
-/// The connections of a core that asks asynchronously.
+/// Connections per core for asynchronous lookups.
 const CONNECTIONS: usize = 4;
-/// How often within the timeout the connections are looked at.
+/// How often within the timeout the connections are checked.
 const LOOKS: u32 = 8;
 
 /// How a [`DeferredLookup`] waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Deferral {
-    /// Whether several questions may be under way.
+    /// Whether several queries may be in flight.
     pub is_async: bool,
     /// Whether the rows of a core keep their order.
     pub is_ordered: bool,
-    /// The most rows of a core that wait; at least 1.
+    /// Maximum pending rows per core; at least 1.
     pub rows_max: usize,
     /// How long a connection may take for an answer.
     pub timeout: Duration,
-    /// How often a key without rows is asked for in all.
+    /// Maximum total attempts for a key that finds no rows.
     pub attempts_max: u64,
     /// The time between these attempts.
     pub delay: Duration,
@@ -69,11 +69,11 @@ struct Connection {
     asker: Asker,
     /// The batches that it has to answer, the oldest first.
     asked: VecDeque<u64>,
-    /// How often it was looked at while it owed its next answer.
+    /// How many checks have found its next answer still outstanding.
     silent_looks: u32,
 }
 
-/// See the module. Its input is append-only.
+/// A lookup join whose pending rows don't block marks. Its input is append-only.
 pub struct DeferredLookup {
     plan: LookupPlan,
     deferral: Deferral,
@@ -97,7 +97,7 @@ pub struct DeferredLookup {
 }
 
 impl DeferredLookup {
-    /// One core's instance, to be made on that core's thread.
+    /// Creates one core's instance. Call it on that core's thread.
     pub fn new(plan: &LookupPlan, deferral: Deferral, node: NodeId) -> Result<Self> {
         let (mut tables, mut options, mut loader, mut connections) = (Tables::of(node), plan.options, None, Vec::new());
         if let Caching::Partial(limits) = &mut options.cache {
@@ -135,7 +135,7 @@ impl DeferredLookup {
         })
     }
 
-    /// Takes the answers that are there, and asks for what is due.
+    /// Collects available answers, and sends the queries that are due.
     fn poll(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
         let plan = &self.plan;
         self.unasked.extend(std::iter::from_fn(|| self.delayed.rung()));
@@ -174,7 +174,7 @@ impl DeferredLookup {
         Ok(())
     }
 
-    /// Makes an answered batch ready, or delays it for its misses. Gives those of its rows that needn't wait with them.
+    /// Marks an answered batch as ready, or delays it to retry its misses. Returns the rows that needn't wait for the retry.
     fn judge(&mut self, number: u64, index: Arc<Index>) -> Result<Option<Probe>> {
         let Waiting { batch, attempts, .. } = &self.backlog.batches()[&number];
         self.codec.encode(&batch.rows, &mut self.keys)?;
@@ -203,7 +203,7 @@ impl DeferredLookup {
         self.backlog.batches().keys().next() == Some(&number)
     }
 
-    /// Joins a slice of the rows that may come out; whether there was anything to do.
+    /// Joins a slice of the rows that are ready; returns whether there was anything to do.
     fn advance(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
         if self.probe.is_none() {
             if self.ready.keys().next().is_some_and(|number| !self.deferral.is_ordered || self.is_oldest(*number))
@@ -275,7 +275,7 @@ impl Operator for DeferredLookup {
 
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let drains = mark.last || mark.watermark == Watermark::MAX;
-        // Once a mark, or short delays could keep it here.
+        // Poll only once per mark, or short retry delays could stall the mark.
         if !std::mem::replace(&mut self.is_ending, true) || drains {
             self.poll(cx)?;
         }

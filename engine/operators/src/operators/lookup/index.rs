@@ -13,10 +13,10 @@ use crate::operators::chain::{ChainCx, FusedChain};
 use crate::operators::time_join::{JoinInput, assemble, internal};
 use crate::operators::{RowAccounts, RowPolicy, Watermark};
 
-/// No further row.
+/// Marks the end of a chain.
 const END: u32 = u32::MAX;
 
-/// Rows that never change; those of one key are chained in their order.
+/// An immutable set of rows. Rows with the same key are chained in order.
 #[derive(Debug)]
 pub(super) struct Index {
     pub rows: RecordBatch,
@@ -26,7 +26,7 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// About what a row takes here beside its columns.
+    /// Approximate overhead per row.
     pub(super) const ROW_BYTES: usize = 32;
 
     /// Rows whose key has a NULL are never found.
@@ -45,7 +45,7 @@ impl Index {
         Ok(Self { rows, keys, first, next })
     }
 
-    /// Without keys: the rows of each run are chained.
+    /// Builds an index without keys, in which the rows of each run are chained.
     pub(super) fn of_runs(rows: RecordBatch, runs: &[std::ops::Range<u32>]) -> Self {
         let next = runs.iter().flat_map(|run| run.clone().map(|row| if row + 1 < run.end { row + 1 } else { END })).collect();
         Self { rows, keys: Keys::default(), first: HashTable::new(), next }
@@ -69,9 +69,9 @@ impl Index {
 pub struct TableRows {
     /// The table's name, for messages.
     pub name: String,
-    /// Computed columns, filters and keys, one after the other. None of them uses the time.
+    /// Computed columns, filters and keys, applied in order. None of them uses the time.
     pub chains: Vec<FusedChain>,
-    /// What comes out of them.
+    /// The output of the chains.
     pub input: JoinInput,
 }
 
@@ -91,7 +91,7 @@ impl TableRows {
         parts.into_iter().map(|part| assemble(&self.input.schema, part.rows.columns().to_vec(), part.num_rows())).collect()
     }
 
-    /// The index of what [`Self::compute`] gave.
+    /// Indexes the output of [`Self::compute`].
     pub(super) fn index(&self, parts: &[RecordBatch]) -> Result<Index> {
         Index::new(concat_batches(&self.input.schema, parts).map_err(internal)?, &self.input)
     }

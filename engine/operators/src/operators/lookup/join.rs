@@ -1,4 +1,4 @@
-//! The lookup join on a core: batches wait in their order for an index, and probe it a slice at a time.
+//! The lookup join on a core: batches wait in order for an index, and probe it a slice at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,54 +21,54 @@ use crate::operators::time_join::{Condition, JoinInput, assemble, internal, step
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowPolicy, SLICE_ROWS};
 use crate::state::{Consistency, Tables};
 
-/// A core takes no further batch while so many of its rows wait for answers.
+/// A core accepts no further batch while this many of its rows wait for answers.
 pub(super) const WAITING_ROWS_MAX: usize = 2 * SLICE_ROWS;
 
 /// How a table's rows are found.
 #[derive(Clone, Debug)]
 pub enum Access {
-    /// All are in memory.
+    /// The whole table is in memory.
     Whole(WholeTable),
-    /// The table is asked.
+    /// The table is queried by key.
     ByKey {
-        /// Who is asked.
+        /// The table to query.
         table: LookupRef,
-        /// The columns of its answers, and those that it is asked by.
+        /// The columns of its results, and the lookup key columns.
         found: JoinInput,
-        /// The columns of the left input that hold the values for these.
+        /// The left input's columns that supply the lookup key.
         asked: Vec<usize>,
     },
 }
 
-/// How the retraction of a left row gets the partners that the row got.
+/// How the retraction of a left row finds the partners that the row was joined with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Retractions {
-    /// There are none.
+    /// The input has no retractions.
     None,
     /// The table is fixed, and must stay the same from run to run.
     SameTable,
-    /// Answers are stored, by these columns of the left row. The input is routed by the key.
+    /// Answers are stored, keyed by these columns of the left row. The input is routed by the key.
     Pinned(Vec<usize>, Consistency),
 }
 
-/// What a [`LookupJoin`] does.
+/// The plan of a [`LookupJoin`].
 #[derive(Clone, Debug)]
 pub struct LookupPlan {
     /// The operator's one input.
     pub left: JoinInput,
-    /// What becomes of its retractions.
+    /// How its retractions are handled.
     pub retractions: Retractions,
     /// The table's side.
     pub right: TableRows,
     /// How its rows are found.
     pub access: Access,
-    /// Its options; the size of a partial cache is that of one core.
+    /// Its options; the size of a partial cache is per core.
     pub options: LookupOptions,
     /// Its own `on_error`, if it has one.
     pub policy: Option<RowPolicy>,
-    /// What else a pair must meet.
+    /// The residual join condition.
     pub condition: Option<Condition>,
-    /// Whether a left row without a partner comes out.
+    /// Whether a left row without a partner is emitted.
     pub is_outer: bool,
     /// The own columns of both sides.
     pub output: SchemaRef,
@@ -78,9 +78,9 @@ pub struct LookupPlan {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LookupCounts {
-    /// Those that were answered from memory.
+    /// Rows answered from memory.
     pub hits: u64,
-    /// Those for which the table was asked.
+    /// Rows for which the table was queried.
     pub misses: u64,
 }
 
@@ -92,7 +92,7 @@ impl std::ops::AddAssign for LookupCounts {
 
 enum Supplier {
     Loader(Arc<Loader>),
-    /// With the columns that it is asked by.
+    /// The query thread and the lookup key columns.
     Asker(Asker, Vec<usize>),
 }
 
@@ -113,25 +113,25 @@ struct Cursor {
     has_partner: bool,
 }
 
-/// See the [module](super). Rows keep their order and their weights.
+/// The lookup join; see the [module](super). Rows keep their order and their weights.
 pub struct LookupJoin {
     plan: LookupPlan,
     supplier: Supplier,
     codec: KeyCodec,
     waiting: VecDeque<DeltaBatch>,
-    /// With the number of batches, from the oldest, that it answers.
+    /// The current index, and how many of the oldest batches it answers.
     index: Option<(Arc<Index>, usize)>,
     keys: Keys,
     probe: Option<Probe>,
     tables: Tables,
     pinned: Option<Pinned>,
-    /// Of the table that rows were joined with, if they may be retracted.
+    /// The digest of the table that rows were joined with, if they may be retracted.
     digest: Option<u64>,
     counts: LookupCounts,
 }
 
 impl LookupJoin {
-    /// One core's instance, to be made on that core's thread. Begins to read a table that is held whole.
+    /// Creates one core's instance; call it on that core's thread. Starts loading a table that is held in memory.
     pub fn new(plan: &LookupPlan, node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
         let pinned = match &plan.retractions {
@@ -185,7 +185,7 @@ impl LookupJoin {
         self.plan.reject(rejected, cx)
     }
 
-    /// The oldest rows that wait, if their answer is there.
+    /// The oldest pending rows, if their answer has arrived.
     fn next_probe(&mut self, cx: &mut OpCx<'_>) -> Result<Option<Probe>> {
         if self.index.is_none() {
             self.receive(cx)?;
@@ -284,7 +284,7 @@ impl Probe {
             rights.into()
         };
         let weights = batch.weights.take(&lefts);
-        // Most often each row has one partner, and its columns need no copy.
+        // Usually each row has one partner, and its columns need no copy.
         let mut columns = if lefts.iter().copied().eq(0..count as u32) { left.to_vec() } else { taken(left, &lefts.into())? };
         columns.extend(taken(right, &rights)?);
         out.emit(PORT_MAIN, DeltaBatch::new(assemble(&plan.output, columns, weights.len())?, weights));
@@ -333,7 +333,7 @@ impl Operator for LookupJoin {
         }
         Ok(match self.advance(cx, out)? {
             Progress::Waiting if !self.is_woken() => Progress::Waiting,
-            // Rows that wait for an answer go on with the next batch or the mark.
+            // Pending rows are processed with the next batch or the mark.
             Progress::Done | Progress::Waiting if rest.num_rows() == 0 => Progress::Done,
             Progress::Waiting if !has_room => Progress::Waiting,
             _ => Progress::More,

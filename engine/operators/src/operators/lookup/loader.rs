@@ -1,4 +1,4 @@
-//! A table that is held whole: one copy for all cores, which a thread reads, and reads again when it changes.
+//! A table held entirely in memory. All cores share one copy, which a thread loads and reloads when it changes.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::Thread;
@@ -15,7 +15,7 @@ use crate::key;
 use crate::operators::SLICE_ROWS;
 use crate::state::{RowFormat, Rows};
 
-/// How often a table is looked at that can tell whether it has changed, unless its options say otherwise.
+/// The default polling interval for a table that can report changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a poll without rows.
 const IDLE_PAUSE: Duration = Duration::from_millis(1);
@@ -24,20 +24,20 @@ const IDLE_PAUSE: Duration = Duration::from_millis(1);
 #[derive(Clone, Debug)]
 pub struct WholeTable {
     source: SourceRef,
-    /// It is read once a run.
+    /// The table is read once per run.
     is_fixed: bool,
     running: Arc<Mutex<Weak<Loader>>>,
 }
 
-/// The table as it was read.
+/// A loaded snapshot of the table.
 #[derive(Clone, Debug)]
 pub(super) struct Loaded {
     pub index: Arc<Index>,
-    /// Of the rows of a fixed table, in any order.
+    /// An order-independent digest of a fixed table's rows.
     pub digest: u64,
 }
 
-/// What the thread leaves for the cores.
+/// Passes results from the loader thread to the cores.
 #[derive(Debug, Default)]
 struct Mailbox {
     newest: Option<Result<Loaded>>,
@@ -54,10 +54,11 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    /// The newest rows, and bad records that no core has taken. Never waits: `None` also while another thread is at the mailbox.
+    /// The newest rows, and bad records that no core has taken. Never waits: `None` also while another thread holds the mailbox's
+    /// lock.
     pub(super) fn newest(&self) -> Result<Option<(Loaded, Vec<Rejected>)>> {
         let Ok(mut mailbox) = self.mailbox.try_lock() else {
-            // So that the core doesn't sleep before it has looked again.
+            // Keep the core from sleeping before it checks again.
             std::thread::current().unpark();
             return Ok(None);
         };
@@ -66,7 +67,7 @@ impl Loader {
 }
 
 impl WholeTable {
-    /// One that `is_fixed` is read once a run; any other again as its options say.
+    /// If `is_fixed`, the table is read once per run; otherwise it is reloaded according to its options.
     #[must_use]
     pub fn new(source: SourceRef, is_fixed: bool) -> Self {
         Self { source, is_fixed, running: Arc::default() }
@@ -122,7 +123,7 @@ impl Reader {
         let mut seen = loaded;
         while interval.is_some_and(|interval| retry.pause(interval)) {
             let version = retry.run(|| self.version().map_err(as_passing))?;
-            // Not while somebody is writing: it must be the same at two looks.
+            // Don't reload during a write: the version must be the same in two consecutive checks.
             if version.is_none() || (version != loaded && version == seen) {
                 loaded = retry.run(|| self.load(retry).map_err(as_passing))?;
             }
@@ -135,7 +136,7 @@ impl Reader {
         Ok(self.table.source.snapshot()?.map(|snapshot| snapshot.version))
     }
 
-    /// Reads and posts the table; its version, if it has any.
+    /// Reads and publishes the table; returns its version, if any.
     fn load(&self, retry: &Retry) -> Result<Option<u64>> {
         let snapshot = self.table.source.snapshot()?;
         let read = self.read(snapshot.as_ref().map_or(&self.table.source, |snapshot| &snapshot.source), retry);

@@ -1,10 +1,10 @@
-//! Joins with a table outside of the job. A core only ever probes an index in memory; threads of Ring 1 make it.
+//! Joins with an external table. A core only ever probes an index in memory; threads of Ring 1 build it.
 //!
 //! ```text
-//! whole table:  loader (one a join) ─ reads it, again when it changes ─▶ Index ─▶ all cores, at their next mark
-//! by key:       core ─ keys of a batch ─▶ asker (one a core) ─ cache, then the table ─▶ Index of the answers ─▶ core
+//! whole table:  loader (one per join) ─ loads it, reloads on change ─▶ Index ─▶ all cores, at their next mark
+//! by key:       core ─ keys of a batch ─▶ asker (one per core) ─ cache, then the table ─▶ Index of the answers ─▶ core
 //! ```
-//! A mark waits until all rows before it are answered, so a checkpoint has nothing under way to keep; but see [`DeferredLookup`].
+//! A mark waits until all rows before it are answered, so a checkpoint has nothing in flight to save; but see [`DeferredLookup`].
 
 mod alarm;
 mod asker;

@@ -1,6 +1,7 @@
-//! What a table answered to each left row that may be retracted: the retraction must get the same, whatever the table has by then.
+//! Stores the lookup result of each left row that may be retracted. The retraction must get the same result, even if the table
+//! has changed.
 //!
-//! A record is `left row ─▶ how often it is there (8) ‖ right rows, each behind its length (varint)`, in the vnode of the join's key.
+//! A record is `left row ─▶ count (8) ‖ right rows, each prefixed with its length (varint)`, in the vnode of the join's key.
 
 use tiderace_storage::TableId;
 
@@ -13,7 +14,7 @@ use crate::operators::time_join::{assemble, damaged, taken};
 use crate::operators::{OpCx, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Consistency, RowFormat, Rows, Tables, hash_under, push_varint, take_varint};
 
-/// See the module.
+/// Stored lookup results, by left row.
 pub(super) struct Pinned {
     table: TableId,
     left: RowFormat,
@@ -30,14 +31,14 @@ pub(super) struct Answered {
 }
 
 impl Pinned {
-    /// `columns`: those of the left side that a retraction repeats.
+    /// `columns`: the left columns that a retraction repeats.
     pub(super) fn new(plan: &LookupPlan, columns: &[usize], consistency: Consistency, tables: &mut Tables) -> Result<Self> {
         let (left, right) = (RowFormat::of_columns(&plan.left.schema, columns)?, RowFormat::new(&plan.right.input.schema)?);
         Ok(Self { table: tables.point("answers", 1, 0), left, right, consistency })
     }
 
-    /// Takes about a slice from the front of `rest`, whose keys are `keys`. A row that is known gets what it got; others what `index` has.
-    /// `None`: state is being loaded.
+    /// Takes about a slice from the front of `rest`, whose keys are `keys`. Known rows get their stored result; others are looked
+    /// up in `index`. `None`: state is being loaded.
     pub(super) fn answer(
         &self,
         rest: &mut DeltaBatch,

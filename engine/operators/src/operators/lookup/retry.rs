@@ -1,4 +1,4 @@
-//! Asking a table again that is away.
+//! Retries for a table that is unavailable.
 
 use std::convert::Infallible;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
@@ -7,28 +7,28 @@ use std::time::Duration;
 use crate::error::{Class, Code, Diagnostic, Result};
 use crate::operators::time_join::internal;
 
-/// The pause before the first repetition; it doubles up to [`PAUSE_MAX`].
+/// The pause before the first retry; it doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Ends the pauses of a thread when it is dropped.
+/// Dropping it interrupts the thread's pauses.
 pub(super) type Owner = SyncSender<Infallible>;
 
-/// The pauses of a thread that works for a join.
+/// Retry and backoff for a join's background thread.
 pub(super) struct Retry {
     owner: Receiver<Infallible>,
     retries_max: u64,
 }
 
 impl Retry {
-    /// Starts a thread. Nobody joins it: a core must not wait for a connection's timeout.
+    /// Starts a detached thread: a core must not wait for a connection's timeout.
     pub(super) fn spawn(retries_max: u64, work: impl FnOnce(&Self) + Send + 'static) -> Result<Owner> {
         let (sender, owner) = sync_channel(0);
         std::thread::Builder::new().name("lookup".into()).spawn(move || work(&Self { owner, retries_max })).map_err(internal)?;
         Ok(sender)
     }
 
-    /// Sleeps; whether the join is still there.
+    /// Sleeps; returns whether the join still exists.
     pub(super) fn pause(&self, time: Duration) -> bool {
         self.owner.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
     }
@@ -38,7 +38,7 @@ impl Retry {
         if self.owner.try_recv() == Err(TryRecvError::Empty) { Ok(()) } else { Err(internal("it has ended")) }
     }
 
-    /// Repeats `attempt` after errors that may pass. A panic of a connector becomes an error, or the cores would wait for ever.
+    /// Retries `attempt` after transient errors. A panic of a connector becomes an error, or the cores would wait forever.
     pub(super) fn run<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let (mut retries, mut pause) = (0, PAUSE);
         loop {

@@ -1,8 +1,8 @@
-//! `OVER` in any order, over rows that come and go.
+//! `OVER` in any order, over input with retractions.
 //!
-//! No result is kept. The *stretch* of a partition that changes can reach is computed as it was and as it is, and what differs is emitted.
-//! With bounded `ROWS` frames a stretch is the changed rows and a margin. Results in the margin lack their outer rows and are wrong, but
-//! equally so both times, and never emitted.
+//! Results aren't stored. The *stretch* of a partition that changes can affect is computed before and after them, and the
+//! difference is emitted. With bounded `ROWS` frames a stretch is the changed rows and a margin. Results in the margin lack their
+//! outer rows and are wrong, but equally so both times, and never emitted.
 
 use std::ops::{Bound, Range};
 
@@ -27,11 +27,11 @@ use crate::operators::rank::{Clock, batch_of, internal, take_rows};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
 
-/// The most rows of one partition that are computed anew at once; they are all in memory then.
+/// Maximum rows of one partition recomputed at once; all of them are held in memory.
 pub const RECOMPUTED_ROWS_MAX: u64 = 1_000_000;
-/// The most bytes of these rows.
+/// The byte limit for those rows.
 const RECOMPUTED_BYTES_MAX: usize = 1 << 30;
-/// Changes are gathered up to so many, as each pass may cost whole partitions.
+/// Up to this many changes are buffered, as each pass may recompute whole partitions.
 const GATHERED_ROWS_MAX: usize = 8 * SLICE_ROWS;
 const DAY_US: i128 = 86_400_000_000;
 
@@ -48,7 +48,7 @@ pub struct ChangingOver {
     evaluator: Evaluator,
     gathered: Gathered,
     owed: Owed,
-    /// The weights of the changes under way, and their next partition.
+    /// The weights of the changes in progress, and their next partition.
     work: Option<(Weights, usize)>,
     // Scratch.
     partitions: Partitions,
@@ -58,7 +58,7 @@ pub struct ChangingOver {
     stretches: Stretches,
 }
 
-/// A row of the batch, and how often its partition had it and has it.
+/// A row of the batch, with its old and new count in the partition.
 #[derive(Clone, Copy)]
 struct Change {
     row: u32,
@@ -69,11 +69,11 @@ struct Change {
 #[derive(Default)]
 struct Stretches {
     rows: Rows,
-    /// For each row: how often it was there and is there, and whether it begins a group of peers.
+    /// For each row: its old and new count, and whether it begins a group of peers.
     counts: Vec<([u64; 2], bool)>,
     /// The hash of each stretch's partition, and its rows.
     spans: Vec<(u64, Range<usize>)>,
-    /// Of the last stretch.
+    /// The last stretch's row count, including duplicates.
     copies: u64,
     last_order: Vec<u8>,
 }
@@ -110,7 +110,7 @@ impl Stretches {
     }
 }
 
-/// A stretch at one time: each row as often as it is there.
+/// The old or new version of a stretch, with each row repeated by its count.
 impl Sequence for Vec<(u32, Position)> {
     fn count(&self) -> i64 {
         self.len() as i64
@@ -126,8 +126,8 @@ impl Sequence for Vec<(u32, Position)> {
 }
 
 impl ChangingOver {
-    /// The operator of one core. `window`: a key that is a window's bound; a partition is then emitted once, when that is complete, and
-    /// forgotten.
+    /// The operator of one core. `window`: a key that is a window's bound; a partition is then emitted once, when the window is
+    /// complete, and dropped.
     pub fn new(plan: &OverPlan, window: Option<Clock>, consistency: Consistency, node: NodeId, core: CoreId) -> Result<Self> {
         let (mut tables, output) = (Tables::of(node), plan.output_schema());
         let results: Vec<usize> = (plan.by.input.fields().len()..output.fields().len()).collect();
@@ -152,7 +152,7 @@ impl ChangingOver {
         })
     }
 
-    /// Applies the gathered changes, if they are at least `rows`.
+    /// Applies the gathered changes, if there are at least `rows`.
     fn advance(&mut self, rows: usize, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let (weights, mut next) = match self.work.take() {
             Some(work) => work,
@@ -179,7 +179,7 @@ impl ChangingOver {
         Ok(if self.work.is_some() { Progress::More } else { Progress::Done })
     }
 
-    /// Changes the rows of a partition, and notes the stretches around the changes.
+    /// Changes the rows of a partition, and records the stretches around the changes.
     fn change(&mut self, partition: usize, weights: &Weights, shard: &mut Shard) -> Result<()> {
         let Self { partitions, encoded, counted, changes, stretches, .. } = self;
         let (table, (hash, key)) = (shard.ordered(self.rows), partitions.key(partition));
@@ -209,7 +209,7 @@ impl ChangingOver {
             let entries = start.map_or(above, |(key, _)| table.range(Bound::Included(key), Bound::Unbounded));
             let mut entries = entries.take_while(is_own).map(|entry| counted.read(entry));
             stretches.begin(hash);
-            // A stretch ends a margin behind a change, so no row sees changes of two stretches.
+            // A stretch ends one margin after a change, so no row sees changes of two stretches.
             let (mut kept, mut room) = (entries.next().transpose()?, usize::MAX);
             while room > 0 {
                 let change = left.first().filter(|change| kept.is_none_or(|kept| bytes(change.row) <= (kept.order, kept.row)));
@@ -234,7 +234,7 @@ impl ChangingOver {
         Ok(())
     }
 
-    /// What `RANGE` frames go by; see [`Position::value`].
+    /// The values that `RANGE` frames compare; see [`Position::value`].
     fn range_values(&self, rows: &RecordBatch) -> Result<Vec<i128>> {
         let has_range = self.evaluator.frames.iter().any(|frame| frame.units == FrameUnits::Range);
         let Some((column, order)) = self.plan.by.order.first().filter(|_| has_range) else { return Ok(vec![0; rows.num_rows()]) };
@@ -248,7 +248,7 @@ impl ChangingOver {
         Ok(numbers.as_primitive::<Int64Type>().iter().map(|value| value.map_or(null, |value| i128::from(value) * unit)).collect())
     }
 
-    /// Computes the stretches as they were and as they are, and emits the difference.
+    /// Computes the stretches before and after the changes, and emits the difference.
     fn emit(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let Stretches { rows, counts, spans, .. } = std::mem::take(&mut self.stretches);
         if rows.is_empty() {
@@ -311,7 +311,7 @@ impl ChangingOver {
         Ok(())
     }
 
-    /// Emits and forgets the next partitions whose window is complete.
+    /// Emits and drops the next partitions whose window is complete.
     fn close(&mut self, complete: i64, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let (mut due, mut keys, mut more) = (Due::default(), Rows::default(), true);
         while more && !self.stretches.fill_a_slice() {

@@ -1,5 +1,5 @@
-//! Computes the calls for rows in their order. It first walks the partitions and only notes numbers and indices; then all results are made
-//! column by column.
+//! Evaluates the calls over sorted rows. A first pass walks the partitions and records only numbers and indices; the results are
+//! then built column by column.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::state::Tables;
 /// How far a partition has been computed.
 #[derive(Debug, Default)]
 pub(super) struct Cursor {
-    /// The place of the next row.
+    /// The position of the next row.
     pub(super) next: i64,
     /// The frames of the row before it, one for each of [`Evaluator::frames`].
     pub(super) frames: Vec<Range<i64>>,
@@ -34,10 +34,10 @@ pub(super) struct Results {
     pub(super) failed: Vec<Option<usize>>,
 }
 
-/// What was noted for one call; its function decides which of the lists is used.
+/// The data recorded for one call; its function decides which of the lists is used.
 #[derive(Default)]
 struct Notes {
-    /// Its place in [`Evaluator::frames`].
+    /// The frame's index in [`Evaluator::frames`].
     frame: usize,
     numbers: Vec<i64>,
     shares: Vec<f64>,
@@ -47,12 +47,12 @@ struct Notes {
 
 pub(super) struct Evaluator {
     plan: OverPlan,
-    /// The different frames.
+    /// The distinct frames.
     pub(super) frames: Vec<Frame>,
-    /// The aggregates of those frames that have some: the frame, its calls.
+    /// For each frame with aggregates: the frame, its calls and their state.
     aggregates: Vec<(usize, Vec<usize>, Sliding)>,
     notes: Vec<Notes>,
-    /// The noted rows, and the keys of their partitions' slots.
+    /// The recorded rows, and the keys of their partitions' slots.
     current: Vec<u32>,
     partitions: Keys,
 }
@@ -82,7 +82,7 @@ impl Evaluator {
         Ok(Self { plan: plan.clone(), frames, aggregates, notes, current: Vec::new(), partitions: Keys::default() })
     }
 
-    /// What each frame's aggregates save, behind its length.
+    /// The saved state of each frame's aggregates, prefixed with its length.
     pub(super) fn save(&self) -> Vec<u64> {
         let saved = self.aggregates.iter().map(|(_, _, sliding)| sliding.slots.aggregates.save());
         saved.flat_map(|numbers| std::iter::once(numbers.len() as u64).chain(numbers)).collect()
@@ -110,12 +110,12 @@ impl Evaluator {
         cursor.frames.resize(self.frames.len(), 0..0);
     }
 
-    /// How many rows are noted.
+    /// How many rows are recorded.
     pub(super) fn noted(&self) -> usize {
         self.current.len()
     }
 
-    /// Notes the rows from the cursor up to the place `end`. The partition's slots are its part `part`, see [`push_part`].
+    /// Records the rows from the cursor up to position `end`. The partition's slots are its part `part`, see [`push_part`].
     pub(super) fn walk(
         &mut self,
         (hash, key, part): (u64, &[u8], i64),
@@ -159,7 +159,8 @@ impl Evaluator {
         Ok(())
     }
 
-    /// The noted rows with their results; there is at least one. `rows` is what the sequences' indices point into, `places` has their places.
+    /// Returns the recorded rows (at least one) with their results. The sequences' indices point into `rows`, whose positions are
+    /// in `places`.
     pub(super) fn finish(&mut self, shard: &mut Shard, rows: &RecordBatch, places: Vec<i64>) -> Result<Results> {
         let mut results: Vec<Option<ArrayRef>> = Vec::new();
         for (call, notes) in self.plan.calls.iter().zip(&mut self.notes) {
@@ -203,7 +204,7 @@ impl Evaluator {
         self.aggregates.iter_mut().for_each(|(_, _, sliding)| sliding.slots.remove(shard, parts));
     }
 
-    /// The first place that later rows may need, beside those of [`pinned`](Self::pinned).
+    /// The first position that later rows may need, besides those of [`pinned`](Self::pinned).
     pub(super) fn needed_from(&self, cursor: &Cursor) -> i64 {
         let needs = self.plan.calls.iter().zip(&self.notes).map(|(call, notes)| {
             let frame = &cursor.frames[notes.frame];
@@ -216,7 +217,7 @@ impl Evaluator {
         needs.fold(cursor.next, i64::min)
     }
 
-    /// The places that all later rows need: the nth of frames that begin with the partition.
+    /// The positions that all later rows need: the nth row of frames that begin with the partition.
     pub(super) fn pinned(&self) -> Vec<i64> {
         let unbounded = self.plan.calls.iter().filter(|call| call.frame.start.is_none());
         unbounded.filter_map(|call| if let OverFunction::Value { nth, .. } = call.function { nth } else { None }).collect()

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::error::Result;
 
-/// What the bounds of a frame count.
+/// The unit of a frame's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameUnits {
     /// Rows.
@@ -15,27 +15,27 @@ pub enum FrameUnits {
     Range,
 }
 
-/// Bounds relative to the current row, both included: negative for `PRECEDING`, `None` for `UNBOUNDED`.
+/// Bounds relative to the current row, both inclusive: negative for `PRECEDING`, `None` for `UNBOUNDED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What they count.
+    /// The unit of the bounds.
     pub units: FrameUnits,
-    /// The first.
+    /// The lower bound.
     pub start: Option<i128>,
-    /// The last.
+    /// The upper bound.
     pub end: Option<i128>,
 }
 
-/// Where a row stands in its partition, beside its place. Neither falls from one row to the next.
+/// A row's peer group and sort value in its partition. Neither decreases from one row to the next.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Position {
     /// The number of its group of peers, from 0.
     pub(super) group: i64,
-    /// The value that `RANGE` goes by, negated in a descending order; the least or greatest `i128` for NULL.
+    /// The value that `RANGE` compares, negated in a descending order; the least or greatest `i128` for NULL.
     pub(super) value: i128,
 }
 
-/// The rows of a partition by their places, from 0.
+/// The rows of a partition by position, from 0.
 pub(super) trait Sequence {
     fn count(&self) -> i64;
 
@@ -51,7 +51,7 @@ impl Frame {
     /// The current row and its peers.
     pub const PEERS: Self = Self { units: FrameUnits::Groups, ..Self::ROW };
 
-    /// Where a row stands in the frame's units.
+    /// A row's position in the frame's units.
     pub(super) fn coordinate(&self, place: i64, rows: &mut impl Sequence) -> Result<i128> {
         Ok(match self.units {
             FrameUnits::Rows => place.into(),
@@ -60,10 +60,10 @@ impl Frame {
         })
     }
 
-    /// The frame of the row at `place`, from that of the row before it. Neither end moves back.
+    /// The frame of the row at `place`, given the previous row's frame. Neither end moves back.
     pub(super) fn slide(&self, before: &Range<i64>, place: i64, rows: &mut impl Sequence) -> Result<Range<i64>> {
         let own = self.coordinate(place, rows)?;
-        // NULL is at no distance from NULL, and beyond any from a value.
+        // NULL is at distance 0 from NULL, and infinitely far from any value.
         let is_null = own == i128::MIN || own == i128::MAX;
         let bound = |offset: i128| if is_null { own } else { own.saturating_add(offset).clamp(i128::MIN + 1, i128::MAX - 1) };
         let mut start = before.start;

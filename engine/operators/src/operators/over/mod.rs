@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! append-only, in the order of time ─▶ TimeSort ─▶ RunningOver   each row once, when its frames are complete
-//! any other input or order          ─────────────▶ ChangingOver  keeps all rows; computes what a change can reach anew
+//! any other input or order          ─────────────▶ ChangingOver  keeps all rows; recomputes the rows that a change affects
 //!                                                    both ─▶ Evaluator: moves the frames ─▶ Sliding: their aggregates
 //! ```
 
@@ -26,7 +26,7 @@ use super::rank::Partitioning;
 /// What is computed from a row's frame.
 #[derive(Clone, Debug)]
 pub enum OverFunction {
-    /// The place of the frame's first row, from 1: `ROW_NUMBER` over [`Frame::ROW`], `RANK` over [`Frame::PEERS`].
+    /// The position of the frame's first row, from 1: `ROW_NUMBER` over [`Frame::ROW`], `RANK` over [`Frame::PEERS`].
     Place,
     /// `DENSE_RANK`.
     DenseRank,
@@ -34,7 +34,7 @@ pub enum OverFunction {
     PercentRank,
     /// `CUME_DIST`, over [`Frame::PEERS`].
     CumeDist,
-    /// `NTILE` with so many buckets, at least 1.
+    /// `NTILE` with this many buckets, at least 1.
     Ntile(i64),
     /// A value of one row of the frame. `LAG` and `LEAD` have a frame of one row.
     Value {
@@ -42,7 +42,7 @@ pub enum OverFunction {
         column: usize,
         /// The row, from 0; `None`: the last.
         nth: Option<i64>,
-        /// The column of the current row that stands in if there is no such row.
+        /// The column of the current row that is used if there is no such row.
         default: Option<usize>,
     },
     /// An aggregate over the columns of [`OverPlan::numbered_schema`].
@@ -79,7 +79,7 @@ impl OverCall {
 pub struct OverPlan {
     /// Partitions and their order.
     pub by: Partitioning,
-    /// What is computed.
+    /// The functions to compute.
     pub calls: Vec<OverCall>,
 }
 
@@ -90,7 +90,7 @@ impl OverPlan {
         self.input_and(self.calls.iter().map(|call| call.output.clone()))
     }
 
-    /// The input's columns, then the row's place in its partition, by which aggregates can order their values.
+    /// The input's columns, then the row's position in its partition, by which aggregates can order their values.
     #[must_use]
     pub fn numbered_schema(&self) -> SchemaRef {
         self.input_and([Arc::new(Field::new("__place", DataType::Int64, false))])
@@ -100,7 +100,7 @@ impl OverPlan {
         Arc::new(Schema::new(self.by.input.fields().iter().cloned().chain(more).collect::<Vec<_>>()))
     }
 
-    /// How far back in the order's values results look, if all have such a bound.
+    /// How far back the frames reach in sort values, if all are bounded that way.
     #[must_use]
     pub fn range_back(&self) -> Option<i128> {
         self.calls.iter().try_fold(0, |most: i128, call| {
@@ -109,7 +109,7 @@ impl OverPlan {
         })
     }
 
-    /// How many rows back plus how many ahead results look, if all have such a bound.
+    /// How many rows the frames reach back plus ahead, if all are bounded that way.
     #[must_use]
     pub fn reach_rows(&self) -> Option<usize> {
         let (back, ahead) = self.calls.iter().try_fold((0_i128, 0_i128), |(back, ahead), call| {

@@ -1,4 +1,4 @@
-//! `OVER` for rows that arrive in their order.
+//! `OVER` for rows that arrive sorted.
 //!
 //! ```text
 //! key         → rows ‖ last group ‖ last time ‖ has a timer ‖ its time ‖ next place ‖ start and end of each frame ‖ the last row's order
@@ -25,10 +25,10 @@ use crate::operators::rank::{Clock, batch_of, damaged, internal, once_each, take
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::state::{Due, RowFormat, Rows, Tables, Timers, hash_of_part};
 
-/// The operator of `OVER` in the order of time. Each row is emitted once, when no further row can enter its frames.
+/// The operator of `OVER` ordered by time. Each row is emitted once, when no further row can enter its frames.
 ///
-/// State: for each partition a cursor, a slot for each frame with aggregates, and the rows that are in a sliding frame or wait. A partition
-/// whose frames are all spans of time is forgotten when they have passed its last row.
+/// State: for each partition a cursor, a slot for each frame with aggregates, and the rows that are in a sliding frame or
+/// pending. A partition whose frames are all spans of time is dropped when they have passed its last row.
 pub struct RunningOver {
     plan: OverPlan,
     clock: Clock,
@@ -97,7 +97,7 @@ impl Head {
     }
 }
 
-/// The rows of one partition: `stored` in the table, as far as they are needed, then those that have arrived.
+/// The rows of one partition: `stored` in the table, where still needed, then the new arrivals.
 struct Partition<'a> {
     hash: u64,
     key: &'a [u8],
@@ -107,7 +107,7 @@ struct Partition<'a> {
 }
 
 impl Partition<'_> {
-    /// Puts the key of a row into `work.key`; its hash.
+    /// Puts the key of a row into `work.key`; returns its hash.
     fn address(&mut self, place: i64) -> u64 {
         self.work.key.clear();
         self.work.key.extend_from_slice(self.key);
@@ -115,7 +115,8 @@ impl Partition<'_> {
         hash_of_part(self.hash, place as u64)
     }
 
-    /// The time that must be complete before no further row can enter a frame of the row at `place`; `i64::MAX` if only rows can tell.
+    /// The time that must be complete before no further row can enter a frame of the row at `place`; `i64::MAX` if that depends
+    /// on rows, not time.
     fn complete_at(&mut self, frame: &Frame, place: i64, last: Position) -> Result<i64> {
         let end = frame.coordinate(place, self)?.saturating_add(frame.end.unwrap_or(i128::MAX));
         Ok(match frame.units {
@@ -159,8 +160,8 @@ impl Sequence for Partition<'_> {
 }
 
 impl RunningOver {
-    /// The operator of one core, behind a [`TimeSort`](crate::operators::rank::TimeSort) with this clock. Without a clock rows count as
-    /// they arrive: their time is epoch time, and no two are peers. No call may need all rows.
+    /// The operator of one core, downstream of a [`TimeSort`](crate::operators::rank::TimeSort) with this clock. Without a clock
+    /// rows are in arrival order: their time is epoch time, and no two are peers. No call may need all rows.
     pub fn new(plan: &OverPlan, clock: Option<Clock>, node: NodeId, core: CoreId) -> Result<Self> {
         let mut tables = Tables::of(node);
         let evaluator = Evaluator::new(plan, &mut tables, core)?;
@@ -184,7 +185,7 @@ impl RunningOver {
         })
     }
 
-    /// Notes the rows of the loaded partition whose frames are complete, and stores what is still needed.
+    /// Records the rows of the loaded partition whose frames are complete, and stores what is still needed.
     fn advance(&mut self, hash: u64, key: &[u8], complete: i64, shard: &mut Shard) -> Result<()> {
         let (head, evaluator) = (&mut self.head, &mut self.evaluator);
         let stored = head.count - self.work.arrived.len() as i64;
@@ -295,10 +296,10 @@ impl Operator for RunningOver {
         self.format.encode(&rows, &mut self.encoded)?;
         self.work.places.resize(rows.num_rows(), 0);
         let times = if self.is_by_arrival { &[] } else { self.clock.times(&rows)? };
-        // The input is sorted, so all rows before the last one's time have come.
+        // The input is sorted, so all rows before the last one's time have arrived.
         let complete = times.last().unwrap_or(&cx.time_us).saturating_sub(1);
         let keys = std::mem::take(&mut self.partitions.keys);
-        // Brings the records into the cache.
+        // Prefetch the records.
         cx.shard.point(self.heads, 0).find(&keys.as_batch(), &mut Vec::new());
         for (partition, hash) in keys.hashes.iter().enumerate() {
             let head = &mut self.head;

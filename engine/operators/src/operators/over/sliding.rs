@@ -37,7 +37,7 @@ impl Sliding {
         Self { slots, moved: Vec::new(), weights: Vec::new(), steps: Vec::new(), partitions: Vec::new(), results: Vec::new() }
     }
 
-    /// Notes the move to the next row's frame; `partition` counts the partitions that have come.
+    /// Records the move to the next row's frame; `partition` counts the partitions seen so far.
     pub(super) fn step(&mut self, partition: usize, from: &Range<i64>, to: &Range<i64>, rows: &mut impl Sequence) -> Result<()> {
         let is_first = partition == self.partitions.len();
         if is_first {
@@ -58,7 +58,8 @@ impl Sliding {
         Ok(())
     }
 
-    /// The results of all noted rows, a column a call; and `(row, call)` of those that don't fit their type. `keys` name the partitions.
+    /// The results of all recorded rows, one column per call; and `(row, call)` of those that don't fit their type. `keys`
+    /// identify the partitions.
     pub(super) fn finish(
         &mut self,
         shard: &mut Shard,
@@ -89,11 +90,11 @@ impl Sliding {
         Ok((columns, failures))
     }
 
-    /// Sums up each step in a slot of its own, all in one pass, then adds to each the one before it.
+    /// Aggregates each step into its own slot in one pass, then computes prefix sums over the slots.
     fn by_running_sums(&mut self, shard: &mut Shard, keys: &Keys, records: &[RecordRef], rows: &RecordBatch) -> Result<Computed> {
         let mut step_keys = Keys::default();
         for (steps, hash) in self.partitions.iter().zip(&keys.hashes) {
-            // The slots of partitions have no negative numbers.
+            // Negative numbers can't collide with the partitions' slots.
             steps.clone().for_each(|step| push_part(&mut step_keys, *hash, &[], !(step as i64)));
         }
         let sums = self.slots.records(shard, &step_keys);
@@ -111,7 +112,7 @@ impl Sliding {
             }
         }
         let evaluated = self.slots.evaluate(shard, &sums)?;
-        // The last sum becomes the partition's slot. They are swapped so that what the old one holds is freed with the sums.
+        // The last sum becomes the partition's slot. They are swapped so that the old slot's data is freed with the sums.
         let table = self.slots.table(shard);
         for (steps, record) in self.partitions.iter().zip(records) {
             let last = sums[steps.end - 1];
@@ -124,7 +125,7 @@ impl Sliding {
         Ok((vec![evaluated], (0..sums.len()).map(|step| (0, step)).collect()))
     }
 
-    /// For slots with sets, which can't be added up: each round takes the next step of every partition.
+    /// For slots with sets, which can't be merged: each round takes the next step of every partition.
     fn by_rounds(&mut self, shard: &mut Shard, records: &[RecordRef], rows: &RecordBatch) -> Result<Computed> {
         let (mut parts, mut of_step) = (Vec::new(), vec![(0, 0); self.steps.len()]);
         let mut left: Vec<(Range<usize>, RecordRef)> = self.partitions.iter().cloned().zip(records.iter().copied()).collect();

@@ -1,4 +1,4 @@
-//! A time column, and when all rows of one of its values have come.
+//! Tracks when all rows with a given value of a time column have arrived.
 
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ impl Clock {
         take_delta(&batch, &open)
     }
 
-    /// Counts rows as late, and emits them if they are wanted.
+    /// Counts rows as late, and emits them if requested.
     pub(crate) fn late(&self, batch: &DeltaBatch, rows: &[u32], cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         cx.rows.late += rows.iter().map(|row| batch.weights.get(*row as usize).unsigned_abs()).sum::<u64>();
         if self.emits_late {

@@ -1,4 +1,4 @@
-//! The rows of partitions in their order, each with how often it is there.
+//! The sorted rows of partitions, each with its count.
 //!
 //! ```text
 //! vnode ‖ key ‖ order ‖ row  →  count ‖ length of the order (varints)
@@ -32,7 +32,7 @@ impl CountedRows {
         self.prefix_bytes = self.key.len();
     }
 
-    /// What the keys of the partition's entries begin with.
+    /// The key prefix of the partition's entries.
     pub(crate) fn prefix(&self) -> &[u8] {
         &self.key[..self.prefix_bytes]
     }
@@ -49,7 +49,7 @@ impl CountedRows {
         table.get(self.key(order, row)).map_or(Ok(0), |mut value| take_count(&mut value))
     }
 
-    /// Sets how often a row is there; 0 removes it.
+    /// Sets a row's count; 0 removes it.
     pub(crate) fn set(&mut self, table: &mut OrderedTable, order: &[u8], row: &[u8], count: u64) {
         self.key(order, row);
         if count == 0 {

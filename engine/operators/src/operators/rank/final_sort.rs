@@ -1,4 +1,4 @@
-//! Sorts the rows that a bounded input has in the end.
+//! Sorts the final contents of a bounded input.
 
 use super::partitions::Partitions;
 use super::{Partitioning, batch_of, damaged, take_i64};
@@ -8,7 +8,7 @@ use crate::ids::NodeId;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
 
-/// Holds all rows until the input has ended, and emits those that weren't deleted, in their order. A job that is stopped emits none.
+/// Holds all rows until the input has ended, and emits those that weren't deleted, sorted. A job that is stopped emits none.
 ///
 /// State: `order ‖ row → weight ‖ length of the order`, each i64 LE.
 pub struct FinalSort {

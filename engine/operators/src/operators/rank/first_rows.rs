@@ -18,8 +18,8 @@ use crate::state::Tables;
 
 const COUNT_BYTES: usize = 8;
 
-/// The operator of `LIMIT` and of deduplication that keeps the first row. It numbers append-only rows as they arrive and passes the wanted
-/// ones on at once. State: a count for each partition.
+/// The operator of `LIMIT` and of deduplication that keeps the first row. It numbers append-only rows as they arrive and forwards
+/// the requested ones immediately. State: a count for each partition.
 pub struct FirstRows {
     ranks: Ranks,
     schema: SchemaRef,

@@ -6,10 +6,10 @@ use super::internal;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 
-/// The most memory of gathered batches.
+/// The memory limit for buffered batches.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Batches that wait. They are no state: the operator takes them at the next mark at the latest.
+/// Buffered batches. They aren't state: the operator consumes them by the next mark.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
     batches: Vec<DeltaBatch>,
@@ -26,7 +26,7 @@ impl Gathered {
         }
     }
 
-    /// All rows in the order of arrival, if they are at least `rows` or fill their memory.
+    /// Takes all rows in arrival order, if there are at least `rows` or the buffer is full.
     pub(crate) fn take(&mut self, rows: usize) -> Result<Option<DeltaBatch>> {
         if self.rows < rows && self.bytes < BYTES_MAX {
             return Ok(None);

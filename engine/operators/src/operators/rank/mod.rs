@@ -82,7 +82,7 @@ pub(super) fn take_delta(batch: &DeltaBatch, indices: &[u32]) -> Result<DeltaBat
     Ok(DeltaBatch::new(take_rows(&batch.rows, indices)?, batch.weights.take(indices)))
 }
 
-/// Each row of an append-only batch as often as its weight says.
+/// Repeats each row of an append-only batch by its weight.
 pub(super) fn once_each(batch: DeltaBatch) -> Result<RecordBatch> {
     let Weights::Signed(weights) = &batch.weights else { return Ok(batch.rows) };
     let mut indices = Vec::with_capacity(weights.len());

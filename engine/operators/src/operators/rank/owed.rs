@@ -1,4 +1,4 @@
-//! Deletes that came before their rows: inside an epoch changes have no order.
+//! Deletes that arrived before their rows, as changes within an epoch are unordered.
 
 use foldhash::HashMap;
 
@@ -6,12 +6,12 @@ use crate::error::Result;
 use crate::operators::RowAccounts;
 use crate::state::Consistency;
 
-/// The rows that were deleted in this epoch more often than they were there.
+/// The rows whose count is negative so far in this epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Owed(HashMap<Vec<u8>, i64>);
 
 impl Owed {
-    /// How often a row is there after a change by `weight`, if it was there `count` times.
+    /// A row's new count after applying `weight` to `count`.
     pub(crate) fn change(&mut self, row: &[u8], count: u64, weight: i64) -> u64 {
         let owed = if self.0.is_empty() { 0 } else { self.0.remove(row).unwrap_or(0) };
         let sum = weight.saturating_add_unsigned(count).saturating_add(owed);
@@ -21,7 +21,7 @@ impl Owed {
         sum.max(0) as u64
     }
 
-    /// At the end of an epoch: the rows that are still owed were never there.
+    /// Called at the end of an epoch: deletes that are still unmatched refer to missing rows.
     pub(crate) fn settle(&mut self, consistency: Consistency, accounts: &mut RowAccounts) -> Result<()> {
         match std::mem::take(&mut self.0).values().map(|owed| owed.unsigned_abs()).sum() {
             0 => Ok(()),

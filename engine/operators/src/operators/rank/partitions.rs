@@ -1,4 +1,4 @@
-//! The rows of a batch by their partition.
+//! Groups the rows of a batch by partition.
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::SortOptions;
@@ -7,12 +7,12 @@ use arrow::datatypes::SchemaRef;
 use crate::error::Result;
 use crate::key::{KeyCodec, KeyGroups, Keys, RowCodec};
 
-/// `PARTITION BY` and `ORDER BY`. Rows come by the hash of the keys, or all to one core without keys.
+/// `PARTITION BY` and `ORDER BY`. Rows are routed by the hash of the keys, or all to one core without keys.
 #[derive(Clone, Debug)]
 pub struct Partitioning {
     /// The columns of the rows.
     pub input: SchemaRef,
-    /// The columns that name a partition.
+    /// The partition key columns.
     pub keys: Vec<usize>,
     /// The order inside a partition.
     pub order: Vec<(usize, SortOptions)>,
@@ -29,7 +29,7 @@ pub(crate) struct Partitions {
     pub(crate) row_keys: Keys,
     /// The key of each partition, in the order of their first rows.
     pub(crate) keys: Keys,
-    /// For each row, bytes that sort as it does.
+    /// Each row's byte-comparable sort key.
     pub(crate) orders: Keys,
     groups: KeyGroups,
 }

@@ -4,7 +4,7 @@
 //! record: flags u8 ‖ entries, the worst first
 //! entry:  order length ‖ row length ‖ count (varints) ‖ order ‖ row
 //! ```
-//! The worst row stands first because most new rows are only compared with it.
+//! The worst row is stored first because most new rows are only compared with it.
 
 use std::cmp::Ordering;
 
@@ -16,10 +16,10 @@ use crate::state::push_varint;
 
 /// The greatest rank that a Top-N may ask for: the rows up to it are one record.
 pub const RANKS_MAX: u64 = 100_000;
-/// The most bytes of that record.
+/// The size limit of that record.
 const RECORD_BYTES_MAX: usize = 1 << 30;
 
-/// A row that sorts behind the worst has no rank.
+/// A row that sorts after the worst has no rank.
 const IS_FULL: u8 = 1;
 /// Rows without a rank may be in the reserve.
 const HAS_RESERVE: u8 = 2;
@@ -35,7 +35,7 @@ pub enum RankFunction {
     DenseRank,
 }
 
-/// The ranks that are wanted.
+/// The requested range of ranks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ranks {
     /// How rows are numbered.
@@ -44,14 +44,14 @@ pub struct Ranks {
     pub from: u64,
     /// The last.
     pub to: u64,
-    /// Whether the rank is a column of the result, behind the input's.
+    /// Whether the rank is a column of the result, after the input's.
     pub are_shown: bool,
 }
 
-/// Which of two rows comes first if `ORDER BY` doesn't say.
+/// How ties in `ORDER BY` are broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ties {
-    /// Their bytes decide, so the result doesn't depend on arrival.
+    /// Their bytes decide, so the result doesn't depend on arrival order.
     ByRow,
     /// The one that arrived last. Only for append-only input.
     Newest,
@@ -59,7 +59,7 @@ pub enum Ties {
     Oldest,
 }
 
-/// How a row stands in the result.
+/// How a row appears in the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Shown {
     /// The rank of its first copy; 0 if ranks aren't shown.
@@ -73,13 +73,13 @@ pub(super) struct Entry {
     /// Where order and row begin in the ranking's bytes, and where the row ends.
     at: [usize; 3],
     pub(super) count: u64,
-    /// Its place in the batch, if it has just arrived.
+    /// Its index in the batch, if it has just arrived.
     pub(super) arrived: Option<u32>,
     pub(super) before: Shown,
     pub(super) now: Shown,
 }
 
-/// Numbers rows in their order.
+/// Assigns ranks to sorted rows.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counter {
     rows: u64,
@@ -98,7 +98,7 @@ impl Counter {
     }
 }
 
-/// The rows of a partition while they are changed.
+/// The working copy of a partition's rows.
 #[derive(Debug)]
 pub(super) struct Ranking {
     ranks: Ranks,
@@ -113,7 +113,7 @@ impl Ranking {
         Self { ranks, bytes: Vec::new(), entries: Vec::new(), has_reserve: false }
     }
 
-    /// The order behind which no row enters a record.
+    /// The sort key beyond which no row can enter a record.
     pub(super) fn threshold(record: &[u8]) -> Result<Option<&[u8]>> {
         if record.first().is_none_or(|flags| flags & IS_FULL == 0) {
             return Ok(None);
@@ -142,7 +142,7 @@ impl Ranking {
         Ok(())
     }
 
-    /// An entry for a row that is not in the record. The caller puts it in its place.
+    /// An entry for a row that is not in the record. The caller inserts it in order.
     #[inline]
     pub(super) fn entry(&mut self, order: &[u8], row: &[u8], count: u64) -> Entry {
         let start = self.bytes.len();
@@ -172,14 +172,14 @@ impl Ranking {
         })
     }
 
-    /// Numbers the entries; how many are not beyond the last rank.
+    /// Ranks the entries; returns how many are within the last rank.
     pub(super) fn rank(&mut self) -> (usize, Counter) {
         let mut counter = Counter::default();
         let count = (0..self.entries.len()).take_while(|at| self.rank_next(*at, &mut counter)).count();
         (count, counter)
     }
 
-    /// Numbers the entry that follows those counted; `false` if it is beyond the last rank.
+    /// Ranks the entry that follows those counted; `false` if it is beyond the last rank.
     #[inline]
     pub(super) fn rank_next(&mut self, at: usize, counter: &mut Counter) -> bool {
         let (entry, Ranks { function, from, to, are_shown }) = (&self.entries[at], self.ranks);
@@ -200,7 +200,7 @@ impl Ranking {
         true
     }
 
-    /// Whether a row that sorts behind the counted ones, or with the last of them, can have a rank.
+    /// Whether a row that sorts after the counted ones, or ties with the last of them, can have a rank.
     pub(super) fn has_room(&self, counter: &Counter) -> bool {
         counter.next_rank(self.ranks.function, true) <= self.ranks.to
     }

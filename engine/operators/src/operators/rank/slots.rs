@@ -14,9 +14,9 @@ use crate::operators::chain::refused;
 use crate::state::{Tables, hash_of_part};
 use crate::types::data_type_name;
 
-/// Adds the key of part `number` of a partition, which lies in the partition's vnode.
+/// Adds the key of part `number` of a partition, which is stored in the partition's vnode.
 pub(crate) fn push_part(keys: &mut Keys, hash: u64, key: &[u8], number: i64) {
-    // A key ends where `push` ends, so these bytes are its beginning.
+    // `push` ends the key, so these bytes become its prefix.
     keys.bytes.extend_from_slice(key);
     keys.push(&number.to_le_bytes(), hash_of_part(hash, number as u64));
 }
@@ -47,7 +47,7 @@ impl Slots {
         Ok(Self { table: tables.point(&format!("slots of {role}"), 1, aggregates.record_width()), aggregates })
     }
 
-    /// Once after a restart: frees what removed slots have left.
+    /// Called once after a restart: frees data left by removed slots.
     pub(crate) fn open(&mut self, shard: &mut Shard) {
         self.aggregates.forget_others(shard, std::iter::once(self.table));
     }
@@ -56,7 +56,7 @@ impl Slots {
         shard.point(self.table, self.aggregates.record_width())
     }
 
-    /// Finds or makes slots. They stay where they are until the operator's call ends or one is removed.
+    /// Finds or creates slots. The references stay valid until the operator's call ends or a slot is removed.
     pub(crate) fn records(&self, shard: &mut Shard, keys: &Keys) -> Vec<RecordRef> {
         let mut entries = Vec::new();
         self.table(shard).entries(&keys.as_batch(), &mut entries);
@@ -68,7 +68,7 @@ impl Slots {
         if records.is_empty() { Ok(()) } else { self.aggregates.update(shard, self.table, records, batch) }
     }
 
-    /// Adds one slot to another. `scratch` is memory to work in.
+    /// Adds one slot to another. `scratch` is a work buffer.
     pub(crate) fn merge(&mut self, shard: &mut Shard, from: RecordRef, into: RecordRef, scratch: &mut Vec<u8>) {
         scratch.clear();
         self.aggregates.gather(shard, self.table, &[from, into], scratch);

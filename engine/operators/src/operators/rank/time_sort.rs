@@ -10,8 +10,8 @@ use crate::ids::NodeId;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::state::{Due, RowFormat, Rows, Tables, Timers};
 
-/// Holds each row until its time is complete. Rows leave in the order of time; those of one time and partition in the partition's order,
-/// then as they arrived. A row whose time is complete when it arrives is late.
+/// Holds each row until its time is complete. Rows are emitted by time, then in their partition's sort order, then by arrival. A
+/// row whose time is complete when it arrives is late.
 ///
 /// State: a timer for each waiting row, `rest of the order ‖ number of arrival → row`.
 pub struct TimeSort {

@@ -26,15 +26,16 @@ use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
 pub struct TopNPlan {
     /// Partitions and their order.
     pub by: Partitioning,
-    /// The ranks that are wanted; the last is from 1 to [`RANKS_MAX`](super::RANKS_MAX).
+    /// The requested ranks; the last is from 1 to [`RANKS_MAX`](super::RANKS_MAX).
     pub ranks: Ranks,
     /// The order of rows that tie.
     pub ties: Ties,
     /// No row is ever retracted.
     pub append_only: bool,
-    /// A key that is a window's bound: a partition is emitted once, when that is complete, and then forgotten. For append-only input.
+    /// A key that is a window's bound: a partition is emitted once, when the window is complete, and then dropped. For
+    /// append-only input.
     pub window: Option<Clock>,
-    /// What a delete of an unknown row does.
+    /// How the delete of an unknown row is handled.
     pub consistency: Consistency,
 }
 
@@ -47,8 +48,8 @@ impl Ranks {
     }
 }
 
-/// The operator of Top-N, deduplication and `ORDER BY … LIMIT`. It emits the rows that enter or leave the wanted ranks, and, if ranks are
-/// shown, those that move.
+/// The operator of Top-N, deduplication and `ORDER BY … LIMIT`. It emits the rows that enter or leave the requested ranks, and,
+/// if ranks are shown, those that move.
 ///
 /// State: one record for each partition, with its rows up to the last rank. Over changing input the other rows are kept in order as the
 /// *reserve*, from which deleted rows are replaced.
@@ -79,7 +80,7 @@ pub struct TopN {
     record: Vec<u8>,
 }
 
-/// How far the gathered rows have come.
+/// The processing stage of the buffered rows.
 #[derive(Default)]
 enum Work {
     #[default]
@@ -95,7 +96,7 @@ enum Work {
 struct Changes {
     arrived: Vec<u32>,
     stored: Rows,
-    /// Of the arrived and of the stored rows.
+    /// The weights of the new rows and of the stored rows.
     weights: [Vec<i64>; 2],
     ranks: [Vec<i64>; 2],
 }
@@ -150,7 +151,7 @@ impl TopN {
         })
     }
 
-    /// Ranks the gathered rows, if they are at least `rows`.
+    /// Ranks the gathered rows, if there are at least `rows`.
     fn advance(&mut self, rows: usize, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         loop {
             match std::mem::take(&mut self.work) {
@@ -184,7 +185,7 @@ impl TopN {
         }
     }
 
-    /// Finds the candidates. Over append-only input most rows lose by their order alone, and are never encoded.
+    /// Finds the candidates. Over append-only input most rows are eliminated by their sort key alone, and are never encoded.
     fn choose(&mut self, shard: &mut Shard) -> Result<()> {
         let (table, partitions) = (shard.point(self.best, 0), &self.partitions);
         self.found.clear();
@@ -212,7 +213,7 @@ impl TopN {
         Ok(())
     }
 
-    /// Brings the candidates of a partition into its record.
+    /// Merges the candidates of a partition into its record.
     fn update(&mut self, partition: usize, chosen: &DeltaBatch, shard: &mut Shard) -> Result<()> {
         let candidates = partition.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[partition];
         let table = shard.point(self.best, 0);
@@ -253,7 +254,7 @@ impl TopN {
         Ok(())
     }
 
-    /// Merges the candidates in `sorted` with the ranking. Those behind it change the reserve, if there is one.
+    /// Merges the candidates in `sorted` with the ranking. Those that sort after it change the reserve, if there is one.
     fn merge(&mut self, weights: &Weights, shard: &mut Shard) -> Result<()> {
         let Self { ranking, stored, partitions, candidates, encoded, .. } = self;
         let ties = self.plan.ties;
@@ -296,7 +297,8 @@ impl TopN {
         Ok(())
     }
 
-    /// Moves the entries behind the first `count` to the reserve, or fills free ranks from it; how many entries have a rank then.
+    /// Moves the entries after the first `count` to the reserve, or fills free ranks from it. Returns the number of ranked
+    /// entries.
     fn balance(&mut self, mut count: usize, counter: &mut Counter, shard: &mut Shard) -> Result<usize> {
         let (table, ranking) = (shard.ordered(self.reserve), &mut self.ranking);
         if count < ranking.entries.len() {
@@ -340,7 +342,7 @@ impl TopN {
         Ok(())
     }
 
-    /// Emits and forgets the next partitions whose window is complete.
+    /// Emits and drops the next partitions whose window is complete.
     fn close(&mut self, complete: i64, shard: &mut Shard, out: &mut Output) -> Result<Progress> {
         let mut due = Due::default();
         let more = self.closing.take_due(shard, complete, SLICE_ROWS.div_ceil(self.plan.ranks.to as usize), &mut due);

@@ -1,4 +1,4 @@
-//! Emits and forgets the sessions whose time has come.
+//! Emits and drops sessions that are due.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -24,16 +24,16 @@ pub(super) struct Firing {
     /// The lists of the due keys haven't been read yet.
     is_loading: bool,
     sessions: Vec<Fired>,
-    /// The sessions whose kept rows have been read, and the key of the next row of the following one.
+    /// How many sessions' stored rows have been read, and the key at which reading resumes.
     read: usize,
     resume: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy)]
 struct Fired {
-    /// Its key's place among the due ones.
+    /// Its key's index among the due keys.
     key: usize,
-    /// As it was: it is emitted now unless it has been.
+    /// The session before firing. It is emitted now unless it already was.
     session: Session,
     expires: bool,
 }
@@ -93,7 +93,7 @@ impl SessionWindows {
         Ok(())
     }
 
-    /// Reads a slice of the sessions' kept rows into their slots, or emits it; whether that was the last.
+    /// Reads a slice of the sessions' stored rows into their slots, or emits it; returns whether that was the last.
     fn read_rows(&mut self, shard: &mut Shard, out: &mut Output) -> Result<bool> {
         let (table, firing) = (shard.ordered(self.rows), &mut self.firing);
         let (mut owners, mut weights, mut expired) = (Vec::new(), Vec::new(), Rows::default());

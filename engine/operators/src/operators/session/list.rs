@@ -10,14 +10,14 @@ use std::ops::Range;
 use crate::error::Result;
 use crate::operators::rank::{take_bytes, take_i64};
 
-/// A session that isn't forgotten yet.
+/// A session that is still in state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Session {
     /// The time of its first row.
     pub(super) start_us: i64,
     /// The time of its last row, plus the gap.
     pub(super) end_us: i64,
-    /// Names its slot and its emitted row among those of the key.
+    /// Identifies its slot and its emitted row among those of the key.
     pub(super) number: i64,
     pub(super) is_emitted: bool,
 }
@@ -62,7 +62,7 @@ impl SessionList {
             ..self.sessions.partition_point(|session| session.start_us <= end_us)
     }
 
-    /// Makes one session of a span and of those that touch it; its number, which is that of the first of them.
+    /// Merges a span and the sessions that touch it. Returns the merged session's number, which is that of the first.
     pub(super) fn join(&mut self, touching: Range<usize>, start_us: i64, end_us: i64) -> i64 {
         let mut joined = Session { start_us, end_us, number: self.next_number, is_emitted: false };
         if touching.is_empty() {

@@ -32,15 +32,15 @@ use crate::state::{RowFormat, Rows, Tables, Timers, time_bytes};
 pub struct SessionPlan {
     /// The keys; there is no order.
     pub by: Partitioning,
-    /// The time. A session closes when its end is complete.
+    /// The time column. A session closes when its end is complete.
     pub clock: Clock,
     /// How far apart two rows of a session may be.
     pub gap_us: i64,
-    /// What is computed for each session. `None`: its rows are emitted, when it closes.
+    /// The aggregates computed for each session. `None`: its rows are emitted, when it closes.
     pub calls: Option<Vec<AggregateCall>>,
     /// Open sessions are emitted, too, at each mark after they have changed. Needs `calls`.
     pub emits_open: bool,
-    /// How long a closed session still takes rows. Needs `calls`.
+    /// How long a closed session still accepts rows. Needs `calls`.
     pub lateness_us: i64,
 }
 
@@ -56,7 +56,7 @@ impl SessionPlan {
         Arc::new(Schema::new(fields))
     }
 
-    /// The time that must be complete for a session's next step: to be emitted, or forgotten.
+    /// The time that must be complete for a session's next step: to be emitted, or dropped.
     fn due_us(&self, session: &Session) -> i64 {
         match (session.is_emitted, self.emits_open) {
             (true, _) => session.end_us.saturating_add(self.lateness_us),
@@ -66,7 +66,7 @@ impl SessionPlan {
     }
 }
 
-/// The operator of `SESSION`. A row is late if it touches no session and its own would be forgotten already.
+/// The operator of `SESSION`. A row is late if it touches no session and its own session would already have expired.
 ///
 /// State: for each key its sessions and one timer. For each session a slot, if slots can be merged; else its rows, which are aggregated
 /// when it is emitted. And its emitted row, as long as that may be retracted.
@@ -74,7 +74,7 @@ pub struct SessionWindows {
     plan: SessionPlan,
     schema: SchemaRef,
     input_format: RowFormat,
-    /// The first columns of a stored row, as far as results need them. Those for `LATE DATA TO` may follow or not.
+    /// The leading columns of a stored row that results need. Columns for `LATE DATA TO` may follow.
     read_format: RowFormat,
     output_format: RowFormat,
     tables: Tables,
@@ -92,7 +92,7 @@ pub struct SessionWindows {
     encoded: Rows,
 }
 
-/// What a batch does to sessions. Sessions are named by the keys of their slots.
+/// A batch's effect on sessions. Sessions are identified by the keys of their slots.
 #[derive(Default)]
 struct Joined {
     /// The session of each run of rows, and the run of each row that isn't late.
@@ -143,7 +143,8 @@ impl SessionWindows {
         self.keeps_rows
     }
 
-    /// Writes the list of a key. A timer that is too early stays, and is set anew when it fires: so a growing session moves no timer.
+    /// Writes the list of a key. A timer that is too early stays, and is rescheduled when it fires, so a growing session moves no
+    /// timer.
     fn store(&mut self, hash: u64, key: &[u8], shard: &mut Shard) {
         let Some(due_us) = self.list.sessions.iter().map(|session| self.plan.due_us(session)).min() else {
             shard.point(self.lists, 0).remove(hash, key);
@@ -153,11 +154,11 @@ impl SessionWindows {
         shard.point(self.lists, 0).put(hash, key, self.list.record(timer_us));
     }
 
-    /// Brings the times of the grouped batch into the lists.
+    /// Merges the times of the grouped batch into the lists.
     fn join(&mut self, times: &[i64], complete: i64, shard: &mut Shard) -> Result<Joined> {
         let mut joined = Joined { run_of_row: vec![None; times.len()], ..Joined::default() };
         let (gap_us, keys) = (self.plan.gap_us, std::mem::take(&mut self.partitions.keys));
-        // Brings the lists into the cache.
+        // Prefetch the lists.
         shard.point(self.lists, 0).find(&keys.as_batch(), &mut Vec::new());
         let mut sorted: Vec<(i64, u32)> = Vec::new();
         for (partition, hash) in keys.hashes.iter().copied().enumerate() {

@@ -1,13 +1,13 @@
-//! A left row with one right row of its key: ASOF joins, temporal joins and temporal probes.
+//! Joins a left row with one right row of its key: ASOF joins, temporal joins and temporal probes.
 //!
-//! Rows of both sides wait in one queue by time, and are played in that order as the watermark passes them:
+//! Rows of both sides wait in one queue by time, and are replayed in that order as the watermark passes them:
 //! ```text
 //! right row ─▶ answers the parked rows of its key ─▶ becomes the key's current version
 //! left row  ─▶ backward: joins the current version
 //!              forward:  is parked
 //!              nearest:  is parked, until the current version is nearer than any that can come
 //! ```
-//! So older versions need no cleaning, and each result is final.
+//! So older versions need no cleanup, and each result is final.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::key::Keys;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
 use crate::state::{Consistency, Due, Rows, Tables, Timers, ordered_key, time_bytes, time_of};
 
-/// Which right row a left row gets. Of several at one time, the last that arrived.
+/// Which right row a left row is joined with. Among rows with equal times, the last to arrive wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// The last at or before its time.
@@ -35,67 +35,67 @@ pub enum Direction {
     Nearest,
 }
 
-/// What the right rows are.
+/// How the right rows are interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Versions {
-    /// Events: late ones are left out.
+    /// Events: late ones are dropped.
     Events,
-    /// New rows of a table's keys, and tombstones. A late one counts from now on, as its key would stay wrong without it.
+    /// Upserts and tombstones. A late one applies from now on, as its key would stay wrong without it.
     Upserts,
     /// New rows, and retractions of the old ones.
     Changes(Consistency),
 }
 
-/// What an [`AsOfJoin`] does. The left input is append-only, and so is the output.
+/// The plan of an [`AsOfJoin`]. The left input is append-only, and so is the output.
 #[derive(Clone, Debug)]
 pub struct AsOfPlan {
     /// Left and right.
     pub inputs: [JoinInput; 2],
-    /// Which right row.
+    /// Which right row is chosen.
     pub direction: Direction,
-    /// What the right rows are.
+    /// How the right rows are interpreted.
     pub versions: Versions,
-    /// A left row is joined once for each of these, at its time and so many µs; ascending, at least one.
+    /// A left row is joined once per offset, at its time plus the offset in µs. Ascending and not empty.
     pub offsets_us: Vec<i64>,
-    /// Whether the output ends with the offset in ms and the time that it gives.
+    /// Whether the output ends with the offset in ms and the resulting time.
     pub shows_offsets: bool,
-    /// Whether a left row without a partner comes out.
+    /// Whether a left row without a partner is emitted.
     pub is_outer: bool,
-    /// What the chosen pair must meet.
+    /// The residual condition on the chosen pair.
     pub condition: Option<Condition>,
-    /// By processing time, left rows get the versions of the end of their epoch.
+    /// With processing time, left rows see the versions as of the end of their epoch.
     pub clock: Clock,
     /// How far a row may be behind the watermark without being late, µs.
     pub slack_us: i64,
-    /// Late rows, if they are wanted.
+    /// The late-row output, if requested.
     pub late: Option<LateRows>,
-    /// The own columns of both sides, and see `shows_offsets`.
+    /// Both sides' own columns, plus those added by `shows_offsets`.
     pub output: SchemaRef,
 }
 
 impl AsOfPlan {
-    /// How far the queue is played behind the watermark, µs: rows that are still to come may look back so far.
+    /// How far replay lags the watermark, µs: future rows may look back this far.
     fn lag_us(&self) -> i64 {
         self.slack_us.saturating_sub(self.offsets_us.first().map_or(0, |first| *first.min(&0)))
     }
 
-    /// How far the watermark that it passes on is behind its inputs', µs. It says nothing about rows that were parked.
+    /// How far the output watermark lags the inputs', µs. It doesn't cover parked rows.
     #[must_use]
     pub fn delay_us(&self) -> i64 {
         self.lag_us().saturating_add(self.offsets_us.last().copied().unwrap_or(0))
     }
 }
 
-// An entry of the queue is named `key ‖ kind ‖ number`; those of one key and time are played in the order of their kinds.
-/// A left row that looks forward: the row.
+// An entry of the queue has the key `key ‖ kind ‖ number`; those of one key and time are replayed in the order of their kinds.
+/// A left row that looks forward. Value: the row.
 const EARLY_ROW: u8 = 0;
-/// A right row: its time and the row; nothing if the key is deleted.
+/// A right row. Value: its time and the row; empty if the key is deleted.
 const VERSION: u8 = 1;
 /// The key's version was retracted, and ends unless another has replaced it.
 const RETRACTION: u8 = 2;
-/// Any other left row: the row.
+/// Any other left row. Value: the row.
 const ROW: u8 = 3;
-/// No nearer version can come for a parked row: that row's time.
+/// No nearer version can arrive for a parked row. Value: that row's time.
 const DEADLINE: u8 = 4;
 const TAIL_BYTES: usize = 9;
 
@@ -111,7 +111,7 @@ struct Entry<'k> {
     hash: u64,
     key: &'k [u8],
     kind: u8,
-    /// Of a left row; else 0, so that a version replaces one of the same time.
+    /// A left row's sequence number; else 0, so that a version replaces one of the same time.
     number: u64,
 }
 
@@ -133,7 +133,7 @@ impl<'k> Entry<'k> {
         out
     }
 
-    /// Of a left row: the last time at which a version is nearer than that of `before_us`.
+    /// For a left row, the last time at which a version is nearer than that of `before_us`.
     fn deadline(self, before_us: i64) -> Self {
         Self { time_us: self.time_us.saturating_add(self.time_us.saturating_sub(before_us) - 1), kind: DEADLINE, ..self }
     }
@@ -162,7 +162,7 @@ impl Queue {
 #[derive(Default)]
 struct Joined {
     left: Rows,
-    /// For each left row: the time that it asked for, and which of `right` it got.
+    /// For each left row: the time it looked up, and which of `right` it matched.
     times: Vec<i64>,
     partners: Vec<Option<u32>>,
     right: Rows,
@@ -183,7 +183,7 @@ impl Joined {
     }
 }
 
-/// See the module.
+/// The operator of ASOF joins, temporal joins and temporal probes.
 pub struct AsOfJoin {
     plan: AsOfPlan,
     tables: Tables,
@@ -195,9 +195,9 @@ pub struct AsOfJoin {
     arrived: TableId,
     /// Vnode ‖ key ‖ time ‖ number ─▶ left row.
     parked: TableId,
-    /// Left rows so far.
+    /// The number of left rows so far.
     numbered: u64,
-    /// Entries that were taken from the queue, and how many of them are played. Empty between marks.
+    /// Entries that were taken from the queue, and how many of them were replayed. Empty between marks.
     due: Due,
     played: usize,
     encoded: Rows,
@@ -256,12 +256,13 @@ impl AsOfJoin {
                     consistency.missing_row(cx.rows, 1)?;
                     continue;
                 }
-                // The order of a changelog counts for more than its times.
+                // Changelog order takes precedence over timestamps.
                 entry.time_us = entry.time_us.max(newest_us);
                 let value = [time_bytes(entry.time_us), time_bytes(rows)];
                 cx.shard.point(self.arrived, ARRIVED_BYTES).put(entry.hash, entry.key, value.as_flattened());
                 if rows == 0 {
-                    // With a time of its own it ends the version then. With the version's time it may be half of an update.
+                    // A retraction with a later time ends the version at that time. With the version's time it may be half of an
+                    // update.
                     if entry.time_us > newest_us {
                         self.queue.put(cx.shard, entry, &[]);
                     }
@@ -281,7 +282,7 @@ impl AsOfJoin {
         Ok(())
     }
 
-    /// Plays an entry; `false`: `joined` is full, and it must be played again.
+    /// Replays an entry. Returns `false` if `joined` is full and the entry must be replayed again.
     fn play(&mut self, entry: Entry<'_>, value: &[u8], shard: &mut Shard, joined: &mut Joined) -> bool {
         let Entry { hash, key, time_us, .. } = entry;
         match entry.kind {
@@ -333,7 +334,8 @@ impl AsOfJoin {
         true
     }
 
-    /// Joins the parked rows of a new version's key with it, or with the one before if that is as near; whether none is left.
+    /// Joins the parked rows of a new version's key with it, or with the one before if that is as near. Returns whether none is
+    /// left.
     fn answer_parked(&mut self, version: Entry<'_>, value: &[u8], shard: &mut Shard, joined: &mut Joined) -> bool {
         while !joined.is_full() {
             ordered_key(&mut self.bytes, version.hash, version.key);
@@ -355,7 +357,7 @@ impl AsOfJoin {
         false
     }
 
-    /// At the end of the input parked rows get no partner; whether none is left.
+    /// Releases parked rows without a partner at the end of the input. Returns whether none is left.
     fn release_parked(&mut self, shard: &mut Shard, joined: &mut Joined) -> bool {
         let parked = shard.ordered(self.parked);
         while !joined.is_full() {
@@ -367,7 +369,7 @@ impl AsOfJoin {
         false
     }
 
-    /// Plays what is left of `due`, as far as one call may.
+    /// Replays the rest of `due`, within one call's budget.
     fn play_due(&mut self, due: &Due, cx: &mut OpCx<'_>, joined: &mut Joined) -> Result<Progress> {
         let entries = (self.played..due.len()).map(|at| Entry::of(due, at)).collect::<Result<Vec<_>>>()?;
         let mut keys = Keys::default();
@@ -375,7 +377,7 @@ impl AsOfJoin {
         if !cx.fetch(self.current, 0, &keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
-        // Brings the versions into the cache, many at once.
+        // Prefetch the versions in one batch.
         cx.shard.point(self.current, 0).find(&keys.as_batch(), &mut Vec::new());
         for entry in entries {
             if joined.is_full() || !self.play(entry, due.values.row(self.played), cx.shard, joined) {
@@ -417,7 +419,7 @@ impl AsOfJoin {
         self.emit_columns(columns, times, out)
     }
 
-    /// Emits the columns of both sides; `times` are what the left rows asked for.
+    /// Emits the columns of both sides; `times` are the left rows' lookup times.
     fn emit_columns(&self, mut columns: Vec<ArrayRef>, times: Vec<i64>, out: &mut Output) -> Result<()> {
         let (count, left) = (times.len(), &self.plan.inputs[LEFT]);
         if let Some(at) = left.time.filter(|_| self.plan.shows_offsets) {

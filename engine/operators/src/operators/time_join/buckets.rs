@@ -1,12 +1,12 @@
-//! The rows of one side of an interval join, by key and stretch of time.
+//! The rows of one side of an interval join, by key and time bucket.
 //!
-//! A bucket is as long as the interval, so a row's partners lie in at most two, which are found by hash and a batch at a time.
+//! A bucket is as long as the interval, so a row's partners are in at most two, which are found by hash and a batch at a time.
 //! ```text
 //! record   key ‖ bucket (8) ‖ chunk (4)  ─▶  newest time (8) ‖ chunks before it (4) ‖ rows
 //! row      time (8) ‖ length (varint) ‖ columns
 //! ```
-//! Chunk 0 takes new rows; when it is full it gets the next number. Its newest time covers the chunks before it, so chunks expire in their
-//! order, and a search goes backwards until it meets one that is too old or gone.
+//! Chunk 0 takes new rows; when it is full it gets the next number. Its newest time covers the chunks before it, so chunks expire
+//! in order, and a search goes backwards until it meets one that is too old or gone.
 
 use std::ops::RangeInclusive;
 
@@ -25,30 +25,30 @@ const SWEPT_CHUNKS: usize = 512;
 const HEADER_BYTES: usize = 12;
 const NUMBER_BYTES: usize = 4;
 
-/// See the module.
+/// The stored rows of one side, in time buckets.
 pub(super) struct Buckets {
     table: TableId,
     length_us: i64,
-    /// No chunk's newest time is outside of these.
+    /// Bounds on the newest times of all chunks.
     oldest_us: i64,
     newest_us: i64,
-    /// The chunks that the last sweep left, and their newest time.
+    /// The number of chunks that survived the last sweep, and their newest time.
     survivors: usize,
     survivors_until_us: i64,
-    /// Of the sweep that is under way.
+    /// The cursor of the sweep in progress.
     cursor: Option<u64>,
     found: Vec<Option<RecordRef>>,
     groups: KeyGroups,
 }
 
-/// Buckets that the rows of a batch concern.
+/// Buckets that the rows of a batch touch.
 #[derive(Default)]
 pub(super) struct Visits {
     /// Chunk 0 of each.
     records: Keys,
-    /// The row that it is for.
+    /// The batch row of each visit.
     rows: Vec<u32>,
-    /// Where a search goes on: the bucket, and the chunk in it.
+    /// Where a search resumes: the bucket, and the chunk in it.
     next: usize,
     chunk: u32,
 }
@@ -72,11 +72,11 @@ impl Visits {
     }
 }
 
-/// Names a stored row among those of its key.
+/// Identifies a stored row among those of its key.
 #[derive(Clone, Copy)]
 pub(super) struct RowId {
     pub time_us: i64,
-    /// Its chunk, and where it begins in it.
+    /// Its chunk and its offset there.
     pub place: u64,
 }
 
@@ -111,7 +111,7 @@ impl Header {
     }
 }
 
-/// Sets `out` to the key of a full chunk of the bucket whose chunk 0 has `key` and `hash`; its hash.
+/// Sets `out` to the key of a full chunk of the bucket whose chunk 0 has `key` and `hash`; returns its hash.
 fn numbered(out: &mut Vec<u8>, key: &[u8], hash: u64, number: u32) -> u64 {
     out.clear();
     out.extend_from_slice(&key[..key.len() - NUMBER_BYTES]);
@@ -120,7 +120,7 @@ fn numbered(out: &mut Vec<u8>, key: &[u8], hash: u64, number: u32) -> u64 {
 }
 
 impl Buckets {
-    /// Over a table that may have been restored: the first sweep finds out what is in it.
+    /// The table may have been restored; the first sweep discovers its contents.
     pub(super) fn new(table: TableId, length_us: i64) -> Self {
         let (oldest_us, newest_us) = (i64::MIN, i64::MAX);
         Self {
@@ -136,7 +136,7 @@ impl Buckets {
         }
     }
 
-    /// The buckets that may hold partners of each row, whose times are `wanted` of its own.
+    /// The buckets that may hold partners of each row. `wanted` maps a row's time to its partners' time range.
     pub(super) fn to_search(&self, arrival: &Arrival, wanted: impl Fn(i64) -> RangeInclusive<i64>) -> Visits {
         let mut visits = Visits::default();
         for (row, time_us) in arrival.times.iter().enumerate() {
@@ -164,7 +164,7 @@ impl Buckets {
         visits.are_done() || cx.fetch(self.table, 0, &visits.remaining())
     }
 
-    /// The next slice of partners. `row_bytes`: about what each adds to the output beside itself.
+    /// The next slice of partners. `row_bytes`: the approximate extra output per partner.
     pub(super) fn search<'s>(
         &mut self,
         shard: &'s mut Shard,
@@ -209,7 +209,7 @@ impl Buckets {
         Ok(partners)
     }
 
-    /// Stores the rows that `visits` are for; each with its name.
+    /// Stores the rows of `visits`; returns each with its ID.
     pub(super) fn insert(
         &mut self,
         shard: &mut Shard,
@@ -218,7 +218,7 @@ impl Buckets {
         rows: &Rows,
     ) -> Result<Vec<(usize, RowId)>> {
         let (table, records) = (shard.point(self.table, 0), &visits.records);
-        // Rows of one bucket side by side, so that a hot key's chunk is written once.
+        // Group rows by bucket, so that a hot key's chunk is written once.
         let mut groups = std::mem::take(&mut self.groups);
         groups.find(&records.as_batch());
         groups.sort();
@@ -264,10 +264,10 @@ impl Buckets {
         (self.oldest_us, self.newest_us) = (self.oldest_us.min(time_us), self.newest_us.max(time_us));
     }
 
-    /// One slice of removing the chunks that have no row after `through_us`; whether there is more to do.
+    /// One slice of removing the chunks that have no row after `through_us`. Returns whether there is more to do.
     ///
-    /// A sweep reads all chunks, so it waits until they have grown by half or all that the last one left have expired. That is a constant
-    /// cost for each chunk, and far less than a timer.
+    /// A sweep reads all chunks, so it waits until they have grown by half or all survivors of the last sweep have expired. That
+    /// is a constant cost for each chunk, and far less than a timer.
     pub(super) fn sweep(&mut self, shard: &mut Shard, through_us: i64, max: usize) -> Result<bool> {
         let table = shard.point(self.table, 0);
         if self.cursor.is_none() {

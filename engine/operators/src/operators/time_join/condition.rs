@@ -1,4 +1,4 @@
-//! What a join asks of a pair of rows beside key and time.
+//! The part of a join condition beyond key and time.
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -19,12 +19,12 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// The numbers of the pairs that meet it, ascending. A pair on which it fails goes to the node's row policy, and is no match.
+    /// The indexes of the pairs that meet it, ascending. A pair on which it fails goes to the node's row policy, and is no match.
     pub(crate) fn passing(&self, columns: Vec<ArrayRef>, count: usize, cx: &mut OpCx<'_>) -> Result<Vec<u32>> {
         if count == 0 {
             return Ok(Vec::new());
         }
-        // A chain keeps weights with their rows, also where it halves a failing batch: they carry the numbers through it.
+        // Pass the indexes as weights, which a chain keeps with their rows even when it bisects a failing batch.
         let numbered = DeltaBatch::new(assemble(&self.pairs, columns, count)?, Weights::Signed((1..=count as i64).collect()));
         let kept = self.filter.apply(numbered, &mut ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows })?;
         Ok(kept.iter().flat_map(|part| (0..part.num_rows()).map(|row| part.weights.get(row) as u32 - 1)).collect())

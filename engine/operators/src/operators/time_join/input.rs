@@ -11,12 +11,12 @@ use crate::key::{KeyCodec, Keys};
 use crate::operators::{OpCx, SLICE_ROWS};
 use crate::state::RowFormat;
 
-/// The time that a join goes by.
+/// The time domain of a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clock {
-    /// The rows' own, as far as the watermark has come.
+    /// Event time, advanced by the watermark.
     Event,
-    /// That of the epochs.
+    /// Epoch time.
     Processing,
 }
 
@@ -25,7 +25,7 @@ pub enum Clock {
 pub struct JoinInput {
     /// The side's own columns, then keys that were computed from them.
     pub schema: SchemaRef,
-    /// How many are its own.
+    /// The number of the side's own columns.
     pub width: usize,
     /// The key.
     pub keys: Vec<usize>,
@@ -48,7 +48,7 @@ impl JoinInput {
         valid.filter(|valid| valid.null_count() > 0)
     }
 
-    /// The time of each row; any number for NULL.
+    /// The time of each row; unspecified for NULL.
     pub(super) fn times(&self, columns: &[ArrayRef], count: usize) -> Result<ScalarBuffer<i64>> {
         let Some(at) = self.time else { return Ok(vec![0; count].into()) };
         let times = columns[at].as_primitive_opt::<TimestampMicrosecondType>();
@@ -63,7 +63,7 @@ pub(super) struct Side {
     codec: KeyCodec,
 }
 
-/// A batch, divided by what becomes of its rows.
+/// A batch, split by how its rows are handled.
 pub(super) struct Arrival {
     /// Rows that take part, with their keys and times.
     pub batch: DeltaBatch,
@@ -80,7 +80,7 @@ impl Side {
         Ok(Self { input: input.clone(), format, codec: KeyCodec::new(&input.schema, &input.keys)? })
     }
 
-    /// Divides a batch; rows before `earliest_us` are late.
+    /// Splits a batch; rows before `earliest_us` are late.
     pub(super) fn admit(&mut self, mut batch: DeltaBatch, earliest_us: i64) -> Result<Arrival> {
         let mut times = self.input.times(batch.rows.columns(), batch.num_rows())?;
         let can_match = self.input.can_match(&batch.rows);
@@ -108,7 +108,7 @@ impl Side {
         Ok(Arrival { batch, keys, times, unmatchable, late })
     }
 
-    /// Its own columns for `count` rows that have no partner here.
+    /// NULLs in this side's columns, for `count` rows without a partner.
     pub(super) fn nulls(&self, count: usize) -> Vec<ArrayRef> {
         self.format.schema().fields().iter().map(|field| new_null_array(field.data_type(), count)).collect()
     }
@@ -121,7 +121,7 @@ pub(crate) fn step_rows(cx: &OpCx<'_>) -> usize {
     if cx.shard.has_device() { (cx.shard.budget_bytes() / BUDGET_BYTES_A_ROW).clamp(64, most) } else { most }
 }
 
-/// Takes up to `max` rows of an append-only input from the front of `rest`; a row of weight n counts, and stands there, n times.
+/// Takes up to `max` rows of an append-only input from the front of `rest`; a row of weight n is counted and repeated n times.
 pub(super) fn take_single_rows(rest: &mut DeltaBatch, max: usize) -> Result<DeltaBatch> {
     let Weights::Signed(weights) = &rest.weights else { return Ok(rest.take_front(max.min(rest.num_rows()))) };
     let (mut weights, mut rows, mut whole) = (weights.to_vec(), Vec::new(), 0);
@@ -142,7 +142,7 @@ fn rows_at(rows: &RecordBatch, at: Vec<u32>) -> Result<RecordBatch> {
     assemble(&rows.schema(), taken(rows.columns(), &at.into())?, count)
 }
 
-/// The values of `columns` at `rows`; NULL where that is NULL.
+/// The values of `columns` at `rows`; NULL where the index is NULL.
 pub(crate) fn taken(columns: &[ArrayRef], rows: &UInt32Array) -> Result<Vec<ArrayRef>> {
     let one = |column: &ArrayRef| match column.is_empty() {
         true => Ok(new_null_array(column.data_type(), rows.len())),

@@ -1,8 +1,8 @@
-//! The interval join: pairs of equal key whose right time less left time lies between two bounds.
+//! The interval join: pairs of equal key whose right time minus left time lies between two bounds.
 //!
-//! A row is joined with what the other side has stored, then stored itself, so pairs come out at once. Where it matters whether a row has
-//! any partner (outer, semi, anti and mark joins), it has a timer as long as it has none: its first partner cancels the timer, and a timer
-//! that fires is a row that stays alone. So nothing is ever retracted.
+//! A row is joined with the other side's stored rows, then stored itself, so pairs are emitted immediately. Where it matters
+//! whether a row has any partner (outer, semi, anti and mark joins), it has a timer as long as it has none: its first partner
+//! cancels the timer, and a timer that fires marks the row as unmatched. So nothing is ever retracted.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -20,29 +20,29 @@ use crate::ids::NodeId;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 use crate::state::{Due, Rows, Tables, Timers};
 
-/// What an [`IntervalJoin`] does. Both inputs are append-only, and so is the output.
+/// The plan of an [`IntervalJoin`]. Both inputs are append-only, and so is the output.
 #[derive(Clone, Debug)]
 pub struct IntervalPlan {
     /// Left and right, each with a time.
     pub inputs: [JoinInput; 2],
-    /// Which rows come out.
+    /// Which rows are emitted.
     pub kind: JoinType,
-    /// The right time less the left time of a pair, µs.
+    /// The right time minus the left time of a pair, µs.
     pub distance_us: RangeInclusive<i64>,
-    /// What else a pair must meet.
+    /// The residual join condition.
     pub condition: Option<Condition>,
-    /// What the times are.
+    /// Event time or processing time.
     pub clock: Clock,
     /// How far a row may be behind the clock without being late, µs.
     pub slack_us: i64,
-    /// Late rows, if they are wanted.
+    /// The late-row output, if requested.
     pub late: Option<LateRows>,
-    /// The own columns of both sides; for semi and anti joins of one, for mark joins of one and a BOOLEAN.
+    /// Both sides' own columns. Semi and anti joins have only one side's, and mark joins one side's plus a BOOLEAN.
     pub output: SchemaRef,
 }
 
 impl IntervalPlan {
-    /// How far the watermark that it passes on is behind its inputs', µs: rows of that age may still come out.
+    /// How far the output watermark lags the inputs', µs: rows of that age may still be emitted.
     #[must_use]
     pub fn delay_us(&self) -> i64 {
         let shown = [LEFT, RIGHT].into_iter().filter(|side| self.emits_pairs() || self.is_watched(*side));
@@ -67,7 +67,7 @@ impl IntervalPlan {
         matches!(self.kind, JoinType::Inner | JoinType::Left | JoinType::Right | JoinType::Full)
     }
 
-    /// Whether a row of a side comes out by itself when it has, or hasn't, a partner.
+    /// Whether a row of a side is emitted by itself when it has, or lacks, a partner.
     fn emits_alone(&self, side: usize, has_partner: bool) -> bool {
         use JoinType as J;
         match (self.kind, side) {
@@ -82,20 +82,20 @@ impl IntervalPlan {
         self.emits_alone(side, true) || self.emits_alone(side, false)
     }
 
-    /// No row before it is expected.
+    /// The earliest time at which rows are still expected.
     fn earliest(&self, watermark: Watermark, time_us: i64) -> Watermark {
         let is_processing = self.clock == Clock::Processing && watermark != Watermark::MAX;
         if is_processing { Watermark(time_us) } else { watermark }.held_back(self.slack_us)
     }
 }
 
-/// See the module.
+/// The interval join operator.
 pub struct IntervalJoin {
     plan: IntervalPlan,
     tables: Tables,
     sides: [Side; 2],
     stored: [Buckets; 2],
-    /// By the row's own time; the value is the row, if it comes out without a partner.
+    /// Timers of unmatched rows, by row time. The value is the row, if the join emits unmatched rows.
     unmatched: [Timers; 2],
     probe: Option<Probe>,
     encoded: Rows,
@@ -187,7 +187,7 @@ impl IntervalJoin {
         Ok(())
     }
 
-    /// Joins and stores rows, as far as one call may.
+    /// Joins and stores rows, within one call's budget.
     fn go_on(&mut self, side: usize, probe: &mut Probe, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         if !probe.visits.are_done() {
             if !self.stored[1 - side].fetch(&probe.visits, cx) {
@@ -200,7 +200,7 @@ impl IntervalJoin {
         }
         let Probe { arrival, has_partner, .. } = &*probe;
         let (is_watched, rows) = (self.plan.is_watched(side), 0..has_partner.len());
-        // Without pairs, a row is done with its first partner.
+        // If no pairs are emitted, a row isn't needed after its first match.
         let keeps_all = self.plan.emits_pairs() || !is_watched;
         let visits = self.stored[side].to_fill(arrival, rows.clone().filter(|row| keeps_all || !has_partner[*row]));
         if !self.stored[side].fetch(&visits, cx) {
@@ -223,7 +223,7 @@ impl IntervalJoin {
         Ok(Progress::Done)
     }
 
-    /// These `rows` of a side's `columns` have found their first partner.
+    /// Handles the `rows` of a side's `columns` that have found their first partner.
     fn emit_matched(&self, side: usize, columns: &[ArrayRef], rows: impl Iterator<Item = u32>, out: &mut Output) -> Result<()> {
         if !self.plan.emits_alone(side, true) {
             return Ok(());

@@ -10,8 +10,8 @@ use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::operators::{OpCx, Output, PORT_LATE};
 
-/// The columns of late rows: `join_side`, `watermark`, then those of both sides. The sides share a column of one name and type; any other
-/// name that is taken gets a number.
+/// The columns of late rows: `join_side`, `watermark`, then those of both sides. The sides share a column with the same name and
+/// type; any other duplicate name gets a numeric suffix.
 #[derive(Clone, Debug)]
 pub struct LateRows {
     schema: SchemaRef,
@@ -53,7 +53,7 @@ impl LateRows {
     }
 }
 
-/// Counts late rows of a side, and emits them if they are wanted.
+/// Counts late rows of a side, and emits them if requested.
 pub(super) fn report(
     wanted: Option<&LateRows>,
     side: usize,

@@ -1,4 +1,4 @@
-//! Joins that time bounds. Input 0 is the left side, input 1 the right; both are routed by the join's key.
+//! Time-bounded joins. Input 0 is the left side, input 1 the right; both are routed by the join's key.
 //!
 //! - [`IntervalJoin`]: a row with all rows of the other side that are near it in time.
 //! - [`AsOfJoin`]: a left row with one right row, such as the newest at its time. ASOF joins, temporal joins and temporal probes.

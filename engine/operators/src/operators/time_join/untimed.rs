@@ -1,11 +1,11 @@
-//! An input whose event time nobody waits for.
+//! An input whose event time is ignored.
 
 use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, Watermark};
 
-/// Passes rows on with the greatest watermark, so that its reader goes by its other inputs. A table that is joined by processing time
-/// would otherwise keep all windows behind the join open.
+/// Forwards rows with the maximum watermark, so that its reader follows its other inputs. A table that is joined by processing
+/// time would otherwise keep all windows downstream of the join open.
 #[derive(Clone, Copy, Debug)]
 pub struct Untimed;
 

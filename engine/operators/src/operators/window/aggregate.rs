@@ -1,4 +1,4 @@
-//! Aggregation by window and key: plan, operator, and how rows get into panes. [`super::fire`] has the work at marks.
+//! Aggregation by window and key: plan, operator, and how rows get into panes. [`super::fire`] handles marks.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,23 +27,23 @@ use crate::state::Tables;
 pub enum WindowSource {
     /// The operator assigns them itself.
     Assign {
-        /// By this time.
+        /// The time to assign by.
         time: WindowTime,
-        /// To these windows.
+        /// The windows to assign to.
         spec: WindowSpec,
     },
-    /// An operator below has assigned them: each row has its window.
+    /// An upstream operator has assigned them: each row has its window.
     Attached {
-        /// The column of its first instant, a timestamp in µs.
+        /// The column of the window's start, a timestamp in µs.
         window_start: usize,
-        /// The column of the first instant behind it, of the same type.
+        /// The column of its exclusive end, of the same type.
         window_end: usize,
-        /// The windows are of processing time: they close by epoch time, not by the watermark.
+        /// The windows use processing time: they close by epoch time, not by the watermark.
         processing: bool,
     },
 }
 
-/// What comes out, and when.
+/// What is emitted, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowEmission {
     /// A row for each group when its window closes. Append-only, unless `lateness_us` lets late rows correct it.
@@ -61,13 +61,13 @@ pub struct WindowPlan {
     pub windows: WindowSource,
     /// The group's columns besides the window; may be none (an empty window then has no row, as in Flink).
     pub keys: Vec<usize>,
-    /// What is computed for each window and group; may be none.
+    /// The aggregates computed for each window and group; may be none.
     pub calls: Vec<AggregateCall>,
     /// No row is ever retracted.
     pub append_only: bool,
-    /// When results go out.
+    /// When results are emitted.
     pub emission: WindowEmission,
-    /// For how long after its end (in event time, µs, not negative) a window still takes rows.
+    /// For how long after its end (in event time, µs, not negative) a window still accepts rows.
     pub lateness_us: i64,
     /// Whether late rows go to [`PORT_LATE`]; they are counted in any case.
     pub late_rows: bool,
@@ -84,7 +84,7 @@ impl WindowPlan {
         }
     }
 
-    /// The result's columns: the keys, `window_start`, `window_end`, `window_time`, then a column a call.
+    /// The result's columns: the keys, `window_start`, `window_end`, `window_time`, then one column per call.
     pub fn output_schema(&self) -> Result<SchemaRef> {
         let keys = self.keys.iter().map(|c| Arc::new(self.input.field(*c).clone()));
         let windows = window_fields(&self.window_type()?).map(Arc::new);
@@ -105,7 +105,7 @@ impl WindowPlan {
         self.emission == WindowEmission::OnClose && self.lateness_us == 0
     }
 
-    /// Refuses what can't be computed, as the operator itself would.
+    /// Rejects a plan that the operator would reject.
     pub fn check(&self) -> Result<()> {
         WindowAggregate::new(self, NodeId(0), CoreId(0)).map(|_| ())
     }
@@ -114,23 +114,23 @@ impl WindowPlan {
 /// The tables of the groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// One a window. A row goes to the table of each of its windows.
+    /// One table per window. A row goes to the table of each of its windows.
     Windows,
-    /// One a slice, shared by the windows above and merged when a window closes.
+    /// One table per slice, shared by the windows that cover it and merged when a window closes.
     Slices(WindowSpec),
 }
 
 /// The operator of a windowed `GROUP BY`. Input: rows by [`crate::route::Route::Hash`] of the keys, or `Single` without keys; with
 /// [`WindowSource::Attached`] the window columns may be part of the hash.
 ///
-/// **Time.** A window closes at the first mark whose watermark (processing time: whose time) is at or above its end; the watermark of the
-/// end of input closes all. A row is late for a window when end + lateness is at or below the watermark *of the last mark*. A row that is
-/// late for at least one of its windows is counted once (its weight's magnitude) and goes to [`PORT_LATE`] once; windows that are still open
-/// do take it.
+/// **Time.** A window closes at the first mark whose watermark (processing time: whose time) is at or above its end; the
+/// watermark of the end of input closes all. A row is late for a window when end + lateness is at or below the watermark *of the
+/// last mark*. A row that is late for at least one of its windows is counted once (its weight's magnitude) and goes to
+/// [`PORT_LATE`] once; windows that are still open accept it.
 ///
-/// **State.** One table a window, or a slice when several windows can share it, dropped as a whole; groups as in [`Aggregates`]. Retracted
-/// rows are subtracted; a group without rows has no result. A result that doesn't fit its type leaves the group without a row, under the
-/// row policy.
+/// **State.** One table per window, or per slice when several windows can share it, dropped as a whole; groups as in
+/// [`Aggregates`]. Retracted rows are subtracted; a group without rows has no result. A result that doesn't fit its type leaves
+/// the group without a row, under the row policy.
 #[derive(Debug)]
 pub struct WindowAggregate {
     pub(super) plan: WindowPlan,
@@ -150,7 +150,7 @@ pub struct WindowAggregate {
     records: Vec<RecordRef>,
 }
 
-/// Slices are shared if a window has fewer of them than this times the windows of a row.
+/// Slices are shared if slices per window are fewer than this factor times windows per row.
 const SLICES_PER_WINDOW_OF_A_ROW: usize = 4;
 
 impl WindowAggregate {
@@ -192,7 +192,7 @@ impl WindowAggregate {
         })
     }
 
-    /// Whether windows share slices (a row is brought in once, whatever the number of its windows); for EXPLAIN.
+    /// Whether windows share slices (a row is aggregated once, whatever the number of its windows); for EXPLAIN.
     #[must_use]
     pub fn shares_slices(&self) -> bool {
         matches!(self.layout, Layout::Slices(_))
@@ -205,12 +205,12 @@ impl WindowAggregate {
         )
     }
 
-    /// The time that a mark or the last one stands for.
+    /// The current time in the windows' domain: the watermark or epoch time.
     pub(super) fn now(&self, watermark: Watermark, time_us: i64) -> i64 {
         if self.is_processing_time() && watermark != Watermark::MAX { time_us } else { watermark.0 }
     }
 
-    /// Decides for each row to which panes it goes.
+    /// Assigns each row to its panes.
     fn route(&self, batch: &DeltaBatch, cx: &mut OpCx<'_>) -> Result<Routes> {
         let now_us = self.now(cx.watermark, cx.time_us);
         let mut routes = Routes::new(self.layout, now_us, self.plan.lateness_us);
@@ -381,7 +381,7 @@ impl Operator for WindowAggregate {
 pub(super) struct Target {
     pub(super) span: Window,
     pub(super) keep_until_us: i64,
-    /// Of a slice: the windows above it that are still open.
+    /// For a slice, the open windows that cover it.
     pub(super) windows: Vec<Window>,
 }
 
@@ -416,7 +416,7 @@ impl Routes {
         }
     }
 
-    /// The next rows are in this slice and these windows.
+    /// Sets the slice and windows of the following rows.
     fn turn_to(&mut self, slice: Window, windows: &[Window]) {
         self.current.clear();
         let (now_us, lateness_us) = (self.now_us, self.lateness_us);

@@ -12,7 +12,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::operators::chain::refused;
 use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, RowAccounts, SLICE_ROWS};
 
-/// What a window function takes a row's time from.
+/// The source of a row's time for a window function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WindowTime {
     /// Event time: this column, of type TIMESTAMP (µs, with or without zone).
@@ -60,7 +60,7 @@ pub(super) fn window_columns(window_type: &DataType, windows: &[Window]) -> [Arr
     let column = |value: fn(&Window) -> i64| -> ArrayRef {
         Arc::new(TimestampMicrosecondArray::from_iter_values(windows.iter().map(value)).with_timezone_opt(zone.clone()))
     };
-    // An end is above the start by 1 ms at least, so this can't wrap.
+    // A window is at least 1 ms long, so this can't wrap.
     [column(|w| w.start_us), column(|w| w.end_us), column(|w| w.end_us - WINDOW_TIME_BEFORE_END_US)]
 }
 
@@ -84,9 +84,10 @@ pub(super) fn internal(error: impl std::fmt::Display) -> Diagnostic {
     Diagnostic::new(Code::Internal, error.to_string())
 }
 
-/// `TUMBLE`, `HOP` and `CUMULATE` without an aggregation above them: appends `window_start`, `window_end` and `window_time` (the end less
-/// 1 ms), of the time column's type, to each row. A row of weight w stands in each of its windows with weight w. Stateless; a row whose
-/// time is NULL or out of range is rejected under the row policy ([`Code::NullEventTime`], [`Code::Overflow`]).
+/// `TUMBLE`, `HOP` and `CUMULATE` without a downstream aggregation: appends `window_start`, `window_end` and `window_time` (the
+/// end minus 1 ms), of the time column's type, to each row. A row of weight w appears in each of its windows with weight w.
+/// Stateless; a row whose time is NULL or out of range is rejected under the row policy ([`Code::NullEventTime`],
+/// [`Code::Overflow`]).
 #[derive(Debug)]
 pub struct WindowAssign {
     time: WindowTime,
@@ -97,7 +98,7 @@ pub struct WindowAssign {
 }
 
 impl WindowAssign {
-    /// Windows over `input`. Refuses a time column that is no timestamp in µs.
+    /// Windows over `input`. Refuses a time column that is not a timestamp in µs.
     pub fn new(input: &SchemaRef, time: WindowTime, spec: WindowSpec) -> Result<Self> {
         let window_type = time.window_type(input)?;
         let fields = input.fields().iter().map(|f| f.as_ref().clone()).chain(window_fields(&window_type));
@@ -149,7 +150,7 @@ impl Operator for WindowAssign {
         Ok(())
     }
 
-    /// As many rows as give a slice: with a short slide a row has thousands of windows.
+    /// Takes only enough rows for one slice of output: with a short slide a row has thousands of windows.
     fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let rows = match self.spec.windows_per_row() {
             0 | 1 => usize::MAX,
@@ -165,7 +166,7 @@ impl Operator for WindowAssign {
     }
 }
 
-/// A column of timestamps; its type was checked when the operator was made.
+/// A column of timestamps; its type was checked when the operator was created.
 pub(in crate::operators) fn timestamps(rows: &RecordBatch, column: usize) -> Result<&TimestampMicrosecondArray> {
     rows.column(column).as_any().downcast_ref().ok_or_else(|| internal(format!("column {column} is not a timestamp in µs")))
 }

@@ -21,7 +21,7 @@ use crate::operators::touched::Touched;
 use crate::operators::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_ROWS};
 use crate::types::data_type_name;
 
-/// The base cost of an action, so that a call ends among many very small windows, too.
+/// The fixed cost of an action, which bounds a call even with many tiny windows.
 const ACTION_ROWS: usize = 32;
 /// Merging a row into a window's table costs as much as emitting this many: it is looked up there, and may make the table grow.
 const MERGED_ROW_COST: usize = 4;
@@ -31,7 +31,7 @@ const MERGED_ROW_COST: usize = 4;
 pub(super) struct Firing {
     in_mark: bool,
     actions: VecDeque<Action>,
-    /// Windows above slices that are still to close, by end, then start.
+    /// Slice-based windows that have yet to close, ordered by end, then start.
     due: BTreeSet<(i64, i64)>,
     rows: Rows,
     after: Vec<After>,
@@ -43,11 +43,11 @@ pub(super) struct Firing {
 enum Action {
     /// Emit the groups of a window that the epoch changed, from `at` on.
     Changes { window: Window, table: TableId, touched: Touched, at: usize, dead: Keys, is_last: bool },
-    /// Add the groups of one table to those of another, from a cursor on.
+    /// Add the groups of one table to those of another, starting at a cursor.
     Merge { from: TableId, into: TableId, cursor: u64, drops: bool },
-    /// Emit all groups of a table, from a cursor on.
+    /// Emit all groups of a table, starting at a cursor.
     Fire { window: Window, table: TableId, cursor: u64, drops: bool },
-    /// Free a table, from a cursor on.
+    /// Free a table, starting at a cursor.
     Drop { table: TableId, cursor: u64 },
 }
 
@@ -83,7 +83,7 @@ fn rows_of(slot: &[u8]) -> i64 {
 }
 
 impl Firing {
-    /// Schedules the windows above a slice that got rows.
+    /// Schedules the windows covering a slice that received rows.
     pub(super) fn due_with(&mut self, target: &Target) {
         self.due.extend(target.windows.iter().map(|w| (w.end_us, w.start_us)));
     }
@@ -164,7 +164,8 @@ impl WindowAggregate {
         }
     }
 
-    /// Windows over shared slices. HOP: a merge of the window's slices. CUMULATE: what closed so far, plus the slices since.
+    /// Windows over shared slices. HOP: a merge of the window's slices. CUMULATE: the prefix closed so far, plus the slices
+    /// since.
     fn plan_slices(&mut self, now_us: i64, is_cumulate: bool, shard: &mut Shard) {
         let due = &mut self.firing.due;
         let open = if now_us == i64::MAX { BTreeSet::new() } else { due.split_off(&(now_us + 1, i64::MIN)) };
@@ -216,7 +217,7 @@ impl WindowAggregate {
         }
     }
 
-    /// Processes an action for about `rows_max` rows; its cost, and the rest of it.
+    /// Processes an action for about `rows_max` rows; returns its cost and any remaining work.
     fn act(&mut self, action: Action, rows_max: usize, cx: &mut OpCx<'_>, out: &mut Output) -> Result<(usize, Option<Action>)> {
         match action {
             Action::Changes { window, table, touched, at, mut dead, is_last } => {
@@ -252,7 +253,7 @@ impl WindowAggregate {
                 let next = self.merge(from, into, cursor, rows_max.div_ceil(MERGED_ROW_COST), cx.shard);
                 let cost = self.firing.records.len() * MERGED_ROW_COST;
                 if drops && self.aggregates.needs_forget() {
-                    // The merged groups own copies of what these had outside their slots.
+                    // The merged groups own copies of these groups' out-of-slot data.
                     self.aggregates.forget(cx.shard, from, &self.firing.records);
                 }
                 let rest = next.map(|cursor| Action::Merge { from, into, cursor, drops });
@@ -296,7 +297,7 @@ impl WindowAggregate {
         }
     }
 
-    /// Groups collected from here on are (or are not) changes of what may be out.
+    /// Sets whether the groups collected next update results that may already have been emitted.
     fn expect_rows(&mut self, are_changes: bool, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         if self.firing.rows.are_changes != are_changes {
             self.flush(cx, out)?;
@@ -382,7 +383,7 @@ impl WindowAggregate {
     fn emit_rows(&mut self, rows: &Rows, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let count = rows.windows.len();
         let width = self.aggregates.slot_width();
-        // The old slots of all, then the new ones.
+        // All old slots, then all new ones.
         let slots = if rows.are_changes { [rows.before.as_slice(), &rows.after].concat() } else { Vec::new() };
         let slots = if rows.are_changes { &slots } else { &rows.after };
         let new = if rows.are_changes { count } else { 0 };
@@ -442,7 +443,7 @@ impl WindowAggregate {
         Ok(())
     }
 
-    /// A result that its type can't hold.
+    /// Describes a result that overflows its type.
     fn overflow(&self, call: usize, keys: &[ArrayRef], window: Window, row: usize, node: &str) -> Rejected {
         let result = self.schema.field(keys.len() + 3 + call);
         let [start, end, _] = window_columns(&self.window_type, &[window]);

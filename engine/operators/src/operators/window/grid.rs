@@ -12,7 +12,8 @@ pub(super) enum CivilUnit {
     Month,
 }
 
-/// An ascending sequence of instants `boundary(i)` for all integers `i`. Two neighbours may be equal: a zone may leave out a whole day.
+/// An ascending sequence of instants `boundary(i)` for all integers `i`. Two neighbours may be equal: a zone may skip a whole
+/// day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Grid {
     /// `offset + i * step`, in µs; `0 <= offset`.
@@ -36,7 +37,7 @@ impl Grid {
                         (i64::from(date.year()) - 1970) * 12 + i64::from(date.month0())
                     }
                 };
-                // Near a change of the clock the same reading may stand for two instants: the boundaries decide.
+                // Near a clock change a local time may be ambiguous, so check against the boundaries.
                 let mut index = (units - shift).div_euclid(*step);
                 while self.boundary(index)? > ts_us {
                     index -= 1;
@@ -49,7 +50,7 @@ impl Grid {
         }
     }
 
-    /// The instant of boundary `index`; `None` when it can't be expressed.
+    /// The instant of boundary `index`; `None` when it can't be represented.
     pub(super) fn boundary(&self, index: i64) -> Option<i64> {
         match self {
             Self::Fixed { step_us, offset_us } => index.checked_mul(*step_us)?.checked_add(*offset_us),
@@ -78,7 +79,7 @@ fn utc_offset_us(zone: Tz, instant_us: i64) -> Option<i64> {
     Some(i64::from(zone.offset_from_utc_datetime(&instant.naive_utc()).fix().local_minus_utc()) * 1_000_000)
 }
 
-/// What the zone's clock shows, as µs since 1970-01-01 00:00 on that clock.
+/// The zone's local time, as µs since 1970-01-01 00:00 on that clock.
 fn clock(zone: Tz, instant_us: i64) -> Option<i64> {
     instant_us.checked_add(utc_offset_us(zone, instant_us)?)
 }
@@ -91,7 +92,7 @@ fn first_instant(zone: Tz, clock_us: i64) -> Option<i64> {
         LocalResult::Single(offset) => clock_us.checked_sub(us(offset)),
         LocalResult::Ambiguous(a, b) => clock_us.checked_sub(us(a).max(us(b))),
         LocalResult::None => {
-            // Walk back to a reading that exists; the largest gap on record is a day.
+            // Walk back to a local time that exists; the largest gap on record is a day.
             let mut shown = clock_us;
             let before = loop {
                 shown = shown.checked_sub(QUARTER_US)?;
@@ -147,7 +148,7 @@ mod tests {
         let beirut = days(chrono_tz::Asia::Beirut);
         let i = beirut.index(at("2022-03-27T12:00:00+03:00")).unwrap();
         assert_eq!(beirut.boundary(i), Some(at("2022-03-27T01:00:00+03:00")));
-        // Samoa left out 2011-12-30 as a whole: that day is empty.
+        // Samoa skipped 2011-12-30 entirely: that day is empty.
         let apia = days(chrono_tz::Pacific::Apia);
         let thirty_first = apia.index(at("2011-12-31T00:00:00+14:00")).unwrap();
         assert_eq!(apia.boundary(thirty_first), apia.boundary(thirty_first - 1));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! TUMBLE/HOP/CUMULATE(t, ts, …)              ─▶ WindowAssign     rows × windows, stateless
-//! … GROUP BY window_start, window_end, keys  ─▶ WindowAggregate  one state table a pane, fired at marks when the watermark passes
+//! … GROUP BY window_start, window_end, keys  ─▶ WindowAggregate  one state table per pane, fired at marks when the watermark passes
 //! ```
 
 mod aggregate;

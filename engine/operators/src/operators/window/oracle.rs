@@ -1,4 +1,4 @@
-//! Windowed aggregation against a model that knows only rows: all that were accepted, and what a view over them would show.
+//! Checks windowed aggregation against a model that keeps all accepted rows and computes the view over them.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ fn input() -> SchemaRef {
     ]))
 }
 
-/// Rows with their windows attached, once for each; `spec` none: without.
+/// Builds a batch. With `spec`, each row appears once per window, with the window attached.
 fn batch(rows: &[Row], spec: Option<WindowSpec>) -> DeltaBatch {
     let mut all: Vec<(Row, Option<Window>)> = Vec::new();
     for row in rows {
@@ -83,7 +83,7 @@ struct Bench {
     /// Net of the epoch's main output.
     net: BTreeMap<Shown, i64>,
     late: Vec<(Row, i64)>,
-    /// The most rows that one call gave.
+    /// The most rows that one call emitted.
     call_rows: usize,
     calls: usize,
 }
@@ -100,7 +100,7 @@ impl Bench {
         bench
     }
 
-    /// Makes the operator anew over the same state, as a checkpoint brings it back.
+    /// Recreates the operator over the same state, as a restore from a checkpoint does.
     fn restart(&mut self) {
         let saved = self.operator.save();
         self.operator = WindowAggregate::new(&self.plan, NodeId(3), CoreId(0)).unwrap();
@@ -192,7 +192,7 @@ impl Model {
         view
     }
 
-    /// The rows of an epoch come in, then its mark; the net output.
+    /// Feeds an epoch's rows, then its mark; returns the net output.
     fn epoch(&mut self, plan: &WindowPlan, spec: WindowSpec, rows: &[Row], before: i64, watermark: i64) -> BTreeMap<Shown, i64> {
         for (ts, key, value, weight) in rows {
             let Some(ts) = ts else { continue };
@@ -205,7 +205,7 @@ impl Model {
                 let key = if plan.keys.is_empty() { None } else { *key };
                 *self.accepted.entry((window, key)).or_default().entry(*value).or_default() += weight;
             }
-            // With attached windows each row is one row a window.
+            // With attached windows each row counts once per window.
             let attached = matches!(plan.windows, WindowSource::Attached { .. });
             self.late += weight.unsigned_abs() * if attached { late } else { late.min(1) };
         }
@@ -227,7 +227,7 @@ fn specs() -> impl Strategy<Value = WindowSpec> {
     ]
 }
 
-/// Rows, whether one of them is retracted later, the watermark's step, whether the operator is made anew after the epoch.
+/// Rows, whether one of them is retracted later, the watermark's step, whether the operator is restarted after the epoch.
 type EpochPlan = (Vec<(i64, Option<i64>, i64)>, Vec<usize>, i64, bool);
 
 fn epochs() -> impl Strategy<Value = Vec<EpochPlan>> {
@@ -254,7 +254,7 @@ fn check(plan: WindowPlan, spec: WindowSpec, epochs: &[EpochPlan]) -> Result<(),
     for (i, (new, taken, step, restart)) in epochs.iter().enumerate() {
         let mut rows: Vec<Row> = new.iter().map(|(ts, k, v)| (Some(*ts), *k, *v, 1)).collect();
         if !plan.append_only {
-            // Only rows of epochs before that no window refused: what is late now may not have been late then.
+            // Retract only rows of earlier epochs that no window refused: what is late now may not have been late then.
             for pick in taken {
                 if !live.is_empty() {
                     let (ts, k, v, _) = live.swap_remove(pick % live.len());
@@ -322,7 +322,7 @@ fn slices_are_shared_where_that_is_possible_and_pays() {
     assert!(!shares(hop, WindowEmission::OnClose, 1));
     assert!(!shares(hop, WindowEmission::Changes, 0));
     assert!(!shares(WindowSpec::tumble_us(2000).unwrap(), WindowEmission::OnClose, 0));
-    // slices of 1 µs: cheaper to bring a row into its two windows
+    // slices of 1 µs: cheaper to add a row to its two windows
     assert!(!shares(WindowSpec::hop_us(6001, 10_000).unwrap(), WindowEmission::OnClose, 0));
 }
 
@@ -441,7 +441,7 @@ fn many_groups_fire_in_slices() {
         assert_eq!(bench.net.values().sum::<i64>() as usize, many.len() * spec.windows_per_row());
         assert!(bench.call_rows <= SLICE_ROWS && bench.calls >= 5, "{} rows in one of {} calls", bench.call_rows, bench.calls);
     }
-    // Very many small windows are worked off in slices too.
+    // Very many small windows are processed in slices too.
     let spread: Vec<Row> = (0..5000).map(|k| (Some(k * 1000), Some(1), 1, 1)).collect();
     let mut bench = Bench::new(plan(by_column(WindowSpec::tumble_us(1000).unwrap()), true, true, WindowEmission::OnClose, 0));
     bench.epoch(&[batch(&spread, None)], i64::MAX, true);

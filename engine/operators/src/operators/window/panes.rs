@@ -1,6 +1,6 @@
-//! The state tables of an operator: one a window, or one a slice, ordered by their ends. The list is stored, so that a restored operator
-//! finds them: the window is a table's name, its number only counts within the operator. Numbers are used again, as each dropped number
-//! costs the next checkpoint a mark in every vnode.
+//! The state tables of an operator: one per window or slice, ordered by end. The list is stored so that a restored operator finds
+//! them. A table is identified by its window; its number is local to the operator. Numbers are reused, as each dropped number
+//! adds a marker to every vnode of the next checkpoint.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -16,7 +16,7 @@ pub(super) struct Pane {
     pub(super) table: TableId,
     /// Its result was emitted.
     pub(super) fired: bool,
-    /// The watermark at which nothing needs it any more.
+    /// The watermark at which it can be dropped.
     pub(super) keep_until_us: i64,
     /// The groups that this epoch changed, with their earlier slots; kept only where an old row may have to be retracted.
     pub(super) touched: Touched,
@@ -49,7 +49,7 @@ pub(super) struct Panes {
 const CLOSED_KEY: &[u8] = &[0];
 
 impl Panes {
-    /// `directory` is an ordered table of the operator's own.
+    /// `directory` is an ordered table owned by the operator.
     pub(super) fn new(ids: Range<u64>, directory: TableId) -> Self {
         Self {
             directory,
@@ -72,7 +72,7 @@ impl Panes {
                 closed_us = ordered_to_time(word(value, 0));
                 continue;
             }
-            // The operator may have had another place in the plan.
+            // The operator may have had a different position in the plan.
             let table = TableId(self.tables_base + word(value, 0) % self.tables_count);
             let keep_until_us = ordered_to_time(word(value, 8));
             let pane = Pane { table, fired: value[16] == 1, keep_until_us, touched: none.take() };
@@ -83,7 +83,7 @@ impl Panes {
         closed_us
     }
 
-    /// Stores up to where windows were closed.
+    /// Stores the time up to which windows were closed.
     pub(super) fn closed(&self, shard: &mut Shard, closed_us: i64) {
         shard.ordered(self.directory).put(CLOSED_KEY, &time_to_ordered(closed_us).to_be_bytes());
     }
@@ -102,7 +102,7 @@ impl Panes {
         self.free.push(table);
     }
 
-    /// The pane of a span, made if there is none.
+    /// The pane of a span, created if missing.
     pub(super) fn pane(&mut self, shard: &mut Shard, kind: PaneKind, span: Window, keep_until_us: i64) -> &mut Pane {
         let place = (span.end_us, span.start_us);
         let known = if kind == PaneKind::Pane { &self.panes } else { &self.prefixes };
@@ -123,7 +123,7 @@ impl Panes {
         shard.ordered(self.directory).put(&key(kind, span), &value);
     }
 
-    /// Notes that the result of a window is out.
+    /// Records that a window's result was emitted.
     pub(super) fn fired(&mut self, shard: &mut Shard, span: Window) {
         if let Some(mut pane) = self.panes.remove(&(span.end_us, span.start_us)) {
             pane.fired = true;
@@ -146,7 +146,7 @@ fn key(kind: PaneKind, span: Window) -> [u8; 17] {
     key
 }
 
-/// Order of the bits = order of the times.
+/// An order-preserving encoding of a time.
 fn time_to_ordered(time_us: i64) -> u64 {
     time_us as u64 ^ (1 << 63)
 }

@@ -1,4 +1,4 @@
-//! Which windows an instant falls into: pure arithmetic, right before 1970 and at the ends of `i64`.
+//! Which windows an instant falls into: pure arithmetic, correct even before 1970 and at the limits of `i64`.
 
 use std::fmt;
 
@@ -8,7 +8,8 @@ use chrono_tz::Tz;
 use super::grid::{CivilUnit, Grid};
 use crate::error::{Code, Diagnostic, Result};
 
-/// A length of time as SQL writes it. Months are calendar months and days are calendar days of the window's zone; `micros` always pass alike.
+/// A length of time as SQL writes it. Months are calendar months and days are calendar days of the window's zone; `micros` are a
+/// fixed duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Interval {
     /// Calendar months.
@@ -20,22 +21,22 @@ pub struct Interval {
 }
 
 impl Interval {
-    /// Nothing: the default offset.
+    /// The empty interval, which is the default offset.
     pub const ZERO: Self = Self { months: 0, days: 0, micros: 0 };
 
-    /// So many microseconds.
+    /// An interval in microseconds.
     #[must_use]
     pub const fn micros(micros: i64) -> Self {
         Self { months: 0, days: 0, micros }
     }
 
-    /// So many calendar days.
+    /// An interval in calendar days.
     #[must_use]
     pub const fn days(days: i32) -> Self {
         Self { months: 0, days, micros: 0 }
     }
 
-    /// So many calendar months.
+    /// An interval in calendar months.
     #[must_use]
     pub const fn months(months: i32) -> Self {
         Self { months, days: 0, micros: 0 }
@@ -65,21 +66,21 @@ impl fmt::Display for Interval {
 pub enum WindowKind {
     /// Each instant in one window.
     Tumble {
-        /// Of each window.
+        /// The length of each window.
         size: Interval,
     },
     /// A window every `slide`, each `size` long.
     Hop {
         /// From one start to the next; at most `size`.
         slide: Interval,
-        /// Of each window; need not be a multiple of `slide`.
+        /// The length of each window; need not be a multiple of `slide`.
         size: Interval,
     },
-    /// Windows that grow by `step` from a common start until `size`, then begin anew.
+    /// Windows that grow by `step` from a common start until `size`, then start over.
     Cumulate {
         /// From one end to the next; a divisor of `size`.
         step: Interval,
-        /// Of the longest window.
+        /// The length of the longest window.
         size: Interval,
     },
 }
@@ -87,9 +88,9 @@ pub enum WindowKind {
 /// A half-open span of time `[start_us, end_us)`, µs since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Window {
-    /// The first instant.
+    /// The start, inclusive.
     pub start_us: i64,
-    /// The first instant behind it.
+    /// The end, exclusive.
     pub end_us: i64,
 }
 
@@ -98,7 +99,7 @@ pub struct Window {
 pub enum Refusal {
     /// Its time is NULL.
     NullTime,
-    /// A window of its time would begin or end outside of what a timestamp can say.
+    /// A window of its time would begin or end outside the timestamp range.
     OutOfRange,
 }
 
@@ -113,11 +114,11 @@ pub struct Assignment {
     pub refused: Vec<(u32, Refusal)>,
 }
 
-/// A checked window function: kind, offset and time zone.
+/// A validated window function: kind, offset and time zone.
 ///
-/// Windows are aligned to 1970-01-01 00:00 plus `offset`: in UTC when the sizes are in time units, on the zone's clock when they are in days
-/// or months (so a week begins on Thursday unless moved, and a day may have 23 or 25 hours). Sizes of one window all are in time units, or
-/// all in days, or all in months; in UTC a day is 24 hours and mixes with time units.
+/// Windows are aligned to 1970-01-01 00:00 plus `offset`: in UTC when the sizes are in time units, on the zone's clock when they
+/// are in days or months (so a week begins on Thursday unless offset, and a day may have 23 or 25 hours). Sizes of one window are
+/// all in time units, or all in days, or all in months; in UTC a day is 24 hours and mixes with time units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct WindowSpec {
     kind: WindowKind,
@@ -132,12 +133,12 @@ pub struct WindowSpec {
 }
 
 impl WindowSpec {
-    /// The most windows that one instant may fall into.
+    /// Maximum number of windows that one instant may fall into.
     pub const WINDOWS_PER_ROW_MAX: i64 = 10_000;
-    /// The least size, slide and step: `window_time` is 1 ms before the end and must be inside the window.
+    /// The minimum size, slide and step: `window_time` is 1 ms before the end and must be inside the window.
     pub const SIZE_US_MIN: i64 = 1000;
 
-    /// Checks sizes and offset; refuses what can't be a window with [`Code::InvalidWindow`].
+    /// Checks sizes and offset; rejects invalid ones with [`Code::InvalidWindow`].
     pub fn new(kind: WindowKind, offset: Interval, zone: Tz) -> Result<Self> {
         let (name, finer, size) = match kind {
             WindowKind::Tumble { size } => ("TUMBLE", ("size", size), size),
@@ -194,7 +195,7 @@ impl WindowSpec {
             WindowKind::Hop { .. } => greatest_common_divisor(fine, whole),
             _ => fine,
         };
-        // What moving by makes no difference.
+        // Shifting by this period leaves the windows unchanged.
         let period = if matches!(kind, WindowKind::Cumulate { .. }) { whole } else { fine };
         let day_us = 86_400_000_000_i64;
         let in_us = i64::from(offset.days).checked_mul(day_us).and_then(|days| days.checked_add(offset.micros));
@@ -224,7 +225,7 @@ impl WindowSpec {
                 );
             }
         };
-        // Offsets of a civil grid are on the clock; a large one says nothing that a small one can't.
+        // Offsets of a civil grid are in local time; a large one can always be written as a small one.
         if let Grid::Civil { offset_us, .. } = grid
             && offset_us.unsigned_abs() > 31 * day_us.unsigned_abs()
         {
@@ -266,7 +267,7 @@ impl WindowSpec {
         }
     }
 
-    /// The most windows that an instant falls into.
+    /// The maximum number of windows that an instant falls into.
     #[must_use]
     pub fn windows_per_row(&self) -> usize {
         match self.kind {
@@ -281,7 +282,7 @@ impl WindowSpec {
         self.size as usize
     }
 
-    /// The windows that `ts_us` falls into, ascending by start, then end. `Err` when one of them can't be expressed.
+    /// The windows that `ts_us` falls into, ascending by start, then end. `Err` when one of them can't be represented.
     pub fn assign(&self, ts_us: i64) -> Result<Vec<Window>, Refusal> {
         let mut cursor = WindowCursor::new(*self);
         cursor.seek(ts_us).map(<[Window]>::to_vec)
@@ -328,7 +329,7 @@ impl WindowSpec {
     }
 }
 
-/// Assigns instants one after the other; those in the slice of the one before cost two comparisons.
+/// Assigns windows to a sequence of instants. An instant in the same slice as the previous one costs two comparisons.
 #[derive(Clone, Debug)]
 pub struct WindowCursor {
     spec: WindowSpec,
@@ -338,13 +339,13 @@ pub struct WindowCursor {
 }
 
 impl WindowCursor {
-    /// A cursor that stands nowhere.
+    /// An unpositioned cursor.
     #[must_use]
     pub fn new(spec: WindowSpec) -> Self {
         Self { spec, from_us: 0, to_us: 0, windows: Vec::new() }
     }
 
-    /// The windows of `ts_us`, as [`WindowSpec::assign`] gives them.
+    /// The windows of `ts_us`, as [`WindowSpec::assign`] returns them.
     pub fn seek(&mut self, ts_us: i64) -> Result<&[Window], Refusal> {
         if self.holds(ts_us) {
             return Ok(&self.windows);
@@ -353,18 +354,18 @@ impl WindowCursor {
         Ok(&self.windows)
     }
 
-    /// Whether `ts_us` has the windows of the last `seek` that went well.
+    /// Whether `ts_us` has the windows of the last successful `seek`.
     #[inline]
     pub(super) fn holds(&self, ts_us: i64) -> bool {
         self.from_us <= ts_us && ts_us < self.to_us
     }
 
-    /// The slice of the last `seek` that went well.
+    /// The slice of the last successful `seek`.
     pub(super) fn slice(&self) -> Window {
         Window { start_us: self.from_us, end_us: self.to_us }
     }
 
-    /// The windows of the last `seek` that went well.
+    /// The windows of the last successful `seek`.
     pub(super) fn windows(&self) -> &[Window] {
         &self.windows
     }
@@ -513,7 +514,7 @@ mod tests {
                     let found: Vec<_> = windows.iter().map(|w| (i128::from(w.start_us), i128::from(w.end_us))).collect();
                     prop_assert_eq!(found, expected);
                 }
-                // Refused only within one window and offset of the ends of time.
+                // Refused only within one window and offset of the limits of `i64`.
                 Err(_) => prop_assert!(!(i64::MIN + 50_000..=i64::MAX - 50_000).contains(&ts)),
             }
         }

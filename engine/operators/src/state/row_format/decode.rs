@@ -1,4 +1,4 @@
-//! Rows to columns: each column is taken off the front of all rows.
+//! Decodes rows to columns: each column is taken off the front of all rows.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ struct Nulls {
 }
 
 impl Nulls {
-    /// Takes the varint that a value begins with; `None` for NULL, which is noted.
+    /// Takes the varint that a value begins with; `None` for NULL, which is recorded.
     #[inline]
     fn head(&mut self, row: usize, bytes: &mut &[u8]) -> Result<Option<u64>> {
         let head = varint::read(bytes).ok_or_else(damaged)?;
@@ -83,7 +83,7 @@ fn column(data_type: &DataType, rows: &mut [&[u8]]) -> Result<ArrayRef> {
     }
 }
 
-/// Values that are their varint alone.
+/// Decodes values that consist of just a varint.
 fn heads<T: Copy + Default>(rows: &mut [&[u8]], nulls: &mut Nulls, value: impl Fn(u64) -> T) -> Result<Vec<T>> {
     let mut values = vec![T::default(); rows.len()];
     for (row, (bytes, to)) in rows.iter_mut().zip(&mut values).enumerate() {
@@ -92,7 +92,7 @@ fn heads<T: Copy + Default>(rows: &mut [&[u8]], nulls: &mut Nulls, value: impl F
     Ok(values)
 }
 
-/// The bytes of values that begin with their length.
+/// The bytes of length-prefixed values.
 fn bodies<'b, 'r: 'b>(rows: &mut [&'r [u8]], nulls: &mut Nulls, of_null: &'b [u8]) -> Result<Vec<&'b [u8]>> {
     let mut bodies = Vec::with_capacity(rows.len());
     for (row, bytes) in rows.iter_mut().enumerate() {
@@ -145,7 +145,7 @@ fn numbers(data_type: &DataType, rows: &mut [&[u8]], nulls: &mut Nulls) -> Resul
     data.align_buffers(true).build().map(make_array).map_err(|_| damaged())
 }
 
-/// Takes one value off the front.
+/// Skips one value.
 fn skip(data_type: &DataType, bytes: &mut &[u8]) -> Option<()> {
     if let DataType::Dictionary(_, values) = data_type {
         return skip(values, bytes);
@@ -159,7 +159,7 @@ fn skip(data_type: &DataType, bytes: &mut &[u8]) -> Option<()> {
 }
 
 fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut Nulls) -> Result<ArrayRef> {
-    // A NULL of a fixed size still has its elements.
+    // A NULL fixed-size list still has its elements.
     let of_null = vec![varint::NULL; if let DataType::FixedSizeList(_, size) = data_type { *size as usize } else { 0 }];
     let (mut elements, mut lengths) = (Vec::new(), Vec::with_capacity(rows.len()));
     for mut body in bodies(rows, nulls, &of_null)? {

@@ -1,4 +1,4 @@
-//! Columns to rows, in one pass. Short values are stored as whole words, whose surplus the next value overwrites.
+//! Encodes columns to rows, in one pass. Short values are stored as whole words, whose excess bytes the next value overwrites.
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, GenericByteArray};
 use arrow::buffer::{Buffer, NullBuffer};
@@ -11,9 +11,9 @@ use crate::state::Rows;
 use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::varint::{self, zigzag};
 
-/// The longest text that lies in its view.
+/// The longest string stored inline in its view.
 const INLINE_BYTES_MAX: usize = 12;
-/// Room for the surplus of the last value.
+/// Padding for the last value's excess bytes.
 const SPARE_BYTES: usize = 16;
 
 /// A column, reduced to what its bytes depend on.
@@ -23,9 +23,9 @@ struct Column {
 }
 
 enum Values {
-    /// A varint a row.
+    /// One varint per row.
     Numbers(Vec<u64>),
-    /// So many varints a row.
+    /// The given number of varints per row.
     Wide(Vec<u64>, usize),
     /// Where each row's bytes begin, and where the last ends.
     Bytes(Buffer, Vec<usize>),
@@ -82,7 +82,7 @@ impl Column {
         self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
     }
 
-    /// The most that its `count` values take.
+    /// An upper bound on the encoded size of its `count` values.
     fn bytes_max(&self, count: usize) -> usize {
         count * varint::BYTES_MAX
             + match &self.values {
@@ -116,7 +116,7 @@ impl Column {
             }
             Values::Bytes(bytes, offsets) => &bytes.as_slice()[offsets[row]..offsets[row + 1]],
             Values::Views(views) => {
-                // Behind a join or a sort the texts of neighbours lie anywhere.
+                // After a join or a sort, the strings of adjacent rows are scattered in memory.
                 if let Some(coming) = views.views().get(row + ROWS_AHEAD).filter(|view| **view as u32 as usize > INLINE_BYTES_MAX)
                 {
                     prefetch(long_text(views, *coming));
@@ -138,7 +138,7 @@ impl Column {
     }
 }
 
-/// The text of a view that doesn't hold it. A view is four numbers of 32 bits: length, prefix, buffer, offset.
+/// The bytes of a non-inline view. A view is four 32-bit numbers: length, prefix, buffer, offset.
 #[inline(always)]
 fn long_text(views: &BinaryViewArray, view: u128) -> &[u8] {
     let (buffer, from) = (views.data_buffers().get((view >> 64) as u32 as usize), (view >> 96) as usize);

@@ -1,8 +1,8 @@
-//! Rows as they are kept in state: compact, exact, and the same bytes for the same values. The bytes have no order.
+//! The row format of state: compact, exact, and the same bytes for the same values. The encoding doesn't preserve order.
 //!
-//! A row is its values, one behind the other. Each begins with a varint, which is all there is of a NULL:
+//! A row is the concatenation of its values. Each begins with a varint, and a NULL is just that varint:
 //!
-//! | value | varint | behind it |
+//! | value | varint | followed by |
 //! |---|---|---|
 //! | integers, dates, times, BOOLEAN | the number, in zigzag | |
 //! | REAL, DOUBLE | its bits, the bytes reversed, so that round numbers are short | |
@@ -11,7 +11,7 @@
 //! | ROW | the length | its fields |
 //! | ARRAY, MAP | the length | its elements |
 //!
-//! A dictionary is written as its values, and Arrow's three layouts of strings alike.
+//! A dictionary is written as its values, and Arrow's three string layouts are encoded identically.
 
 mod decode;
 mod encode;
@@ -33,15 +33,15 @@ pub struct RowFormat {
 }
 
 impl RowFormat {
-    /// The version of the bytes, which checkpoints name.
+    /// The format version, recorded in checkpoints.
     pub const VERSION: u16 = 1;
 
-    /// For all columns of `schema`; refuses types that SQL doesn't have.
+    /// The format for all columns of `schema`; refuses types that SQL doesn't have.
     pub fn new(schema: &SchemaRef) -> Result<Self> {
         Self::of_columns(schema, &(0..schema.fields().len()).collect::<Vec<_>>())
     }
 
-    /// For these columns of batches of `schema`.
+    /// The format for these columns of batches of `schema`.
     pub fn of_columns(schema: &SchemaRef, columns: &[usize]) -> Result<Self> {
         let schema = Arc::new(schema.project(columns).map_err(internal)?);
         if let Some(field) = schema.fields().iter().find(|field| !can_keep(field.data_type())) {
@@ -69,7 +69,7 @@ impl RowFormat {
         encode::rows(&columns, batch.num_rows(), out)
     }
 
-    /// A batch of [`schema`](Self::schema). Bytes behind a row are ignored.
+    /// Decodes rows into a batch of [`schema`](Self::schema). Bytes after a row are ignored.
     pub fn decode<'r>(&self, rows: impl IntoIterator<Item = &'r [u8]>) -> Result<RecordBatch> {
         let mut rows: Vec<&[u8]> = rows.into_iter().collect();
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
@@ -77,7 +77,7 @@ impl RowFormat {
         RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(internal)
     }
 
-    /// The same as columns, which may have NULLs where the schema has none.
+    /// Like `decode`, but returns columns, which may have NULLs where the schema has none.
     pub fn decode_columns<'r>(&self, rows: impl IntoIterator<Item = &'r [u8]>) -> Result<Vec<ArrayRef>> {
         decode::columns(self.schema.fields(), &mut rows.into_iter().collect::<Vec<_>>())
     }
