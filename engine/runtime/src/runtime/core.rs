@@ -305,7 +305,7 @@ impl Core {
             worked |= self.cut_marks(turn_us)?;
             worked |= self.state.turn()?;
             worked |= self.exchange.release_idle(&mut self.inboxes)?;
-            worked |= self.go_on_with_checkpoint()?;
+            worked |= self.advance_checkpoint()?;
             if self.marks_completed || turn_us - published_us >= PUBLISH_US_MAX {
                 published_us = turn_us;
                 self.marks_completed = false;
@@ -351,7 +351,7 @@ impl Core {
 
     /// Cuts when all nodes have completed the epoch of a checkpoint, and continues the capture. Returns whether there is more to
     /// do.
-    fn go_on_with_checkpoint(&mut self) -> Result<bool> {
+    fn advance_checkpoint(&mut self) -> Result<bool> {
         let Some(mut checkpoints) = self.checkpoints.take() else { return Ok(false) };
         let worked = self.cut_when_due(&mut checkpoints);
         let more = checkpoints.turn(&mut self.state.shard);

@@ -276,7 +276,7 @@ impl SourceStage {
     pub fn hold_back(&mut self) {
         self.held_back = true;
         if let Input::Io(io) = &mut self.input {
-            io.was_empty = false; // what its thread brings meanwhile is no news
+            io.was_empty = false; // rows that arrive meanwhile don't count for `has_news`
         }
     }
 

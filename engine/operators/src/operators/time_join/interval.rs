@@ -188,7 +188,7 @@ impl IntervalJoin {
     }
 
     /// Joins and stores rows, within one call's budget.
-    fn go_on(&mut self, side: usize, probe: &mut Probe, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
+    fn join_and_store(&mut self, side: usize, probe: &mut Probe, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         if !probe.visits.are_done() {
             if !self.stored[1 - side].fetch(&probe.visits, cx) {
                 return Ok(Progress::Waiting);
@@ -268,7 +268,7 @@ impl Operator for IntervalJoin {
             Some(probe) => probe,
             None => self.begin(side, take_single_rows(rest, step_rows(cx))?, cx, out)?,
         };
-        Ok(match self.go_on(side, &mut probe, cx, out)? {
+        Ok(match self.join_and_store(side, &mut probe, cx, out)? {
             Progress::Done if rest.num_rows() == 0 => Progress::Done,
             Progress::Done => Progress::More,
             unfinished => {
