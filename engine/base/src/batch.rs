@@ -6,12 +6,12 @@ use arrow::array::{Array, ArrayData, AsArray, RecordBatch};
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 
-/// The multiplicity of each row of a batch: +1 inserts a row, −1 takes one back. Order inside an epoch has no meaning.
+/// The multiplicity of each row of a batch: +1 inserts a row, −1 retracts one. Order inside an epoch has no meaning.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Weights {
     /// That many rows, each +1: the fast path of append-only streams.
     Ones(usize),
-    /// One weight a row, none of them 0.
+    /// One weight per row, none of them 0.
     Signed(ScalarBuffer<i64>),
 }
 
@@ -60,7 +60,7 @@ impl Weights {
         }
     }
 
-    /// Each weight with its sign turned.
+    /// The negated weights.
     #[must_use]
     pub fn negated(&self) -> Self {
         match self {
@@ -82,12 +82,12 @@ impl Weights {
     }
 }
 
-/// A batch of a Z-set. `weights.len() == rows.num_rows()`; no operator lets a zero weight out.
+/// A batch of a Z-set. `weights.len() == rows.num_rows()`; no operator emits a zero weight.
 #[derive(Clone, Debug)]
 pub struct DeltaBatch {
     /// The rows, columnar.
     pub rows: RecordBatch,
-    /// How often each row is added (or, negative, taken away).
+    /// How many times each row is inserted (if negative, retracted).
     pub weights: Weights,
 }
 
@@ -134,7 +134,7 @@ impl DeltaBatch {
         rows_bytes(&self.rows).max(Self::BYTES_MIN)
     }
 
-    /// Least charge of a frame in a queue, so that many small ones are bounded, too.
+    /// Minimum charge of a frame in a queue, so that many small ones are bounded, too.
     pub const BYTES_MIN: usize = 1024;
 }
 
@@ -147,7 +147,7 @@ pub fn rows_bytes(rows: &RecordBatch) -> usize {
     rows.columns().iter().map(|column| of(column.to_data())).sum()
 }
 
-/// The bytes that views point to, which Arrow leaves out of a slice's size. From a sample, as each edge asks of each batch.
+/// The bytes that views point to, which Arrow leaves out of a slice's size. Sampled, because every edge measures every batch.
 fn viewed_bytes(data: &ArrayData) -> usize {
     const SAMPLE: usize = 32;
     const INLINE_BYTES: usize = 12;
@@ -211,7 +211,7 @@ pub fn values_bytes(column: &dyn Array, start: usize, count: usize) -> usize {
     }
 }
 
-/// Where the values from `start` on begin and where the last of them ends.
+/// The start and end offsets of `count` values from `start`.
 fn ends<T: Copy + TryInto<usize>>(offsets: &[T], start: usize, count: usize) -> (usize, usize) {
     // Offsets of a valid array are never negative.
     let at = |offset: T| offset.try_into().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Which word a misspelled one may mean.
+//! Spelling suggestions.
 
 /// The one of `choices` that `word` probably means: at most two edits away (one for words up to four letters), compared without case.
 #[must_use]
@@ -7,7 +7,7 @@ pub fn closest<'c>(word: &str, choices: impl IntoIterator<Item = &'c str>) -> Op
     let edits_max = if word.chars().count() <= 4 { 1 } else { 2 };
     choices
         .into_iter()
-        // Among equals the one of the same length: letters are swapped more often than left out.
+        // On a tie, prefer the same length: letters are swapped more often than left out.
         .map(|choice| (edits(&word, &choice.to_lowercase()), choice.len().abs_diff(word.len()), choice))
         .filter(|(edits, ..)| *edits <= edits_max)
         .min()

@@ -1,4 +1,5 @@
-//! The identifiers of the engine's domain: small, `Copy`, made on purpose (no `From<u64>`), so that an epoch can't be passed for a core.
+//! The identifiers of the engine's domain: small, `Copy`, constructed explicitly (no `From<u64>`), so that an epoch can't be
+//! passed for a core.
 
 use std::fmt;
 

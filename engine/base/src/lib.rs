@@ -1,6 +1,6 @@
-//! What all rooms of the engine share: errors, batches, keys, time.
+//! Types shared by all engine modules: errors, batches, keys, time.
 //!
-//! A part of `tiderace-engine`, through which programs use it.
+//! Use this crate through `tiderace-engine`.
 
 pub mod batch;
 pub mod closest;

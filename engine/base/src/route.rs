@@ -1,9 +1,9 @@
-//! The way of a row between two nodes.
+//! Routing of rows between nodes.
 
 /// Which core gets a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
-    /// The core that has it.
+    /// The row stays on its core.
     Local,
     /// The owner of the vnode of these columns' canonical key ([`crate::key`]).
     Hash(Vec<usize>),

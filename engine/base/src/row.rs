@@ -1,4 +1,4 @@
-//! What is said of a single row: its kind of change, or why it was refused.
+//! Per-row information: the kind of change, or the reason for a rejection.
 
 use crate::error::Code;
 
@@ -20,7 +20,7 @@ pub struct Rejected {
 impl Rejected {
     /// The longest excerpt of a bad record that is kept.
     pub const RAW_BYTES_MAX: usize = 16 * 1024;
-    /// How an `origin` begins whose positions are offsets, not lines.
+    /// The prefix of an `origin` whose positions are offsets, not lines.
     pub const PARTITION: &str = "partition ";
 }
 

@@ -1,4 +1,4 @@
-//! SQL types and the Arrow types that stand for them in memory.
+//! SQL types and the Arrow types that represent them in memory.
 //!
 //! | SQL | Arrow |
 //! |---|---|
@@ -7,8 +7,9 @@
 //! | `VARCHAR`, `STRING`, `TEXT`, `CHAR`, `JSON` | `Utf8View`; JSON is marked in the field's metadata |
 //! | `BYTES`, `BYTEA`, `VARBINARY` | `Binary` |
 //!
-//! Everything is kept in µs. The precision `p` of a time stands in the field's metadata ([`time_digits`]): values of such a column are cut to
-//! that many digits where they come in, and `CAST(… AS STRING)` writes that many. `p` above 6 is refused, because it would lose digits.
+//! Everything is kept in µs. The precision `p` of a time is stored in the field's metadata ([`time_digits`]): values of such a
+//! column are truncated to that many digits on input, and `CAST(… AS STRING)` writes that many. `p` above 6 is refused, because
+//! it would lose digits.
 
 use std::sync::Arc;
 
@@ -23,13 +24,13 @@ use sqlparser::ast::{
 use crate::closest::closest;
 use crate::error::{Code, Diagnostic, Result};
 
-/// The key of a field's metadata that names a type which Arrow has no own type for.
+/// The field metadata key for a type that has no Arrow equivalent.
 pub const TYPE_METADATA: &str = "tiderace.type";
 /// The value of [`TYPE_METADATA`] for JSON.
 pub const JSON: &str = "json";
-/// The key of a field's metadata that tells how many digits of a second its times have.
+/// The field metadata key for fractional-second precision.
 pub const PRECISION_METADATA: &str = "tiderace.precision";
-/// The digits of a second that a time can have: everything is kept in µs.
+/// The maximum fractional-second precision: times are stored in µs.
 pub const TIME_DIGITS_MAX: u8 = 6;
 /// The zone of every `TIMESTAMP_LTZ`.
 pub const UTC: &str = "UTC";
@@ -98,7 +99,8 @@ fn nested_field(name: &str, sql_type: &SqlType, not_null: bool, depth: usize) ->
     })
 }
 
-/// The digits of a second that a type declares. `TIMESTAMP` alone is `TIMESTAMP(6)`, as in the standard; `TIME` alone says nothing.
+/// The fractional-second precision that a type declares. `TIMESTAMP` alone is `TIMESTAMP(6)`, as in the standard; `TIME` alone
+/// declares none.
 fn declared_time_digits(sql_type: &SqlType) -> Option<u8> {
     let declared = match sql_type {
         SqlType::Time(precision, _) => *precision,
@@ -111,7 +113,7 @@ fn declared_time_digits(sql_type: &SqlType) -> Option<u8> {
     declared.and_then(|digits| u8::try_from(digits).ok()).filter(|digits| *digits <= TIME_DIGITS_MAX)
 }
 
-/// The same field, of times with so many digits of a second.
+/// Sets the field's fractional-second precision.
 #[must_use]
 pub fn with_time_digits(field: Field, digits: u8) -> Field {
     let mut metadata = field.metadata().clone();
@@ -119,7 +121,7 @@ pub fn with_time_digits(field: Field, digits: u8) -> Field {
     field.with_metadata(metadata)
 }
 
-/// How many digits of a second the times of a column have; `None` when nothing is declared (or the column holds no times).
+/// A column's fractional-second precision; `None` when nothing is declared (or the column holds no times).
 #[must_use]
 pub fn time_digits(field: &Field) -> Option<u8> {
     if !matches!(field.data_type(), DataType::Timestamp(..) | DataType::Time64(_)) {
@@ -212,9 +214,9 @@ fn decimal(info: ExactNumberInfo) -> Result<DataType> {
 /// The length that a type declares: `VARCHAR(20)`, `CHAR(2)`, `VARBINARY(16)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct DeclaredLength {
-    /// The most characters of a text, bytes of a BYTES.
+    /// The maximum length: characters for text, bytes for BYTES.
     pub max: u32,
-    /// Whether shorter ones are filled up: CHAR, BINARY.
+    /// Whether shorter values are padded: CHAR, BINARY.
     pub is_fixed: bool,
     /// Whether it counts bytes.
     pub is_bytes: bool,
@@ -261,7 +263,7 @@ fn characters(length: Option<&CharacterLength>) -> Option<u64> {
 #[must_use]
 pub fn has_length_inside(sql_type: &SqlType) -> bool {
     let found = |inner: &SqlType| {
-        // A bare CHAR says no length; only what is written out is meant.
+        // Only explicit lengths count here, not that of a bare CHAR.
         (declared_length(inner).is_some() && inner.to_string().contains('(')) || has_length_inside(inner)
     };
     match sql_type {
@@ -327,7 +329,7 @@ pub fn sql_name(field: &Field) -> String {
     }
     let name = data_type_name(field.data_type());
     match (time_digits(field), field.data_type()) {
-        // What the name alone means.
+        // The default precision is omitted.
         (None, _) | (Some(TIME_DIGITS_MAX), DataType::Timestamp(..)) => name,
         (Some(digits), _) => format!("{name}({digits})"),
     }
@@ -374,8 +376,8 @@ pub fn data_type_name(data_type: &DataType) -> String {
     }
 }
 
-/// Gives DataFusion's planner our types, so that `CAST(x AS TIMESTAMP(3))` is what a column `TIMESTAMP(3)` is. Errors are a [`Diagnostic`]
-/// in [`DataFusionError::External`].
+/// Gives DataFusion's planner our types, so that `CAST(x AS TIMESTAMP(3))` has the type of a `TIMESTAMP(3)` column. Errors are a
+/// [`Diagnostic`] in [`DataFusionError::External`].
 #[derive(Debug, Default, Clone, Copy)]
 pub struct TideraceTypes;
 

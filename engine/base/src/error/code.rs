@@ -1,4 +1,4 @@
-//! The table of codes. A code never changes its meaning; a code that is no longer used is not given out again.
+//! The table of codes. A code never changes its meaning; a code that is no longer used is not reused.
 
 use std::fmt;
 
@@ -7,9 +7,9 @@ use std::fmt;
 pub enum Class {
     /// The user: the SQL, the manifest or the data are wrong.
     User,
-    /// Nobody yet: the same may succeed later.
+    /// Nobody yet: a retry may succeed.
     Retryable,
-    /// The job can't go on.
+    /// The job can't continue.
     Fatal,
 }
 

@@ -1,10 +1,10 @@
-//! What the libraries below say of types and values, in SQL's words. All their sentences that reach a user come through here: those about a
-//! plan from `plan::planner_messages`, those about a row from `operators::chain::classify`.
+//! Rewords library messages about types and values in SQL terms. All such messages that reach a user pass through here: those
+//! about a plan from `plan::planner_messages`, those about a row from `operators::chain::classify`.
 
 use super::Code;
 use super::record::{value, with_values};
 
-/// The sentence without the names of layers that it came through.
+/// Strips the prefixes that wrapping layers added to a message.
 pub fn without_layers(text: &str) -> &str {
     const LAYERS: &[&str] = &[
         "Error during planning: ",
@@ -43,12 +43,12 @@ pub fn without_layers(text: &str) -> &str {
     }
 }
 
-/// What is wrong with a value, if `text` is one of the sentences about values: its code and the sentence for the user.
+/// If `text` is a known message about a bad value, returns its code and the user-facing message.
 pub fn about_a_value(text: &str) -> Option<(Code, String)> {
     about_a_value_of_a_row(text).map(|(code, sentence)| (code, with_values(&sentence)))
 }
 
-/// The same with the value [marked](value).
+/// Like `about_a_value`, with the value [marked](value).
 pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
     let text = without_layers(text);
     let line = text.lines().next().unwrap_or_default().trim();
@@ -130,7 +130,7 @@ fn in_single_quotes(value: &str) -> String {
     if value.starts_with('\'') { value.to_owned() } else { format!("'{value}'") }
 }
 
-/// With types and constants as SQL writes them: `List(Int64)` is `ARRAY<BIGINT>`, `Int64(1)` is `1`.
+/// Rewrites types and constants in SQL syntax: `List(Int64)` is `ARRAY<BIGINT>`, `Int64(1)` is `1`.
 pub fn in_sql_types(line: &str) -> String {
     let mut out = String::with_capacity(line.len());
     let mut rest = line;
@@ -224,7 +224,7 @@ fn with_arguments(word: &str, inner: &str) -> Option<String> {
     })
 }
 
-/// `Some(12345),10,2` behind its `Some(`, as `123.45`.
+/// `Some(12345),10,2` after its `Some(`, as `123.45`.
 fn decimal(inner: &str) -> Option<String> {
     let (digits, rest) = inner.split_once("),")?;
     let scale: usize = rest.rsplit_once(',')?.1.trim().parse().ok()?;
@@ -251,7 +251,7 @@ fn fields(text: &str) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// What commas outside of parentheses and quotes separate.
+/// Splits at commas outside parentheses and quotes.
 fn parts(text: &str) -> impl Iterator<Item = &str> {
     let (mut depth, mut quoted) = (0usize, false);
     let cut = move |ch: char| {
@@ -266,7 +266,7 @@ fn parts(text: &str) -> impl Iterator<Item = &str> {
     text.split(cut).map(str::trim)
 }
 
-/// Where the parenthesis that stands open before `text` is closed.
+/// The offset of the parenthesis that closes one opened before `text`.
 pub fn closing(text: &str) -> Option<usize> {
     let (mut depth, mut quote) = (0usize, None);
     for (at, ch) in text.char_indices() {

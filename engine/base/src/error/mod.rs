@@ -1,8 +1,8 @@
-//! What can go wrong, as a value: a code (`TR-nnnn`), one sentence, the object, the place in the SQL, what to do.
+//! Errors as values: a code (`TR-nnnn`), a one-sentence message naming the object, a span in the SQL, and a hint.
 //!
-//! One shape serves the planner, the rows at run time and the connectors, because a user reads all of them the same way: in the
-//! terminal, in a condition of the custom resource, in a dead-letter row. What a *caller* can do differently is the [`Code`]'s
-//! [`Class`]; nobody matches on message text.
+//! One type serves the planner, the rows at run time and the connectors, because a user reads all of them the same way: in the
+//! terminal, in a condition of the custom resource, in a dead-letter row. Callers branch on the [`Code`]'s [`Class`], never on
+//! message text.
 
 mod code;
 #[doc(hidden)]
@@ -20,7 +20,7 @@ pub use record::RefusedRecord;
 pub struct Span {
     /// Offset of the first byte.
     pub start: usize,
-    /// Offset behind the last byte.
+    /// Offset past the last byte.
     pub end: usize,
 }
 
@@ -32,7 +32,7 @@ impl Span {
     }
 }
 
-/// One problem, told to a person.
+/// A user-facing description of one problem.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Diagnostic {
     /// What kind of problem; has a page `docs/errors/TR-nnnn.md`.
@@ -46,19 +46,19 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
-    /// A problem without place or hint.
+    /// A problem without span or hint.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None, span: None }
     }
 
-    /// The same with a place in the SQL.
+    /// Sets the span in the SQL.
     #[must_use]
     pub fn at(mut self, span: impl Into<Option<Span>>) -> Self {
         self.span = span.into().or(self.span);
         self
     }
 
-    /// The same with advice.
+    /// Sets the hint.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -84,7 +84,7 @@ impl fmt::Display for Diagnostic {
 
 impl std::error::Error for Diagnostic {}
 
-/// All that is wrong with a job; never empty.
+/// All problems found in a job; never empty.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Diagnostics(pub Vec<Diagnostic>);
 

@@ -1,6 +1,7 @@
-//! What an error tells of the rows themselves, apart from its message: a terminal shows it; logs, status and events, which others read, don't.
+//! Keeps row data separate from error messages: it is shown on a terminal, but not in logs, status or events, which others can
+//! read.
 //!
-//! A [`Rejected`] has one message, in which values are marked. From it come the message without them and the one with them.
+//! A [`Rejected`] has one message, in which values are marked. Both the redacted and the full message are derived from it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,15 +9,15 @@ use std::fmt;
 use super::{Code, Diagnostic};
 use crate::row::Rejected;
 
-/// Around a value inside a message: Unicode's own marks for text that comes from elsewhere.
+/// Delimits a value inside a message, using Unicode's isolate characters.
 const START: char = '\u{2068}';
 const END: char = '\u{2069}';
-/// What stands for a value that is left out.
+/// The placeholder for a redacted value.
 const LEFT_OUT: char = '…';
 /// The longest excerpt of a record for a terminal, in bytes.
 const EXCERPT_BYTES_MAX: usize = 2000;
 
-/// A text of a row, to be put into the message of a [`Rejected`].
+/// Marks row data for use in the message of a [`Rejected`].
 #[must_use]
 pub fn value(text: impl fmt::Display) -> String {
     let mut out = String::from(START);
@@ -25,13 +26,13 @@ pub fn value(text: impl fmt::Display) -> String {
     out
 }
 
-/// The message with its values, as a terminal and a dead letter have it.
+/// The message with its values, for terminals and dead letters.
 #[must_use]
 pub fn with_values(message: &str) -> String {
     if message.contains(START) { message.replace([START, END], "") } else { message.to_owned() }
 }
 
-/// The message without its values. Of one that is nothing else the title of its code stays.
+/// The redacted message. Falls back to the code's title if the message consists only of values.
 #[must_use]
 pub fn without_values(code: Code, message: &str) -> String {
     let mut out = String::with_capacity(message.len());
@@ -45,10 +46,10 @@ pub fn without_values(code: Code, message: &str) -> String {
     if out.chars().all(|ch| ch == LEFT_OUT) { code.title().to_owned() } else { out }
 }
 
-/// The record or row that a job ended on: what its error leaves out. Its `Debug` form shows nothing of it.
+/// The record or row that failed a job, which the error itself omits. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RefusedRecord {
-    /// A part of the error's message, and the same with values.
+    /// Part of the error message, without and with values.
     without_values: String,
     with_values: String,
     text: String,
@@ -67,7 +68,7 @@ impl RefusedRecord {
         Self { without_values, with_values, text: bad.raw }
     }
 
-    /// What a panic said while rows were worked on: it may quote them.
+    /// Wraps the message of a panic during row processing, which may quote rows.
     #[doc(hidden)]
     pub fn of_panic(without_text: &str, text: &str) -> Self {
         Self { without_values: without_text.to_owned(), with_values: format!("{without_text}: {text}"), text: String::new() }
@@ -80,7 +81,7 @@ impl RefusedRecord {
         &self.text
     }
 
-    /// As much of [`Self::text`] as a person wants to see: cut, and without the schema that some records carry with them.
+    /// [`Self::text`] for display: truncated, and without the schema that some records embed.
     #[must_use]
     pub fn excerpt(&self) -> Cow<'_, str> {
         let beside = self.text.starts_with("{\"schema\"").then(|| self.text.split_once("\"payload\":")).flatten();
@@ -92,7 +93,7 @@ impl RefusedRecord {
         Cow::Owned(format!("{}{LEFT_OUT}", &shown[..cut]))
     }
 
-    /// The job's error with the values that it leaves out (`…`) and the record: for a terminal, not for a log.
+    /// The job's error with the redacted values (`…`) and the record: for a terminal, not for a log.
     #[must_use]
     pub fn told_with(&self, error: Diagnostic) -> Diagnostic {
         let mut message = error.message.replacen(&self.without_values, &self.with_values, 1);
@@ -104,7 +105,7 @@ impl RefusedRecord {
     }
 }
 
-/// The error of a job that ends because of a bad record. Of the record itself it says nothing: see [`RefusedRecord`].
+/// The error of a job that ends because of a bad record. It omits the record's content: see [`RefusedRecord`].
 pub fn ended_by(bad: &Rejected) -> Diagnostic {
     let unit = if bad.origin.starts_with(Rejected::PARTITION) { "offset" } else { "line" };
     let place = bad.position.map(|at| format!(", {unit} {at}")).unwrap_or_default();
@@ -112,10 +113,11 @@ pub fn ended_by(bad: &Rejected) -> Diagnostic {
     Diagnostic { hint: advice(bad.code).map(str::to_owned), ..Diagnostic::new(bad.code, message) }
 }
 
-/// How to go on without such records and lose none of them, where that doesn't make the rest wrong.
+/// A hint on how to continue past such records without losing them, where that keeps the results correct.
 fn advice(code: Code) -> Option<&'static str> {
     match code {
-        // A change that is left out makes all results after it wrong. Another encoding is that of the whole file: the message says what to set.
+        // Skipping a change makes all later results wrong. A wrong encoding affects the whole file, and the message names the
+        // option to set.
         Code::PartialRow | Code::UntoldEncoding | Code::BadUtf8 => None,
         _ => Some(
             "if only a few rows are so: 'on_error' = 'dead_letter(<table>)', on the table that they come from or by SET for the whole job, keeps them in another one, and the job goes on",
@@ -139,7 +141,7 @@ mod tests {
         assert_eq!(error.message, "field 'iban': … is no INT (a.json, line 3)");
         let record = RefusedRecord::new(bad);
         assert!(!format!("{record:?}").contains("DE02"));
-        // Whoever puts a name before the message changes nothing of that.
+        // Still works when a caller prefixes the message.
         let named = Diagnostic { message: format!("source `t`: {}", error.message), ..error };
         let wanted = r#"source `t`: field 'iban': 'DE02 1203' is no INT (a.json, line 3): {"iban":"DE02 1203"}"#;
         assert_eq!(record.told_with(named).message, wanted);

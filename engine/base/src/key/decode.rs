@@ -32,7 +32,7 @@ fn cut<'k>(rest: &mut &'k [u8], count: usize) -> Result<&'k [u8]> {
     Ok(front)
 }
 
-/// Takes the mark of a column off; whether a value follows.
+/// Consumes a column's NULL marker; returns whether a value follows.
 fn cut_mark(rest: &mut &[u8]) -> Result<bool> {
     Ok(cut(rest, 1)?[0] == VALUE)
 }
@@ -85,7 +85,7 @@ pub(super) fn column(data_type: &DataType, options: SortOptions, rows: &mut [&[u
     }
 }
 
-/// Where a string's end mark is.
+/// The offset of a string's terminator.
 fn string_end(rest: &[u8], turn: u8) -> Result<usize> {
     memchr::memchr(END ^ turn, rest).ok_or_else(damaged)
 }
@@ -130,7 +130,7 @@ fn strings(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRe
     })
 }
 
-/// How many bytes the next column takes, all ascending.
+/// The encoded length of the next column, assuming ascending order.
 fn length(data_type: &DataType, row: &[u8]) -> Result<usize> {
     if let DataType::Dictionary(_, values) = data_type {
         return length(values, row);
@@ -161,7 +161,7 @@ fn length(data_type: &DataType, row: &[u8]) -> Result<usize> {
 
 fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef> {
     if turn != 0 {
-        // Descending arrays are rare: turn all that is left, and decode as ascending.
+        // Descending arrays are rare: invert the remaining bytes, and decode as ascending.
         let turned: Vec<Vec<u8>> =
             rows.iter().map(|row| row.iter().enumerate().map(|(i, b)| if i == 0 { *b } else { b ^ turn }).collect()).collect();
         let mut rest: Vec<&[u8]> = turned.iter().map(Vec::as_slice).collect();
@@ -171,7 +171,7 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
         }
         return Ok(array);
     }
-    // The insides of the rows that are not NULL.
+    // The contents of the rows that are not NULL.
     let mut inner: Vec<&[u8]> = Vec::with_capacity(rows.len());
     let mut valid = Vec::with_capacity(rows.len());
     for rest in rows.iter_mut() {
@@ -217,7 +217,7 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
                 elements.push(cut(&mut list, size)?);
             }
         } else if let DataType::FixedSizeList(_, size) = data_type {
-            // A NULL of fixed size still has its elements.
+            // A NULL fixed-size list still has elements.
             elements.extend(std::iter::repeat_n(&[0_u8; 0][..], *size as usize));
         }
         lengths.push(elements.len() - before);

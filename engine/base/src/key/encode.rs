@@ -19,8 +19,8 @@ pub(super) fn null_mark(options: SortOptions) -> u8 {
     if options.nulls_first { 0 } else { 2 }
 }
 
-/// Whether all values of a column are surely equal. Stops at the first other value. May say no for types that are rare as keys, and says no
-/// for NULLs.
+/// Whether all values of a column are known to be equal. Stops at the first difference. Returns false for NULLs, and may do so
+/// for types that are rare as keys.
 pub(super) fn all_equal(array: &ArrayRef) -> bool {
     if array.logical_null_count() > 0 {
         return false;
@@ -38,7 +38,7 @@ pub(super) fn all_equal(array: &ArrayRef) -> bool {
     }
 }
 
-/// How a type of one number is written: bytes, and whether the sign bit is turned.
+/// The encoding of a fixed-width type: its size in bytes, and whether the sign bit is flipped.
 pub(super) fn fixed_width(data_type: &DataType) -> Option<(usize, bool)> {
     Some(match data_type {
         DataType::Null => (0, false),
@@ -121,11 +121,11 @@ fn for_each_string(array: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Resu
     Ok(())
 }
 
-/// Whether any value of a string or binary column needs escaping. NULL slots may cause a false yes.
+/// Whether any value of a string or binary column needs escaping. NULL slots may cause a false positive.
 fn any_special(array: &ArrayRef) -> Result<bool> {
     if let Some(views) = array.as_string_view_opt() {
         const ONES: u128 = u128::MAX / 0xff;
-        // Bytes of a short text stand in its view, behind the length; what is not text there is made harmless.
+        // A short string is inlined in its view, after the length; the other bytes are masked so that they can't match.
         let short = |view: u128| {
             let len = (view & 0xffff_ffff) as u32;
             let text = view >> 32 | u128::MAX.checked_shl(8 * len).unwrap_or(0);
@@ -295,7 +295,7 @@ impl Column {
         }
     }
 
-    /// Writes the column at each row's place, and moves the places behind it.
+    /// Writes the column at each row's offset in `places`, and advances the offsets.
     fn write(&self, out: &mut [u8], places: &mut [u32]) -> Result<()> {
         let turn = if self.options.descending { u8::MAX } else { 0 };
         match &self.part {
@@ -407,7 +407,7 @@ fn put_narrow(out: &mut [u8], value: i64, signed: bool, turn: u8) {
     }
 }
 
-/// Appends rows to `bytes`; `offsets` gets where each begins and where the last ends.
+/// Appends rows to `bytes`; `offsets` gets the start of each row and the end of the last.
 pub(super) fn rows(
     fields: &[(DataType, SortOptions)],
     arrays: &[ArrayRef],

@@ -9,7 +9,7 @@ use tiderace_storage::key_order::equal;
 use super::{KeyCodec, Keys};
 use crate::error::Result;
 
-/// The groups of a batch, numbered in the order of their first rows. Its buffers are used again for the next batch.
+/// The groups of a batch, numbered in the order of their first rows. Its buffers are reused for the next batch.
 #[derive(Debug, Default)]
 pub struct KeyGroups {
     /// The group of each row.
@@ -34,7 +34,7 @@ impl KeyGroups {
         self.firsts.resize(rows, 0);
         let (slots, places, firsts) = (&mut self.slots[..=mask], &mut self.places[..rows], &mut self.firsts[..rows]);
         let mut count = 0;
-        // No branch asks whether a key is new, which can't be predicted: in an empty slot a row finds itself.
+        // Avoids an unpredictable branch on whether the key is new: in an empty slot, a row finds itself.
         for (row, hash) in keys.hashes.iter().enumerate() {
             let (key, mut slot) = (keys.key(row), *hash as usize & mask);
             let first = loop {
@@ -68,7 +68,7 @@ impl KeyGroups {
         self.firsts.push(0);
     }
 
-    /// The groups of `rows` by the columns of `codec`; `keys` has the key of each group's first row afterwards, at that row or alone.
+    /// Groups `rows` by the columns of `codec`. Afterwards `keys` holds each row's key, or a single key if all are equal.
     pub fn find_of(&mut self, codec: &mut KeyCodec, rows: &RecordBatch, keys: &mut Keys) -> Result<()> {
         if codec.encode_once_if_equal(rows, keys)? {
             self.one(rows.num_rows());
@@ -93,7 +93,7 @@ impl KeyGroups {
         self.sorted.resize(self.places.len(), 0);
         let (ends, sorted) = (self.ends.as_mut_slice(), self.sorted.as_mut_slice());
         self.places.iter().for_each(|group| ends[*group as usize] += 1);
-        // Counts become starts, which move on to the ends.
+        // Convert counts to start offsets, which then advance to the end offsets.
         let mut start = 0;
         for count in &mut *ends {
             start += std::mem::replace(count, start);

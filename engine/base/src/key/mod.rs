@@ -3,20 +3,21 @@
 //! Keys place rows on cores and name records of state, so their bytes and hashes must not depend on a library's version: the hash is
 //! xxh3-64 with seed 0 over the bytes written here. One NaN, −0 = +0; NULL equals NULL; bytes ascend as the values do, NULL first.
 //!
-//! A key is its columns, concatenated. Each tells where it ends, so no key of the same columns is a prefix of another one:
+//! A key is its columns, concatenated. Each is self-delimiting, so no key of the same columns is a prefix of another one:
 //!
 //! | column | bytes |
 //! |---|---|
-//! | any | `00` for NULL, `01` and the value else; where NULL sorts last, `02` for NULL |
-//! | integers, dates, times, BOOLEAN | 1, 2, 4 or 8 bytes, big endian, sign bit turned; zeros for NULL |
-//! | REAL, DOUBLE | 8 bytes: the bits of the double, all turned if negative, else the sign bit; zeros for NULL |
+//! | any | `00` for NULL, `01` and the value otherwise; where NULL sorts last, `02` for NULL |
+//! | integers, dates, times, BOOLEAN | 1, 2, 4 or 8 bytes, big endian, sign bit flipped; zeros for NULL |
+//! | REAL, DOUBLE | 8 bytes: the bits of the double, all flipped if negative, else the sign bit; zeros for NULL |
 //! | DECIMAL | 16 bytes as an integer; zeros for NULL |
-//! | INTERVAL (months, days, ns) | the three one behind the other, as integers; so `1 month` is more than `31 days`, as in Arrow |
+//! | INTERVAL (months, days, ns) | the three concatenated, as integers; so `1 month` is more than `31 days`, as in Arrow |
 //! | strings, binaries | the bytes, `00` as `01 01`, `01` as `01 02`, then `00` |
 //! | ROW | its fields |
 //! | ARRAY, MAP | `01` and the element for each, then `00` |
 //!
-//! A dictionary is written as its values, and the three string layouts of Arrow alike. A descending column has all bits of its value turned.
+//! A dictionary is written as its values, and the three string layouts of Arrow alike. A descending column has all bits of its
+//! value inverted.
 
 mod decode;
 mod encode;
@@ -57,9 +58,9 @@ pub fn hash(bytes: &[u8]) -> u64 {
 /// Keys of one batch; see [`KeyBatch`].
 #[derive(Debug, Default)]
 pub struct Keys {
-    /// All keys, one behind the other.
+    /// All keys, concatenated.
     pub bytes: Vec<u8>,
-    /// Where each begins, and where the last ends.
+    /// The start offset of each key, then the end of the last.
     pub offsets: Vec<u32>,
     /// xxh3-64 of each.
     pub hashes: Vec<u64>,
@@ -73,7 +74,7 @@ impl Keys {
         KeyBatch { bytes: &self.bytes, offsets: &self.offsets, hashes: &self.hashes }
     }
 
-    /// Key `i`. Panics when there are not so many.
+    /// Key `i`. Panics if out of range.
     #[must_use]
     #[inline]
     pub fn key(&self, i: usize) -> &[u8] {
@@ -125,7 +126,7 @@ impl KeyCodec {
         self.codec.encode(&columns, batch.num_rows(), None, keys)
     }
 
-    /// Like [`encode`](Self::encode), but if all rows have one key, encodes only that of the first; whether that was so.
+    /// Like [`encode`](Self::encode), but if all rows have the same key, encodes only the first and returns true.
     pub fn encode_once_if_equal(&mut self, batch: &RecordBatch, keys: &mut Keys) -> Result<bool> {
         let equal = batch.num_rows() > 1 && self.columns.iter().all(|c| encode::all_equal(batch.column(*c)));
         if equal {
@@ -136,13 +137,13 @@ impl KeyCodec {
         Ok(equal)
     }
 
-    /// Decodes keys into their columns. A dictionary comes back as one.
+    /// Decodes keys into their columns. Dictionary columns keep their type.
     pub fn decode<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Result<Vec<ArrayRef>> {
         self.codec.decode(keys)
     }
 }
 
-/// Rows as bytes that are ordered as the rows are; see the module's table.
+/// An order-preserving byte encoding of rows; see the table in the module docs.
 #[derive(Clone, Debug)]
 pub struct RowCodec {
     fields: Vec<(DataType, SortOptions)>,
@@ -167,7 +168,7 @@ impl RowCodec {
         Ok(())
     }
 
-    /// The same without hashes.
+    /// Like `encode`, without hashes.
     pub fn encode_unhashed(&self, columns: &[ArrayRef], rows: usize, prefix: Option<&[u64]>, keys: &mut Keys) -> Result<()> {
         keys.clear();
         encode::rows(&self.fields, columns, rows, prefix, &mut keys.bytes, &mut keys.offsets)

@@ -1,5 +1,5 @@
-//! Columns as the loops of aggregates read them: 64-bit integers, 128-bit integers, doubles; and ordinals, integers with the same order as
-//! the values.
+//! Column representations for aggregate loops: 64-bit integers, 128-bit integers, doubles; and ordinals, integers with the same
+//! order as the values.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub enum View {
     Float,
 }
 
-/// The numbers of one column of a batch. Those at NULL are undefined.
+/// The numbers of one column of a batch. Values in NULL slots are undefined.
 #[derive(Clone, Debug)]
 pub enum Numbers {
     Ordinal64(ScalarBuffer<i64>),
@@ -71,7 +71,7 @@ pub fn ordinal_of(data_type: &DataType) -> Option<View> {
     })
 }
 
-/// A double as an integer of the same order; one NaN, above all; −0 = +0.
+/// A double as an integer of the same order; one NaN, which sorts last; −0 = +0.
 pub fn float_ordinal(value: f64) -> i64 {
     let value = if value.is_nan() { f64::NAN.abs() } else { value + 0.0 };
     let bits = value.to_bits() as i64;

@@ -14,7 +14,8 @@ fn encode(array: &ArrayRef, options: SortOptions) -> Keys {
     keys
 }
 
-/// Bytes must be equal and ordered exactly as Arrow's comparator says (which the canonical floats are exempt from), and come back.
+/// Bytes must be equal and ordered exactly as Arrow's comparator says (which the canonical floats are exempt from), and
+/// round-trip.
 fn check_column(array: &ArrayRef) {
     for descending in [false, true] {
         for nulls_first in [false, true] {
@@ -245,7 +246,7 @@ fn golden_keys_never_change() {
     assert_eq!(vnode(single.hashes[0], 256).0, (single.hashes[0] >> 56) as u16);
 }
 
-// As the reference implementation of xxHash gives them.
+// Computed with the reference implementation of xxHash.
 const GOLDEN_ONE: u64 = 9_386_959_315_897_320_766;
 const GOLDEN_NULL: u64 = 3_767_706_845_506_508_887;
 

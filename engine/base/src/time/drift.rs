@@ -1,5 +1,5 @@
-//! `max_drift`: the sources of a group wait for each other. A split that is ahead of the group's least watermark by more than the drift
-//! isn't read until the others have caught up.
+//! `max_drift`: the sources of a group wait for each other. A split that is ahead of the group's minimum watermark by more than
+//! the drift isn't read until the others have caught up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,12 +43,12 @@ pub struct DriftSlot {
 }
 
 impl DriftSlot {
-    /// Publishes this source's watermark; `None` while it holds nobody back (idle or finished).
+    /// Publishes this source's watermark; `None` while the source is idle or finished.
     pub fn publish(&self, watermark: Option<Watermark>) {
         self.members[self.index].store(watermark.unwrap_or(Watermark::MAX).0, Ordering::Relaxed);
     }
 
-    /// The limit for splits: the group's least watermark plus the drift. `i64::MAX`: no waiting.
+    /// The limit for splits: the group's minimum watermark plus the drift. `i64::MAX`: no waiting.
     #[must_use]
     pub fn limit_us(&self) -> i64 {
         let least = self.members.iter().map(|member| member.load(Ordering::Relaxed)).min();

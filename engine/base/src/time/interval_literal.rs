@@ -2,7 +2,7 @@
 
 use super::SECOND_US;
 
-/// A length as the literal that people write: `INTERVAL '10' SECOND` where one unit says it, else `INTERVAL '1 day 2 hours'`.
+/// Formats an interval literal: `INTERVAL '10' SECOND` where one unit suffices, else `INTERVAL '1 day 2 hours'`.
 #[must_use]
 pub fn literal(months: i32, days: i32, micros: i64) -> String {
     let units = [("HOUR", 3600 * SECOND_US), ("MINUTE", 60 * SECOND_US), ("SECOND", SECOND_US)];
@@ -20,7 +20,8 @@ pub fn literal(months: i32, days: i32, micros: i64) -> String {
     }
 }
 
-/// Months, days and µs as text that DataFusion and PostgreSQL read. 24 hours are no day: where a clock changes a day is longer or shorter.
+/// Months, days and µs as text that DataFusion and PostgreSQL read. 24 hours are not a day: a clock change makes a day longer or
+/// shorter.
 #[must_use]
 pub fn text(months: i32, days: i64, micros: i64) -> String {
     let mut parts = Vec::new();

@@ -15,7 +15,7 @@ pub const SPAN: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 /// The type of a difference of two times.
 pub const DURATION: DataType = DataType::Duration(TimeUnit::Microsecond);
 
-/// Writes an interval behind `out`, as PostgreSQL does.
+/// Appends an interval to `out` in PostgreSQL's format.
 fn write(out: &mut String, months: i64, days: i64, time_us: i64) {
     let start = out.len();
     let mut was_negative = false;
@@ -49,7 +49,7 @@ fn write(out: &mut String, months: i64, days: i64, time_us: i64) {
     }
 }
 
-/// The same rows with intervals, and differences of times, as the texts that people read.
+/// Converts interval and duration columns to readable text.
 pub fn with_interval_texts(rows: &RecordBatch) -> Result<RecordBatch> {
     let (schema, mut columns) = (rows.schema(), rows.columns().to_vec());
     let mut fields: Vec<FieldRef> = schema.fields().iter().cloned().collect();
@@ -83,7 +83,7 @@ pub fn texts(spans: &ArrayRef) -> Result<ArrayRef> {
         }
         buffer.clear();
         if let Some(durations) = durations {
-            // Days of 24 hours, as the difference of two times has them.
+            // In a duration, a day is always 24 hours.
             write(&mut buffer, 0, durations.value(row) / DAY_US, durations.value(row) % DAY_US);
         } else if let Some(intervals) = intervals {
             let span = intervals.value(row);

@@ -12,7 +12,7 @@ impl Watermark {
     /// The input ended: every window closes.
     pub const MAX: Self = Self(i64::MAX);
 
-    /// So many µs earlier; [`Self::MIN`] and [`Self::MAX`] stay what they are.
+    /// `us` µs earlier; [`Self::MIN`] and [`Self::MAX`] are unchanged.
     #[must_use]
     pub fn held_back(self, us: i64) -> Self {
         if self == Self::MIN || self == Self::MAX { self } else { Self(self.0.saturating_sub(us)) }
@@ -26,7 +26,8 @@ pub struct EpochMark {
     pub epoch: Epoch,
     /// The schedule's time of the cut, µs since 1970, the same on all cores: the only "now" that operators know.
     pub time_us: i64,
-    /// The watermark in force from the next epoch on: rows of epoch n are judged by the mark of epoch n−1. Never lower than before.
+    /// The watermark in force from the next epoch on: rows of epoch n are checked against the mark of epoch n−1. Never lower than
+    /// before.
     pub watermark: Watermark,
     /// Whether this is the last mark: the job drains, nothing follows.
     pub last: bool,

@@ -9,7 +9,7 @@ use crate::time::Watermark;
 struct Split {
     /// Running maximum; `Watermark::MIN` until the first row.
     watermark: i64,
-    /// Epoch time that passed without a row while the reader had nothing to give, µs.
+    /// Epoch time that passed without a row while the reader had no data, µs.
     silent_us: i64,
     /// Whether a row came in this epoch.
     active: bool,
@@ -17,12 +17,12 @@ struct Split {
     idle: bool,
     /// Whether it isn't read because it is too far ahead of others.
     held: bool,
-    /// What [`SplitWatermarks::waited_us`] was when its last row came.
+    /// The value of [`SplitWatermarks::waited_us`] when the split's last row arrived.
     heard_us: i64,
 }
 
 impl Split {
-    /// Nothing was read from it yet, and it counts.
+    /// Whether the split holds the watermark back because nothing was read from it yet.
     fn is_unread(&self) -> bool {
         self.watermark == Watermark::MIN.0 && !self.idle
     }
@@ -33,11 +33,11 @@ impl Split {
 pub struct Silent {
     /// The split; `None`: the source itself, which has none open.
     pub split: Option<SplitId>,
-    /// For how long it has been without rows although it was asked for some, in epoch time, µs.
+    /// How long it has been polled without returning rows, in µs of epoch time.
     pub for_us: i64,
 }
 
-/// The least watermark over the splits of a source that are neither finished nor idle. Never goes back.
+/// The minimum watermark over the splits of a source that are neither finished nor idle. Never decreases.
 ///
 /// A split that is open and unread counts as [`Watermark::MIN`], and so does a source that has announced no split yet; a split that joins
 /// later starts where the source is. Silence makes a split idle after the timeout, and a source that has no open split too.
@@ -56,9 +56,9 @@ pub struct SplitWatermarks {
     /// Whether a split was open in this epoch, even if it has ended since.
     occupied: bool,
     idle_timeout_us: Option<i64>,
-    /// Epoch time in which the reader had nothing to give, µs.
+    /// Epoch time in which the reader had no data, µs.
     waited_us: i64,
-    /// What that was when a row came, or a split was opened or ended.
+    /// The value of `waited_us` when a row last arrived, or a split was opened or finished.
     heard_us: i64,
 }
 
@@ -87,7 +87,7 @@ impl SplitWatermarks {
         self.reached = self.reached.max(watermark.0);
     }
 
-    /// A split joins. Announcing it again changes nothing.
+    /// Adds a split. Idempotent.
     pub fn open(&mut self, split: SplitId) {
         self.occupied = true;
         self.heard_us = self.waited_us;
@@ -99,7 +99,8 @@ impl SplitWatermarks {
         });
     }
 
-    /// Rows of `split` came; `watermark_us` is the greatest value of the watermark expression over them (`None`: all NULL).
+    /// Records that `split` delivered rows; `watermark_us` is the greatest value of the watermark expression over them (`None`:
+    /// all NULL).
     pub fn advance(&mut self, split: SplitId, watermark_us: Option<i64>) {
         if !self.splits.contains_key(&split) {
             self.open(split);
@@ -117,7 +118,7 @@ impl SplitWatermarks {
         }
     }
 
-    /// A split has no rows for now, and holds nothing back until its next one.
+    /// Marks a split idle until its next row.
     pub fn rest(&mut self, split: SplitId) {
         if let Some(state) = self.splits.get_mut(&split) {
             self.unread -= usize::from(state.is_unread());
@@ -125,7 +126,7 @@ impl SplitWatermarks {
         }
     }
 
-    /// A split ended and no longer counts. What it and the others had reached stays.
+    /// Removes a finished split. The watermark reached so far is kept.
     pub fn finish(&mut self, split: SplitId) {
         self.current();
         if let Some(state) = self.splits.remove(&split) {
@@ -161,14 +162,14 @@ impl SplitWatermarks {
         (Watermark(self.reached), idle)
     }
 
-    /// An epoch of `elapsed_us` ends. `starved`: the source was asked for rows and had none at some time in it, and was never held back.
-    /// The watermark and idleness as by [`Self::current`].
+    /// Ends an epoch of `elapsed_us`. `starved`: a poll in this epoch returned no rows, and the source was never held back.
+    /// Returns the same as [`Self::current`].
     pub fn cut(&mut self, elapsed_us: i64, starved: bool) -> (Watermark, bool) {
         if starved {
             self.waited_us = self.waited_us.saturating_add(elapsed_us);
         }
         if let Some(timeout_us) = self.idle_timeout_us {
-            // A small file may be opened, read and finished within one epoch: what it brought counts.
+            // A small file may be opened, read and finished within one epoch: its rows still count.
             if self.occupied || !self.splits.is_empty() {
                 self.vacant_us = 0;
             } else if starved {
@@ -196,11 +197,11 @@ impl SplitWatermarks {
         self.waited_us - self.heard_us
     }
 
-    /// The split, or the source if it has none, whose silence holds the watermark for at least `least_us`.
-    /// Nobody's while that split still has rows, and once all are idle.
+    /// The split, or the source if it has none, whose silence holds the watermark for at least `least_us`. `None` while that
+    /// split still has rows, and once all are idle.
     #[must_use]
     pub fn silent(&self, least_us: i64) -> Option<Silent> {
-        // Silence is counted while the reader waits: before that there can't be any.
+        // Silence only accrues while the reader waits, so it can't exceed the time waited.
         if self.finished || self.waited_us < least_us {
             return None;
         }
@@ -215,7 +216,7 @@ impl SplitWatermarks {
         (found.for_us >= least_us).then_some(found)
     }
 
-    /// Holds the splits that are beyond `limit_us` and lets go of the others; whether that changed anything.
+    /// Holds the splits that are beyond `limit_us` and releases the others; returns whether that changed anything.
     pub fn hold_beyond(&mut self, limit_us: i64) -> bool {
         let mut changed = false;
         for split in self.splits.values_mut() {

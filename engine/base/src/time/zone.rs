@@ -1,8 +1,8 @@
-//! Time zones: what a clock on the wall shows at an instant, and back.
+//! Time zones: conversion between instants and local time.
 //!
-//! Instants and clock readings are µs since 1970-01-01 00:00, in UTC and on that clock. Where clocks were put forward, a reading that never
-//! was means as much later as they were moved. Where they were put back, a reading was twice: SQL means the second time, as PostgreSQL does
-//! ([`Zone::last_instant_us`]); Java and Flink mean the first ([`Zone::instant_us`]).
+//! Instants and local times are µs since 1970-01-01 00:00, in UTC and on the local clock. A local time in a gap (clocks put
+//! forward) is shifted later by the length of the gap. For an ambiguous one (clocks put back), SQL uses the second occurrence, as
+//! PostgreSQL does ([`Zone::last_instant_us`]); Java and Flink use the first ([`Zone::instant_us`]).
 
 use std::fmt;
 
@@ -10,10 +10,10 @@ use chrono::{DateTime, LocalResult, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::Tz;
 
 const SECOND_US: i64 = 1_000_000;
-/// The largest difference from UTC that is taken: as ISO 8601 and Java have it.
+/// The largest accepted UTC offset, as in ISO 8601 and Java.
 const OFFSET_SECONDS_MAX: i32 = 18 * 3600;
 
-/// A time zone: one with a name and a history, or a fixed difference from UTC.
+/// A time zone: one with a name and a history, or a fixed offset from UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Zone {
     /// By its name in the IANA database.
@@ -42,10 +42,10 @@ impl fmt::Display for Zone {
 }
 
 impl Zone {
-    /// The zone of instants without another.
+    /// The default zone.
     pub const UTC: Self = Self::Fixed(0);
 
-    /// From a name (`Europe/Berlin`, in any case) or a difference (`+02:00`, `-5`, `GMT+8`, `UTC+05:30`, `Z`).
+    /// Parses a name (`Europe/Berlin`, in any case) or an offset (`+02:00`, `-5`, `GMT+8`, `UTC+05:30`, `Z`).
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
@@ -66,13 +66,13 @@ impl Zone {
         Some(if matches!(found, Tz::UTC | Tz::Etc__UTC) { Self::UTC } else { Self::Named(found) })
     }
 
-    /// Whether its clock shows UTC, always.
+    /// Whether the offset is always zero.
     #[must_use]
     pub fn is_utc(self) -> bool {
         self == Self::UTC
     }
 
-    /// How far its clock is ahead of UTC at an instant, µs. Beyond what a calendar can say (year ±262 000) it is as at its ends.
+    /// The UTC offset at an instant, in µs. Instants outside the calendar's range (year ±262 000) are clamped.
     #[must_use]
     pub fn ahead_us(self, instant_us: i64) -> i64 {
         match self {
@@ -84,14 +84,14 @@ impl Zone {
         }
     }
 
-    /// What its clock shows at an instant; `None` out of the range of µs.
+    /// The local time at an instant; `None` on overflow.
     #[must_use]
     pub fn clock_us(self, instant_us: i64) -> Option<i64> {
         instant_us.checked_add(self.ahead_us(instant_us))
     }
 
-    /// How far its clock is ahead of UTC, µs, modulo `period_us`, when that has been the same ever since the year 2000 (as known now, up to
-    /// 2040); `None` when it changes, by summer time for example.
+    /// The UTC offset in µs modulo `period_us`, if that has been constant since the year 2000 (as known now, up to 2040); `None`
+    /// when it changes, by summer time for example.
     #[must_use]
     pub fn steady_ahead_us(self, period_us: i64) -> Option<i64> {
         let Self::Named(_) = self else { return Some(self.ahead_us(0).rem_euclid(period_us)) };
@@ -110,29 +110,29 @@ impl Zone {
         Some(steady)
     }
 
-    /// The first instant at which its clock shows that; `None` out of the range of µs.
+    /// The earliest instant with this local time; `None` on overflow.
     #[must_use]
     pub fn instant_us(self, clock_us: i64) -> Option<i64> {
         self.instant_of(clock_us, i64::max)
     }
 
-    /// The last instant at which its clock shows that, as PostgreSQL reads it; `None` out of the range of µs.
+    /// The latest instant with this local time, as in PostgreSQL; `None` on overflow.
     #[must_use]
     pub fn last_instant_us(self, clock_us: i64) -> Option<i64> {
         self.instant_of(clock_us, i64::min)
     }
 
-    /// `choose`: which of two differences from UTC counts. The larger one was in force first.
+    /// `choose` picks one of two UTC offsets. The larger one was in force first.
     fn instant_of(self, clock_us: i64, choose: fn(i64, i64) -> i64) -> Option<i64> {
         let Self::Named(zone) = self else { return clock_us.checked_sub(self.ahead_us(0)) };
         let ahead = |offset: chrono_tz::TzOffset| i64::from(offset.fix().local_minus_utc()) * SECOND_US;
-        // The last reading before `clock_us` that ever was: the largest gap on record is a day.
+        // Search for the last valid local time before `clock_us`: the largest gap on record is a day.
         const QUARTER_US: i64 = 900 * SECOND_US;
         let mut shown_us = clock_us;
         for _ in 0..=100 {
             match zone.offset_from_local_datetime(&clamped(shown_us)) {
                 LocalResult::Single(offset) => return clock_us.checked_sub(ahead(offset)),
-                // Behind a gap it is the clock that was in force before it.
+                // In a gap, the offset from before the gap applies.
                 LocalResult::Ambiguous(a, b) => return clock_us.checked_sub(choose(ahead(a), ahead(b))),
                 LocalResult::None => shown_us = shown_us.checked_sub(QUARTER_US)?,
             }
@@ -143,7 +143,7 @@ impl Zone {
 
 fn clamped(us: i64) -> NaiveDateTime {
     let (least, most) = (DateTime::<chrono::Utc>::MIN_UTC, DateTime::<chrono::Utc>::MAX_UTC);
-    // A day inside the ends, so that no zone leads over them.
+    // Keep a day's margin, so that no offset leaves the range.
     let day_us = 86_400 * SECOND_US;
     let us = us.clamp(least.timestamp_micros() + day_us, most.timestamp_micros() - day_us);
     DateTime::from_timestamp_micros(us).unwrap_or_default().naive_utc()
@@ -176,11 +176,11 @@ fn difference_seconds(text: &str) -> Option<i32> {
     (parts.next().is_none() && minutes < 60 && seconds < 60 && total <= OFFSET_SECONDS_MAX).then_some(sign * total)
 }
 
-/// A zone with the difference of the last second that was asked for: times of a stream are near each other.
+/// A zone that caches the offset of the last second looked up, since a stream's timestamps are close together.
 #[derive(Clone, Copy, Debug)]
 pub struct ZoneClock {
     zone: Zone,
-    /// The second, and how far the clock is ahead in it, µs.
+    /// The second, and its UTC offset in µs.
     last: Option<(i64, i64)>,
 }
 
@@ -255,13 +255,13 @@ mod tests {
         let berlin = Zone::parse("Europe/Berlin").unwrap();
         assert_eq!(berlin.clock_us(us("2024-07-01T10:00:00Z")), Some(us("2024-07-01T12:00:00Z")));
         assert_eq!(berlin.instant_us(us("2024-07-01T12:00:00Z")), Some(us("2024-07-01T10:00:00Z")));
-        // 02:30 never was on 2024-03-31: 03:30 summer time, 01:30 UTC.
+        // 02:30 didn't exist on 2024-03-31: 03:30 summer time, 01:30 UTC.
         assert_eq!(berlin.instant_us(us("2024-03-31T02:30:00Z")), Some(us("2024-03-31T01:30:00Z")));
         assert_eq!(berlin.last_instant_us(us("2024-03-31T02:30:00Z")), Some(us("2024-03-31T01:30:00Z")));
-        // 02:30 was twice on 2024-10-27: first in summer time.
+        // 02:30 occurred twice on 2024-10-27: first in summer time.
         assert_eq!(berlin.instant_us(us("2024-10-27T02:30:00Z")), Some(us("2024-10-27T00:30:00Z")));
         assert_eq!(berlin.last_instant_us(us("2024-10-27T02:30:00Z")), Some(us("2024-10-27T01:30:00Z")));
-        // Samoa left a day out.
+        // Samoa skipped a day.
         let apia = Zone::parse("Pacific/Apia").unwrap();
         assert_eq!(apia.instant_us(us("2011-12-30T12:00:00Z")), Some(us("2011-12-30T22:00:00Z")));
         assert_eq!(Zone::Fixed(5400).instant_us(0), Some(-5_400_000_000));
