@@ -1,6 +1,6 @@
 //! Sources, sinks and formats: their traits, and the built-in ones.
 //!
-//! A part of `tiderace-engine`, through which programs use it.
+//! Use this crate through `tiderace-engine`.
 
 pub mod connect;
 pub mod format;

@@ -1,4 +1,4 @@
-//! `'connector' = 'blackhole'`: takes everything and keeps nothing but, when asked, a count and a digest of what came.
+//! `'connector' = 'blackhole'`: discards all rows, optionally keeping a count and a digest.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,13 +41,13 @@ fn plan(table: &TableSpec<'_>) -> Result<SinkRef> {
 /// The sums of each table's newest sink, as long as something holds the sink.
 static SINKS: Mutex<BTreeMap<String, Weak<Mutex<Total>>>> = Mutex::new(BTreeMap::new());
 
-/// A sum of plain numbers stays right when another thread panics.
+/// Poisoning is ignored: the sums stay valid if another thread panics.
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the sink of `table` that was planned last has taken so far; `None` when there is none, or its job is gone. Complete once the
-/// job has ended; before, writers may be behind by an epoch.
+/// The totals of the most recently planned sink of `table`; `None` when there is none, or its job is gone. Complete once the job
+/// has ended; before, writers may be behind by an epoch.
 #[must_use]
 pub fn total(table: &str) -> Option<Total> {
     let mut sinks = lock(&SINKS);
@@ -55,16 +55,16 @@ pub fn total(table: &str) -> Option<Total> {
     sinks.get(table).and_then(Weak::upgrade).map(|total| *lock(&total))
 }
 
-/// What a blackhole has taken.
+/// The totals of a blackhole sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Total {
     /// Changes of any kind.
     pub changes: u64,
-    /// Rows inserted less rows deleted: how many rows a table of them has in the end. Upserts without old images count each update.
+    /// Rows inserted minus rows deleted: the final row count. Upserts without old images count each update.
     pub rows: i64,
-    /// The sum of the digests of the rows inserted less those deleted, mod 2¹²⁸; 0 without the option `digest`.
+    /// The sum of the digests of the rows inserted minus those deleted, mod 2¹²⁸; 0 without the option `digest`.
     ///
-    /// A row's digest is as `connect/row_digest.rs` says. It depends on the columns' values and order, not on their names.
+    /// A row's digest is defined in `connect/row_digest.rs`. It depends on the columns' values and order, not on their names.
     pub digest: u128,
 }
 
@@ -114,12 +114,12 @@ impl Sink for BlackholeSink {
 
 struct BlackholeWriter {
     digests: Option<RowDigests>,
-    /// Since the last end of an epoch.
+    /// Totals of the current epoch.
     own: Total,
     total: Arc<Mutex<Total>>,
 }
 
-/// −1 for rows that go, +1 for rows that come.
+/// −1 for retractions, +1 for insertions.
 fn sign(kind: RowKind) -> i64 {
     match kind {
         RowKind::Insert | RowKind::UpdateAfter => 1,
@@ -148,7 +148,7 @@ impl SinkWriter for BlackholeWriter {
         Ok(())
     }
 
-    /// The one lock, once an epoch and never held for longer than an addition.
+    /// The only lock, taken once per epoch and never held for longer than an addition.
     fn end_epoch(&mut self, _epoch: Epoch) -> Result<()> {
         lock(&self.total).add(std::mem::take(&mut self.own));
         Ok(())

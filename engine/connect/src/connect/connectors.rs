@@ -18,13 +18,14 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// A connector whose options all belong to the job's definition, and whose sources give whole changes.
+    /// A connector whose options all belong to the job's definition, and whose sources emit complete changes.
     #[must_use]
     pub fn new(spec: &'static ConnectorSpec) -> Self {
         Self { spec, of_running: &[], of_results: &[], upserts: |_| false, takes_records: false }
     }
 
-    /// These options change no result (an address, a password): a job goes on from its checkpoint when they change. `*` is any text.
+    /// Declares options that don't affect results (an address, a password): a job resumes from its checkpoint when they change.
+    /// `*` matches any text.
     #[must_use]
     pub fn of_running(self, keys: &'static [&'static str]) -> Self {
         Self { of_running: keys, ..self }
@@ -36,7 +37,7 @@ impl Connector {
         Self { of_results: keys, ..self }
     }
 
-    /// Sources of tables with such options give upserts: weight +1 is a key's new row, −1 deletes the key. The planner asks for the
+    /// Sources of tables with such options emit upserts: weight +1 is a key's new row, −1 deletes the key. The planner requires a
     /// primary key, lets all other columns be NULL, and keeps each key's last row to retract it.
     #[must_use]
     pub fn upserts_if(self, upserts: fn(&Options) -> bool) -> Self {
@@ -68,7 +69,7 @@ impl Connector {
     }
 }
 
-/// See the module. The default has the built-in ones. Cheap to clone.
+/// A set of connectors and formats, by default the built-in ones. Cheap to clone.
 #[derive(Clone)]
 pub struct Connectors {
     connectors: Arc<Vec<Connector>>,
@@ -117,7 +118,7 @@ impl Connectors {
         self.connectors.iter().map(Connector::spec)
     }
 
-    /// The connector of that name, compared without case.
+    /// Looks up a connector by name, ignoring case.
     #[must_use]
     pub fn connector(&self, name: &str) -> Option<&Connector> {
         self.connectors.iter().find(|one| one.spec.name.eq_ignore_ascii_case(name))
@@ -128,13 +129,13 @@ impl Connectors {
         self.formats.iter().copied()
     }
 
-    /// The format of records of that name, compared without case.
+    /// Looks up a record format by name, ignoring case.
     #[must_use]
     pub fn format(&self, name: &str) -> Option<&'static RecordFormat> {
         self.formats().find(|one| one.spec.name.eq_ignore_ascii_case(name))
     }
 
-    /// Whether the option `key` of a table with that connector changes no result.
+    /// Whether the option `key` of a table with that connector has no effect on results.
     #[must_use]
     pub fn is_of_running(&self, connector: &str, key: &str) -> bool {
         let Some(connector) = self.connector(connector) else { return false };

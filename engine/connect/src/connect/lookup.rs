@@ -1,4 +1,4 @@
-//! Tables that a lookup join asks: by key ([`LookupTable`]) or as a whole ([`Snapshot`]), and their `lookup.*` options.
+//! Tables that a lookup join reads: by key ([`LookupTable`]) or as a whole ([`Snapshot`]), and their `lookup.*` options.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,28 +8,29 @@ use arrow::array::RecordBatch;
 use super::{OptionSpec, OptionType, Options, SourceRef};
 use crate::error::Result;
 
-/// The most keys of one question.
+/// The maximum number of keys per request.
 pub const KEYS_MAX: usize = 1024;
-/// The most bytes of one answer.
+/// The maximum size of a response.
 pub const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// A table that finds rows by some of their columns; see [`Source::lookup`](super::Source::lookup).
 pub trait LookupTable: std::fmt::Debug + Send + Sync {
-    /// Opens a connection. Called on an I/O thread, once a core and again after each error that may pass.
+    /// Opens a connection. Called on an I/O thread, once per core and again after each retryable error.
     fn connect(&self) -> Result<Box<dyn LookupClient>>;
 }
 
 /// A connection to a [`LookupTable`]. It may block, for a bounded time.
 pub trait LookupClient: Send {
-    /// All rows that have one of `keys`, in any order, in the source's schema. There are 1 to [`KEYS_MAX`] keys, all different and
-    /// without NULL. After an error of [`Class::Retryable`](crate::error::Class::Retryable) a new connection gets the same question.
+    /// All rows that have one of `keys`, in any order, in the source's schema. There are 1 to [`KEYS_MAX`] keys, all different
+    /// and without NULL. After an error of [`Class::Retryable`](crate::error::Class::Retryable) the request is retried on a new
+    /// connection.
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch>;
 }
 
 /// A lookup table, shared by the plan and all cores.
 pub type LookupRef = Arc<dyn LookupTable>;
 
-/// A bounded source as it is at a moment.
+/// A point-in-time view of a bounded source.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// Differs when the rows may differ.
@@ -58,7 +59,7 @@ const fn option(key: &'static str, kind: OptionType, default: Option<&'static st
     OptionSpec { key, kind, default, required: false, doc }
 }
 
-/// The options of every table that a lookup join asks.
+/// The options of every lookup table.
 pub const LOOKUP_OPTIONS: &[OptionSpec] = &[
     option(
         CACHE,
@@ -88,7 +89,7 @@ pub const LOOKUP_OPTIONS: &[OptionSpec] = &[
     option(OLD_AFTER_WRITE, OptionType::Duration, None, "Flink's older name of `lookup.partial-cache.expire-after-write`."),
 ];
 
-/// What a table's `lookup.*` options say.
+/// A table's parsed `lookup.*` options.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct LookupOptions {
@@ -96,27 +97,27 @@ pub struct LookupOptions {
     pub cache: Caching,
     /// The memory of the cache, over all cores.
     pub bytes_max: usize,
-    /// How often a failed question is repeated.
+    /// How many times a failed request is retried.
     pub retries_max: u64,
 }
 
-/// What is kept of a lookup table.
+/// The caching mode of a lookup table.
 #[derive(Clone, Copy, Debug)]
 pub enum Caching {
     /// Nothing.
     None,
-    /// Recent answers.
+    /// Recent results.
     Partial(CacheLimits),
     /// All rows, read again at this interval.
     Full(Option<Duration>),
 }
 
-/// When answers leave a partial cache.
+/// Eviction limits of a partial cache.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
-    /// The most rows; a key without rows counts as one.
+    /// The maximum number of rows; a key without rows counts as one.
     pub rows_max: usize,
-    /// The greatest age.
+    /// The maximum age.
     pub after_write: Option<Duration>,
     /// The longest time without use.
     pub after_access: Option<Duration>,
@@ -125,7 +126,7 @@ pub struct CacheLimits {
 }
 
 impl LookupOptions {
-    /// Reads those that have an effect on a table that can, or can't, be asked by key.
+    /// Reads the options that apply, depending on whether the table supports lookups by key.
     pub fn read(options: &Options, is_asked_by_key: bool) -> Result<Self> {
         let duration = |key| match options.duration(key)? {
             Some(duration) if duration < Duration::from_millis(1) => Err(options.invalid(key, "must be at least 1 ms")),
@@ -160,7 +161,7 @@ impl LookupOptions {
         Self::with_cache(options, cache)
     }
 
-    /// The same where the query, not the table, says what is cached.
+    /// Like `read`, when the query rather than the table chooses the caching mode.
     pub fn with_cache(options: &Options, cache: Caching) -> Result<Self> {
         let bytes = if matches!(cache, Caching::None) { None } else { options.bytes(CACHE_SIZE)? };
         // Rows and their keys are addressed with 32 bits.

@@ -1,13 +1,14 @@
-//! Where rows come from and go to: the traits that every connector implements, and the connectors that need no foreign client.
+//! Sources and sinks: the traits that every connector implements, and the connectors that need no external client.
 //!
 //! ```text
 //! CREATE TABLE … WITH (…) ── ConnectorSpec::source/sink ──▶ dyn Source / dyn Sink     (planned once, checked before any I/O)
 //!                                                              │ open(core)
 //!                                                              ▼
-//!                                               dyn SourceReader / dyn SinkWriter      (one a core)
+//!                                               dyn SourceReader / dyn SinkWriter      (one per core)
 //! ```
-//! A reader or writer that may block (files, sockets) says [`Ring::Io`] and is hosted on a thread of its own, behind a bounded ring; one
-//! that only computes (generators, `blackhole`) says [`Ring::Core`] and is called on the pinned core itself, where it must never block.
+//! A reader or writer that may block (files, sockets) declares [`Ring::Io`] and is hosted on a thread of its own, behind a
+//! bounded ring; one that only computes (generators, `blackhole`) declares [`Ring::Core`] and is called on the pinned core
+//! itself, where it must never block.
 
 pub mod blackhole;
 mod connectors;
@@ -92,43 +93,44 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn bytes_hint(&self) -> Option<u64> {
         None
     }
-    /// The table that a lookup join asks for rows by the columns `key` (indexes into [`Self::schema`], at least one), if it can be asked.
+    /// The table for lookup joins on the columns `key` (indexes into [`Self::schema`], at least one), if lookups are supported.
     /// Does no I/O.
     fn lookup(&self, _key: &[usize]) -> Result<Option<lookup::LookupRef>> {
         Ok(None)
     }
-    /// A bounded source as it is now, if it can tell cheaply whether it has changed; for lookup joins that hold all its rows. May do I/O.
+    /// A snapshot of a bounded source, if it can tell cheaply whether it has changed; for lookup joins that hold all its rows.
+    /// May do I/O.
     fn snapshot(&self) -> Result<Option<lookup::Snapshot>> {
         Ok(None)
     }
-    /// The most digits of a second that its times have; `None`: any number.
+    /// The maximum fractional-second precision of its times; `None`: no limit.
     fn time_digits(&self) -> Option<u8> {
         None
     }
-    /// What EXPLAIN says of it beside its connector.
+    /// Extra details for EXPLAIN.
     fn notes(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Whether its readers report positions, from which another process can go on.
+    /// Whether its readers report positions, from which another process can resume.
     fn is_resumable(&self) -> bool {
         false
     }
-    /// A run of the job begins: called once, before readers are opened. The place to list splits for all cores. Nobody can stop the job
-    /// yet, so waits need a limit.
+    /// Called once at the start of a run, before readers are opened. The place to list splits for all cores. The job can't be
+    /// stopped yet, so waits need a timeout.
     fn begin(&self, _run: &JobRun) -> Result<()> {
         Ok(())
     }
-    /// The run has ended, well or not.
+    /// Called when the run ends, successfully or not.
     fn end(&self) {}
     /// Whether it wants the positions of all cores, in [`Self::begin`] and [`Self::checkpointed`].
     fn follows_checkpoints(&self) -> bool {
         false
     }
-    /// A checkpoint with these positions counts: what lies before them is never asked for again.
+    /// Called when a checkpoint with these positions is complete: earlier input is never requested again.
     fn checkpointed(&self, _positions: &[Position]) -> Result<()> {
         Ok(())
     }
-    /// How it stands with its foreign system. Never blocks.
+    /// The status of the connection to the external system. Never blocks.
     fn status(&self) -> ConnectorStatus {
         ConnectorStatus::default()
     }
@@ -136,8 +138,8 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn slot(&self) -> Option<Slot> {
         None
     }
-    /// Drops its slot, after which no checkpoint of the job is of use; says in a sentence what was done. `None`: it never has one.
-    /// Called without a run or after one, perhaps twice; waits need a limit.
+    /// Drops its slot, after which no checkpoint of the job is usable; returns a sentence describing what was done. `None`: it
+    /// never has one. Called without a run or after one, perhaps twice; waits need a timeout.
     fn drop_slot(&self) -> Result<Option<String>> {
         Ok(None)
     }
@@ -171,12 +173,12 @@ pub trait SourceReader: Send {
     fn resume(&mut self, _position: &Position) -> Result<()> {
         Err(Diagnostic::new(Code::Internal, "a reader that has no position can't resume"))
     }
-    /// What it knows of its splits' event time that their rows don't say: appends what is new since it was asked last. Asked after each poll, and
-    /// meant as of its end.
+    /// Appends event-time progress that the splits' rows don't show, since the last call. Called after each poll, and applies as
+    /// of the end of that poll.
     fn event_time(&mut self, _told: &mut Vec<(SplitId, EventTime)>) {}
-    /// For a reader that keeps the job's time itself, as tests of jobs do: each of its polls is an epoch, and this is when the last one's ends, µs
-    /// since 1970; `None` once it waits for the job to be stopped. All readers of the job must say the same. Asked first before any poll: `None`
-    /// there, as by default, leaves epochs to the job's schedule. Only on [`Ring::Core`].
+    /// For a reader that drives the job's clock, as in job tests: each poll is an epoch, and this is the end time of the latest
+    /// one, µs since 1970; `None` once it waits for the job to be stopped. All readers of the job must agree. First called before
+    /// any poll: `None` there, as by default, leaves epochs to the job's schedule. Only on [`Ring::Core`].
     fn epoch_end_us(&self) -> Option<i64> {
         None
     }
@@ -184,7 +186,7 @@ pub trait SourceReader: Send {
     fn split_name(&self, _split: SplitId) -> Option<String> {
         None
     }
-    /// How many rows it has skipped because of [`Source::restrict`]. The rows read are these and the delivered ones.
+    /// How many rows it has skipped because of [`Source::restrict`]. Rows read = rows skipped + rows delivered.
     fn rows_left_out(&self) -> u64 {
         0
     }
@@ -194,15 +196,15 @@ pub trait SourceReader: Send {
     }
 }
 
-/// A reader's position: what it has not yet delivered, by numbers of its own choice (most often the splits').
+/// A reader's position: what it has not yet delivered, keyed by numbers of its own choice (usually split ids).
 pub type Position = BTreeMap<u64, Value>;
 
-/// What a reader knows of a split's event time beyond its rows.
+/// Event-time progress of a split that its rows don't show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventTime {
-    /// No row below it, in µs since 1970, comes any more.
+    /// No more rows will arrive before this time, in µs since 1970.
     Reached(i64),
-    /// There are no rows for now: nobody needs to wait for them. The next row ends that.
+    /// The split doesn't hold the watermark back until its next row.
     Idle,
 }
 
@@ -213,7 +215,7 @@ pub enum SourcePoll {
     More,
     /// Nothing now, maybe later.
     Idle,
-    /// Nothing any more: every split is finished.
+    /// End of input: every split is finished.
     Finished,
 }
 
@@ -244,7 +246,7 @@ pub struct SourceBatch {
 /// Net changes of an epoch, or a part of them, for a sink.
 #[derive(Clone, Debug)]
 pub struct Changes {
-    /// One row a change. A row of weight n stands n times.
+    /// One row per change. A row of weight n appears n times.
     pub rows: RecordBatch,
     /// What happened to each row; `None` when all are inserted.
     pub kinds: Option<Vec<RowKind>>,
@@ -267,54 +269,55 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     fn writes_stdout(&self) -> bool {
         false
     }
-    /// The folder of the machine that it writes to, if it does.
+    /// The local folder that it writes to, if any.
     fn folder(&self) -> Option<&Path> {
         None
     }
-    /// Whether nobody will read its rows any more: the reader of a pipe has gone. A job ends when all its sinks say so.
+    /// Whether nobody will read its rows any more: the reader of a pipe has gone. A job ends when all its sinks are abandoned.
     fn is_abandoned(&self) -> bool {
         false
     }
     /// Whether it can take such changes (`Append` must always be true).
     fn accepts(&self, mode: ChangelogMode) -> bool;
-    /// What EXPLAIN says of it beside its connector.
+    /// Extra details for EXPLAIN.
     fn notes(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Whether its writers may [leave rows out](SinkWriter::take_rejected). Only on [`Ring::Io`].
+    /// Whether its writers may [reject rows](SinkWriter::take_rejected). Only on [`Ring::Io`].
     fn rejects_rows(&self) -> bool {
         false
     }
     /// Where its writers run.
     fn ring(&self) -> Ring;
-    /// A run of the job begins: called once and first. Nobody can stop the job before writers are opened, so waits until then need a limit.
+    /// The first call of a run, made once. The job can't be stopped before writers are opened, so waits until then need a
+    /// timeout.
     fn begin(&self, _run: &JobRun) -> Result<()> {
         Ok(())
     }
-    /// The run has ended, well or not.
+    /// Called when the run ends, successfully or not.
     fn end(&self) {}
-    /// How it stands with its foreign system. Never blocks.
+    /// The status of the connection to the external system. Never blocks.
     fn status(&self) -> ConnectorStatus {
         ConnectorStatus::default()
     }
-    /// Called next, if the job keeps checkpoints: `job` is its name among all jobs, `run` counts its runs. Returns whether
-    /// writers from now on show rows only when they are [committed](Self::commit), so that each row is seen once whatever crashes. `false`:
-    /// rows after the last checkpoint are written again after a crash.
+    /// Called next, if the job keeps checkpoints: `job` is its unique name, `run` counts its runs. Returns whether writers from
+    /// now on publish rows only when they are [committed](Self::commit), so that each row appears exactly once despite crashes.
+    /// `false`: rows after the last checkpoint are written again after a crash.
     fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
         Ok(false)
     }
-    /// Shows parts that writers have [prepared](SinkWriter::prepare). Must accept parts that are shown already: after a crash the same ones
-    /// are committed again.
+    /// Publishes parts that writers have [prepared](SinkWriter::prepare). Must be idempotent: after a crash the same ones are
+    /// committed again.
     fn commit(&self, _pieces: &[String]) -> Result<()> {
         Ok(())
     }
-    /// [`Self::commit`] with the checkpoint's number; the runtime only calls this. Called for every checkpoint, with the parts of all
-    /// statements that write to the table, on a thread that no rows pass. The next checkpoint waits for it.
+    /// [`Self::commit`] with the checkpoint's number; the runtime only calls this. Called for every checkpoint, with the parts of
+    /// all statements that write to the table, on a thread off the data path. The next checkpoint waits for it.
     fn commit_version(&self, _version: u64, pieces: &[String]) -> Result<()> {
         if pieces.is_empty() { Ok(()) } else { self.commit(pieces) }
     }
-    /// Called at a start with parts that a sink of the same name has prepared in another revision of the job, and perhaps not shown. They
-    /// may be another connector's.
+    /// Called at startup with parts that a sink of the same name has prepared in another revision of the job, and perhaps not
+    /// published. They may be another connector's.
     fn commit_earlier(&self, _earlier: &RunCheckpoints, _pieces: &[String]) -> Result<()> {
         Ok(())
     }
@@ -323,7 +326,8 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     fn remove_uncommitted(&self) -> Result<()> {
         Ok(())
     }
-    /// The same for another job, by its name: an earlier revision of this one to which nobody can go back.
+    /// Like `remove_uncommitted`, for another job, by its name: an earlier revision of this one that can no longer be rolled back
+    /// to.
     fn remove_uncommitted_of(&self, _job: &str) -> Result<()> {
         Ok(())
     }
@@ -335,7 +339,7 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
 pub trait SinkWriter: Send {
     /// Writes changes of `epoch`.
     fn write(&mut self, epoch: Epoch, changes: &Changes) -> Result<()>;
-    /// The rows that the last [`Self::write`] has left out because the target wouldn't take them; `on_error` applies to them.
+    /// The rows that the last [`Self::write`] skipped because the target rejected them; `on_error` applies to them.
     fn take_rejected(&mut self) -> Vec<Rejected> {
         Vec::new()
     }
@@ -346,12 +350,13 @@ pub trait SinkWriter: Send {
     }
     /// All changes of `epoch` were written. Data need not be durable yet.
     fn end_epoch(&mut self, epoch: Epoch) -> Result<()>;
-    /// A checkpoint between two epochs: makes everything that was written durable, and returns the parts that [`Sink::commit`] is to show.
+    /// A checkpoint between two epochs: makes everything that was written durable, and returns the parts that [`Sink::commit`]
+    /// will publish.
     fn prepare(&mut self) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
-    /// The job ends normally: make everything durable and visible. The last call. Not called if [`Sink::begin_checkpoints`] returned
-    /// `true`: then the last checkpoint shows the rest.
+    /// The job ends normally: make everything durable and visible. The last call. Not called if [`Sink::begin_checkpoints`]
+    /// returned `true`: then the last checkpoint publishes the rest.
     fn finish(&mut self) -> Result<()>;
 }
 

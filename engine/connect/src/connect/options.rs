@@ -33,11 +33,11 @@ pub enum OptionType {
 /// One option of a connector or format: what `tiderace connectors` prints and the parser checks.
 #[derive(Clone, Copy, Debug)]
 pub struct OptionSpec {
-    /// The key. `*` at its end stands for any rest (`fields.*.min`: in the middle for one name).
+    /// The key. A trailing `*` matches any suffix; in the middle (`fields.*.min`) it matches one name.
     pub key: &'static str,
     /// The value's type.
     pub kind: OptionType,
-    /// The value when it is left out; `None`: no value.
+    /// The default value, if any.
     pub default: Option<&'static str>,
     /// Whether it must be given.
     pub required: bool,
@@ -52,7 +52,7 @@ impl OptionSpec {
         self.middle(key).is_some()
     }
 
-    /// This option's key with the name that `key` has in the place of `*`, as far as it has one: `fields.a.mni` makes `fields.a.min`.
+    /// This option's key with `*` replaced by the corresponding name in `key`, if any: `fields.a.mni` gives `fields.a.min`.
     #[must_use]
     pub(super) fn with_name_of(&self, key: &str) -> String {
         let Some((before, after)) = self.key.split_once('*') else { return self.key.to_owned() };
@@ -60,7 +60,7 @@ impl OptionSpec {
         format!("{before}{}{after}", name.map_or("*", |(name, _)| name))
     }
 
-    /// What stands in the place of `*`; the empty text for an option without.
+    /// The part of `key` that `*` matches; empty if the option has no `*`.
     fn middle<'k>(&self, key: &'k str) -> Option<&'k str> {
         match self.key.split_once('*') {
             None => (self.key == key).then_some(""),
@@ -69,7 +69,7 @@ impl OptionSpec {
     }
 }
 
-/// The options of one table. Each getter marks its key as read; [`Options::finish`] refuses the keys that nobody asked for.
+/// The options of one table. Each getter marks its key as read; [`Options::finish`] rejects unread keys.
 #[derive(Debug, Default, Clone)]
 pub struct Options {
     values: BTreeMap<String, OptionValue>,
@@ -79,10 +79,10 @@ pub struct Options {
     connectors: Connectors,
 }
 
-/// One value and where it stands.
+/// A value and its span.
 #[derive(Clone)]
 struct OptionValue {
-    /// The value itself; of a secret, empty before [`Options::resolve`].
+    /// The value itself; for a secret, empty before [`Options::resolve`].
     text: String,
     /// The name, when it was given as `SECRET 'name'`.
     secret: Option<String>,
@@ -90,7 +90,7 @@ struct OptionValue {
 }
 
 impl OptionValue {
-    /// What people may see.
+    /// The value for display, with secrets redacted.
     fn shown(&self) -> Cow<'_, str> {
         match &self.secret {
             Some(name) => secrets::shown(name).into(),
@@ -106,13 +106,13 @@ impl fmt::Debug for OptionValue {
 }
 
 impl Options {
-    /// Options from keys and values, with the place where each stands.
+    /// Creates options from keys, values and spans.
     pub fn new(values: impl IntoIterator<Item = (String, String, Option<Span>)>) -> Self {
         let value = |text, span| OptionValue { text, secret: None, span };
         Self { values: values.into_iter().map(|(k, v, s)| (k, value(v, s))).collect(), ..Self::default() }
     }
 
-    /// The same with `key = SECRET 'name'`.
+    /// Adds `key = SECRET 'name'`.
     #[must_use]
     #[doc(hidden)]
     pub fn with_secret(mut self, key: String, name: String, span: Option<Span>) -> Self {
@@ -120,7 +120,7 @@ impl Options {
         self
     }
 
-    /// Puts in the values of secrets; gives an error for each that is not there.
+    /// Fills in secret values; returns an error for each missing secret.
     #[doc(hidden)]
     pub fn resolve(&mut self, secrets: &Secrets) -> Vec<Diagnostic> {
         let mut errors = Vec::new();
@@ -158,7 +158,8 @@ impl Options {
         self.connectors.clone_from(connectors);
     }
 
-    /// Lets `read` see the options that begin with `prefix`, without it. What it asks for counts as read here.
+    /// Lets `read` see the options that begin with `prefix`, with the prefix stripped. Keys that it reads are marked as read
+    /// here.
     pub fn below<T>(&self, prefix: &str, read: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         let values = self.values.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?.to_owned(), value.clone())));
         let inner = Self { values: values.collect(), connectors: self.connectors.clone(), ..Self::default() };
@@ -176,18 +177,18 @@ impl Options {
         self.values.get(key).map(|value| value.text.as_str())
     }
 
-    /// `key` is for the other side, source or sink, of a table that may be both: it may be there, and is not looked at here.
+    /// Accepts `key` without reading it, because it belongs to the other side (source or sink) of a table that may be both.
     pub fn pass_over(&self, key: &str) {
         self.passed.borrow_mut().insert(key.to_owned());
     }
 
-    /// The keys that were asked for so far, whether they are there or not; not those that were skipped.
+    /// The keys requested so far, whether present or not, excluding skipped keys.
     #[must_use]
     pub fn keys_read(&self) -> BTreeSet<String> {
         self.read.borrow().clone()
     }
 
-    /// Where `key` stands.
+    /// The span of `key`.
     #[must_use]
     pub fn span(&self, key: &str) -> Option<Span> {
         self.values.get(key).and_then(|value| value.span)
@@ -204,7 +205,7 @@ impl Options {
         self.values.iter().map(|(key, value)| (key.as_str(), value.shown()))
     }
 
-    /// The text of a key that must be there.
+    /// The text of a required key.
     pub fn required(&self, key: &str) -> Result<&str> {
         self.text(key).ok_or_else(|| Diagnostic::new(Code::MissingOption, format!("option '{key}' is missing")))
     }
@@ -218,7 +219,7 @@ impl Options {
         })
     }
 
-    /// A whole number from 0.
+    /// A non-negative integer.
     pub fn integer(&self, key: &str) -> Result<Option<u64>> {
         self.parsed(key, "a whole number", |v| v.replace('_', "").parse().ok())
     }
@@ -238,14 +239,14 @@ impl Options {
         self.parsed(key, "a size such as '64 MiB'", parse_bytes)
     }
 
-    /// One of `choices`; compared without case.
+    /// One of `choices`, ignoring case.
     pub fn choice<'c>(&self, key: &str, choices: &[&'c str]) -> Result<Option<&'c str>> {
         self.parsed(key, &format!("one of {}", choices.join(", ")), |v| {
             choices.iter().find(|c| c.eq_ignore_ascii_case(v)).copied()
         })
     }
 
-    /// A value by the reader's own rule; `expected` completes "must be …".
+    /// Parses a value with `parse`; `expected` completes "must be …".
     pub fn parsed<T>(&self, key: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>> {
         let Some(text) = self.text(key) else { return Ok(None) };
         if self.values.get(key).is_some_and(|value| value.secret.is_some()) {
@@ -269,8 +270,8 @@ impl Options {
         Diagnostic::new(Code::InvalidOption, format!("option '{key}' {reason}")).at(self.span(key))
     }
 
-    /// An error for each key that nobody asked for. Call when connector and format have read theirs. `known`: the options that the table
-    /// may have; one of them that nobody asked for has no effect here, which is said so.
+    /// Returns an error for each unread key. Call when connector and format have read theirs. `known`: the options that the table
+    /// may have; an unread one is reported as having no effect here.
     pub fn finish(&self, known: &[OptionSpec]) -> std::result::Result<(), Vec<Diagnostic>> {
         let (read, passed) = (self.read.borrow(), self.passed.borrow());
         let unread = self.values.iter().filter(|(key, _)| !read.contains(*key) && !passed.contains(*key));

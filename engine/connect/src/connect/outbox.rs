@@ -1,4 +1,5 @@
-//! The outbox of a sink: output waits in files beside the checkpoint until that counts and the target has taken it.
+//! The outbox of a sink: output waits in files beside the checkpoint until the checkpoint is complete and the target has accepted
+//! the output.
 //!
 //! ```text
 //! piece = <id>.out:<records>:<bytes>                      as the manifest names it
@@ -27,7 +28,7 @@ const HEAD_BYTES: usize = 12;
 const SUFFIX: &str = ".out";
 const SENT: &str = "sent-";
 
-/// See the module.
+/// A sink's outbox; see the module docs.
 #[derive(Clone, Debug)]
 pub struct Outbox {
     folder: PathBuf,
@@ -48,7 +49,7 @@ impl<'a> Piece<'a> {
 }
 
 impl Outbox {
-    /// Opens the outbox in `folder`, or makes it.
+    /// Opens the outbox in `folder`, or creates it.
     pub fn open(folder: &Path) -> Result<Self> {
         let outbox = Self { folder: folder.to_owned() };
         let made = fs::create_dir_all(folder).and_then(|()| sync_directory(&folder.join("..")));
@@ -68,7 +69,7 @@ impl Outbox {
         pieces.iter().filter_map(|piece| Piece::parse(piece)).map(|piece| piece.records).sum()
     }
 
-    /// How many records of the pieces still lie in `folder`.
+    /// How many records of the pieces remain in `folder`.
     #[must_use]
     pub fn records_in(folder: &Path, pieces: &[String]) -> u64 {
         let pieces = pieces.iter().filter_map(|piece| Piece::parse(piece));
@@ -130,7 +131,7 @@ impl Outbox {
         Ok(self.names()?.iter().filter_map(|name| sent_version(name)).max().unwrap_or(0))
     }
 
-    /// Notes durably that the target has the pieces of checkpoint `version`, and removes them.
+    /// Durably records that the target has the pieces of checkpoint `version`, and removes them.
     pub fn note_sent(&self, version: u64, pieces: &[String]) -> Result<()> {
         let noted = File::create(self.folder.join(format!("{SENT}{version}"))).and_then(|_| sync_directory(&self.folder));
         noted.map_err(|e| self.failed(&e))?;
@@ -138,7 +139,7 @@ impl Outbox {
         self.remove(|name| files.contains(&name) || sent_version(name).is_some_and(|older| older < version))
     }
 
-    /// Removes all pieces. For a start, when those of the checkpoint are sent and no writer is open.
+    /// Removes all pieces. Call at startup, once the checkpoint's pieces are sent and no writer is open.
     pub fn clear(&self) -> Result<()> {
         self.remove(|name| name.ends_with(SUFFIX))
     }
@@ -179,12 +180,12 @@ pub struct OutboxWriter {
     block: Vec<u8>,
     records: u64,
     bytes: u64,
-    /// A write or fsync has failed, so nobody knows what the file holds.
+    /// A write or fsync has failed, so the file's content is unknown.
     is_poisoned: bool,
 }
 
 impl OutboxWriter {
-    /// Appends one record, which is `parts` one after the other.
+    /// Appends one record, the concatenation of `parts`.
     pub fn append(&mut self, parts: &[&[u8]]) -> Result<()> {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         if length > RECORD_BYTES_MAX {
@@ -221,7 +222,7 @@ impl OutboxWriter {
         let (name, mut file) = match self.file.take() {
             Some(open) => open,
             None => {
-                // By chance, so that two copies of a directory never make the same piece.
+                // Random, so that two copies of a directory never create the same piece.
                 let name = format!("{:016x}{SUFFIX}", RandomState::new().hash_one(0));
                 let mut file = File::create_new(self.outbox.folder.join(&name))?;
                 file.write_all(&MAGIC)?;

@@ -58,7 +58,7 @@ struct PrintSink {
     prefix: String,
     open: OpenOutput,
     is_stdout: bool,
-    /// Whether the reader of the output has gone (`… | head`): nobody misses the rest then.
+    /// Whether the reader of the output has gone (`… | head`), so the rest can be discarded.
     closed: Arc<AtomicBool>,
 }
 
@@ -101,10 +101,10 @@ struct PrintWriter {
 }
 
 impl PrintWriter {
-    /// Lines are gathered up to here before they are written.
+    /// Lines are buffered up to this size.
     const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-    /// Writes what is gathered; a closed pipe is no error, other failures are.
+    /// Flushes the buffer. A closed pipe is not an error.
     fn flush(&mut self) -> Result<()> {
         if self.closed.load(Ordering::Relaxed) {
             self.text.clear();
@@ -143,7 +143,7 @@ impl SinkWriter for PrintWriter {
                 }
                 write!(self.text, "{}", column.value(row)).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
             }
-            // A line is a line, also when a string has a line break inside.
+            // Keep each row on one line, even if a string contains a line break.
             for i in (start..self.text.len()).rev() {
                 let escape: &[u8] = match self.text[i] {
                     b'\n' => b"\\n",

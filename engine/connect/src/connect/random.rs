@@ -1,4 +1,5 @@
-//! Random numbers that are a pure function of (seed, stream, index): a generator's row n is the same whoever makes it, in whatever order.
+//! Random numbers that are a pure function of (seed, stream, index): a generator's row n is the same on any core and in any
+//! order.
 
 /// Multiplies to 128 bits and folds the halves: the mixing step of wyhash.
 #[inline]
@@ -9,7 +10,7 @@ fn fold(a: u64, b: u64) -> u64 {
 
 /// One independent sequence of random words, addressed by index.
 ///
-/// Not for secrets. Two streams of one seed, or the same stream of two seeds, share nothing that statistics would notice.
+/// Not cryptographic. Two streams of one seed, or the same stream of two seeds, are statistically independent.
 #[derive(Clone, Copy, Debug)]
 pub struct RandomStream {
     key: u64,

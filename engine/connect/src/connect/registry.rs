@@ -1,11 +1,11 @@
-//! What a connector says of itself, and the built-in ones. [`super::Connectors`] has those that a job is planned with.
+//! Connector specs, and the built-in connectors. [`super::Connectors`] has those that a job is planned with.
 
 use arrow::datatypes::SchemaRef;
 
 use super::{OptionSpec, Options, SinkRef, SourceRef, blackhole, datagen, filesystem, memory, nexmark, print};
 use crate::error::Result;
 
-/// What a connector is told about its table.
+/// The table definition passed to a connector.
 #[derive(Debug)]
 pub struct TableSpec<'a> {
     /// The table's name, for messages.
@@ -38,9 +38,9 @@ pub struct ConnectorSpec {
     pub takes_format: bool,
     /// Whether its tables may be PARTITIONED BY columns.
     pub takes_partitions: bool,
-    /// Plans a source; `None`: it is no source.
+    /// Plans a source; `None`: it is not a source.
     pub source: Option<fn(&TableSpec<'_>) -> Result<SourceRef>>,
-    /// Plans a sink; `None`: it is no sink.
+    /// Plans a sink; `None`: it is not a sink.
     pub sink: Option<fn(&TableSpec<'_>) -> Result<SinkRef>>,
     /// The metadata keys it offers, with their SQL types.
     pub metadata: &'static [(&'static str, &'static str)],
@@ -52,7 +52,7 @@ pub fn connectors() -> &'static [ConnectorSpec] {
     &[blackhole::SPEC, datagen::SPEC, filesystem::SPEC, memory::SPEC, nexmark::SPEC, print::SPEC]
 }
 
-/// The connector of that name, compared without case.
+/// Looks up a connector by name, ignoring case.
 #[must_use]
 pub fn connector(name: &str) -> Option<&'static ConnectorSpec> {
     connectors().iter().find(|spec| spec.name.eq_ignore_ascii_case(name))

@@ -1,8 +1,9 @@
 //! A 128-bit sum over rows, column by column.
 //!
-//! A row's digest are two lanes of 64 bits. Each column is folded into both by a multiplication to 128 bits whose halves are added by XOR
-//! (wyhash's mixing step), texts by their xxh3-64 first. So it depends on values, their order among the columns and their types' widths,
-//! and on no column's name. It is made to be cheap beside the query that it checks: a few ns a value. It is not cryptographic.
+//! A row's digest is two lanes of 64 bits. Each column is folded into both by a multiplication to 128 bits whose halves are added
+//! by XOR (wyhash's mixing step), texts by their xxh3-64 first. So it depends on values, their order among the columns and their
+//! types' widths, and on no column's name. It is designed to be cheap relative to the query that it checks: a few ns per value.
+//! It is not cryptographic.
 
 use arrow::array::{Array, ArrayRef, AsArray, GenericByteArray, OffsetSizeTrait};
 use arrow::datatypes::{
@@ -13,10 +14,10 @@ use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use twox_hash::XxHash3_64;
 
-/// Odd numbers without structure: the fraction digits of π, as wyhash takes its secrets from anywhere.
+/// Arbitrary constants: the fractional digits of π.
 const SEED: [u64; 2] = [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344];
 const KEY: [u64; 2] = [0xa409_3822_299f_31d1, 0x082e_fa98_ec4e_6c89];
-/// What a NULL is folded in as.
+/// The value hashed for NULL.
 const NULL: u64 = 0x4528_21e6_38d0_1377;
 
 /// Digests of the rows of batches of one schema. Keeps its buffers from batch to batch.
@@ -35,7 +36,7 @@ fn fold(lane: u64, value: u64, key: u64) -> u64 {
 
 #[inline]
 fn fold_both(lanes: &mut [u64; 2], value: u64) {
-    // The second lane sees the value turned, so that a value that meets a lane's zero doesn't meet both.
+    // The second lane gets the value rotated, so that a value that zeroes one lane doesn't zero both.
     *lanes = [fold(lanes[0], value, KEY[0]), fold(lanes[1], value.rotate_left(32), KEY[1])];
 }
 

@@ -1,4 +1,4 @@
-//! What sources and sinks learn of the run of their job, and what they tell of themselves.
+//! The run context passed to sources and sinks, and the status that they report.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -24,9 +24,9 @@ pub struct JobRun {
     pub cores: usize,
     /// Its memory budget over all cores.
     pub memory_bytes: usize,
-    /// What one source or sink may hold of records on their way, over all cores.
+    /// The budget of one source or sink for in-flight records, over all cores.
     pub buffer_bytes: usize,
-    /// `None`: it keeps none.
+    /// `None` if the job keeps no checkpoints.
     pub checkpoints: Option<RunCheckpoints>,
     flags: Option<Arc<dyn RunFlags>>,
 }
@@ -38,20 +38,20 @@ impl JobRun {
         Self { name: name.to_owned(), cores, memory_bytes, buffer_bytes: 0, checkpoints: None, flags: Some(flags) }.shared_by(1)
     }
 
-    /// The same with so many sources and sinks that buffer records. Together they get a third of what state gets, which in a pod is half of
-    /// what state leaves.
+    /// Divides the buffer budget among `tables` sources and sinks. Their total is a third of the state budget, which in a pod is
+    /// half of the remaining memory.
     #[must_use]
     pub fn shared_by(self, tables: usize) -> Self {
         Self { buffer_bytes: self.memory_bytes / 3 / tables.max(1), ..self }
     }
 
-    /// The same with checkpoints.
+    /// Returns a copy with checkpoints.
     #[must_use]
     pub fn with_checkpoints(&self, checkpoints: RunCheckpoints) -> Self {
         Self { checkpoints: Some(checkpoints), ..self.clone() }
     }
 
-    /// Whether the job ends at once. Whoever waits gives up then with TR-3006 or TR-3007, which doesn't count as a failure.
+    /// Whether the job is aborting. Blocked calls then return with TR-3006 or TR-3007, which doesn't count as a failure.
     #[must_use]
     pub fn is_aborted(&self) -> bool {
         self.flags.as_ref().is_some_and(|flags| flags.is_aborted())
@@ -67,9 +67,9 @@ impl JobRun {
 /// The checkpoints of a job, as one source or sink sees them.
 #[derive(Clone, Debug, Default)]
 pub struct RunCheckpoints {
-    /// The job's name among all jobs; it lasts as long as the directory of its checkpoints.
+    /// The job's unique name; it lasts as long as the directory of its checkpoints.
     pub job: String,
-    /// The checkpoint that the job goes on from; 0: none.
+    /// The checkpoint that the job resumes from; 0: none.
     pub version: u64,
     /// A folder of the table's own beside the checkpoints. It may not exist yet.
     pub folder: PathBuf,
@@ -77,29 +77,29 @@ pub struct RunCheckpoints {
     pub positions: Vec<Position>,
 }
 
-/// How a source or sink stands with its foreign system.
+/// The status of a source's or sink's connection to its external system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectorStatus {
     /// Records that a source has yet to read, or a sink to send.
     pub behind: Option<u64>,
-    /// What it waits for, such as a server that is away.
+    /// What it waits for, such as an unreachable server.
     pub waits_for: Option<String>,
-    /// Records that became no rows since the start, by cause.
+    /// Records that produced no rows since the start, by cause.
     pub counts: Vec<(&'static str, u64)>,
 }
 
-/// A source's place in a server's log. The server keeps the log from there on, also while the job doesn't run.
+/// A source's position in a server's log. The server keeps the log from there on, even while the job doesn't run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Slot {
     /// The slot and its server, for messages.
     pub name: String,
-    /// How much log the server kept for it when it was last asked.
+    /// How much log the server retained for it at the last check.
     pub retained_bytes: u64,
 }
 
 impl Slot {
-    /// Both.
+    /// Creates a slot description.
     #[must_use]
     pub fn new(name: String, retained_bytes: u64) -> Self {
         Self { name, retained_bytes }

@@ -1,22 +1,22 @@
-//! Values of `SECRET 'name'`: given to connectors, shown to nobody.
+//! Values of `SECRET 'name'`: passed to connectors, never displayed.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// What stands for the value of a secret whose value is not known while a job is only checked.
+/// The placeholder for a secret's value while a job is only validated.
 const UNKNOWN: &str = "unknown-secret";
 
 /// The secrets that a job may use, by name. Neither `Debug` nor any message shows a value.
 #[derive(Clone, Default)]
 pub struct Secrets {
     values: Arc<BTreeMap<String, String>>,
-    /// Texts that must not be shown and what is shown in their place; the longest first, so that none is cut by a part of it.
+    /// Strings to redact and their replacements; longest first, so that a substring isn't replaced before the whole.
     hidden: Arc<Vec<(String, String)>>,
 }
 
 impl Secrets {
-    /// The value of every secret of [`Self::named`]: an option that is parsed lets it pass.
+    /// The value of every secret of [`Self::named`], which option parsing accepts.
     pub const UNKNOWN: &str = UNKNOWN;
 
     /// Secrets with their values.
@@ -52,8 +52,8 @@ impl Secrets {
         self.values.keys().map(String::as_str)
     }
 
-    /// `text` with `SECRET 'name'` wherever a value stood. A last defence for messages of foreign libraries: what we write ourselves never
-    /// holds a value.
+    /// Replaces secret values in `text` with `SECRET 'name'`. A last defence for messages from third-party libraries; ours never
+    /// contain a value.
     #[must_use]
     pub fn redact(&self, text: &str) -> String {
         let mut out = text.to_owned();

@@ -1,4 +1,4 @@
-//! Options that a table may have whatever its connector is, and all options of one table together: what is listed is what is checked.
+//! Options common to all connectors, and the full option list of a table, used for both documentation and validation.
 
 use super::lookup::LOOKUP_OPTIONS;
 use super::{Connector, ConnectorSpec, OptionSpec, OptionType, Options};
@@ -85,7 +85,7 @@ pub fn all_options(connector: &ConnectorSpec, format: Option<&FormatSpec>) -> im
         .copied()
 }
 
-/// The options that the table of these options may have; of connector or format only what is known by name.
+/// The options that this table may have. An unknown connector or format contributes none.
 #[must_use]
 pub fn options_of(options: &Options) -> Vec<OptionSpec> {
     let get = |key: &str| options.iter().find(|(k, _)| *k == key).map(|(_, value)| value.into_owned());
@@ -110,7 +110,8 @@ pub(super) fn is_of_record_format(options: &Options, key: &str) -> bool {
     of_record_formats(options).iter().any(|(prefix, spec)| key.strip_prefix(prefix).is_some_and(|key| spec.covers(key)))
 }
 
-/// An error for each key that no table with this connector and format can have. What is read of the others shows [`Options::finish`].
+/// An error for each key that no table with this connector and format can have. [`Options::finish`] checks that the other keys
+/// are read.
 #[must_use]
 pub fn unknown_options(options: &Options) -> Vec<Diagnostic> {
     let known = options_of(options);
@@ -155,7 +156,7 @@ mod tests {
         }))
     }
 
-    /// The keys that planning a source and a sink asks for.
+    /// The keys read while planning a source and a sink.
     fn keys_read(connector: &ConnectorSpec, format: Option<&FormatSpec>, more: &[(&str, &str)]) -> BTreeSet<String> {
         let schema = schema(connector.name, format);
         let mut read = BTreeSet::new();
@@ -204,7 +205,7 @@ mod tests {
                     assert!(read.iter().any(|key| option.covers(key)), "{what}: nobody reads '{}'", option.key);
                 }
                 for key in &read {
-                    // Refused with a hint of its own, so it is read and stands in no list.
+                    // Refused with a hint of its own, so it is read but not listed.
                     let is_refused = key.ends_with(".ignore-parse-errors");
                     assert!(is_refused || listed.iter().any(|option| option.covers(key)), "{what}: '{key}' is in no list");
                 }

@@ -1,4 +1,4 @@
-//! Columns as texts of single cells, for encoders: one downcast a batch, one match a cell.
+//! Formats individual cells for encoders: one downcast per batch, one match per cell.
 
 use std::fmt::Write as _;
 
@@ -53,7 +53,7 @@ pub fn check_type(field: &Field, nested: bool) -> Result<()> {
 }
 
 impl Cells {
-    /// Of a column; the type was checked with [`check_type`].
+    /// Wraps a column; the type was checked with [`check_type`].
     pub fn new(field: &Field, array: &ArrayRef) -> Result<Self> {
         let failed = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, format!("column '{}': {e}", field.name()));
         let cast = |to: &DataType| arrow::compute::cast(array, to).map_err(failed);
@@ -224,7 +224,8 @@ pub fn write_json_object(
     out.push('}');
 }
 
-/// A row as a JSON object of at most `bytes_max` bytes that can be read back: a value for which there is no room is cut and ends in `…`.
+/// A row as a JSON object of at most `bytes_max` bytes that can be read back: a value that doesn't fit is truncated and ends in
+/// `…`.
 pub fn row_json<'a>(columns: impl Iterator<Item = (&'a Field, &'a ArrayRef)>, row: usize, bytes_max: usize) -> String {
     let mut out = String::from("{");
     for (field, column) in columns {
@@ -249,11 +250,11 @@ pub fn row_json<'a>(columns: impl Iterator<Item = (&'a Field, &'a ArrayRef)>, ro
     out
 }
 
-/// One value as JSON; of types that JSON lines don't have, its text.
+/// One value as JSON; types that the JSON format doesn't support are written as text.
 fn value_json(field: &Field, column: &ArrayRef, row: usize) -> String {
     let mut out = String::new();
     let row = arrow::array::UInt32Array::from_value(u32::try_from(row).unwrap_or(u32::MAX), 1);
-    // Alone: the conversions below go over whole columns.
+    // Extract the value first: the conversions below process whole columns.
     let Ok(alone) = arrow::compute::take(column, &row, None) else { return "null".to_owned() };
     let readable = super::columns::Column::new(&std::sync::Arc::new(field.clone())).and_then(|_| Cells::new(field, &alone));
     match readable {

@@ -1,6 +1,7 @@
 //! Formats whose records say what happened to a row: `changelog-json`, and `debezium-json` as a sink ([`super::debezium`] reads it).
 //!
-//! As sources they give weights: an insert or new image +1, a delete or old image −1. As sinks they write what net changes they get.
+//! As sources they produce weights: an insert or new image +1, a delete or old image −1. As sinks they write the net changes they
+//! get.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -45,7 +46,7 @@ pub const CHANGELOG_OPTIONS: &[OptionSpec] = &[
     },
 ];
 
-/// The texts of the members `wanted` of the object `text`; the whole of it is checked to be JSON.
+/// The texts of the members `wanted` of the object `text`; validates all of `text` as JSON.
 pub(super) fn members<'a, const N: usize>(
     text: &'a str,
     wanted: [&str; N],
@@ -112,7 +113,7 @@ impl LineDecoder for ChangelogLines {
     }
 }
 
-/// Writes `{"before":…,"after":…,"op":…}`. A `-U` with the `+U` behind it become one `u`.
+/// Writes `{"before":…,"after":…,"op":…}`. A `-U` and the following `+U` become one `u`.
 pub struct DebeziumEncoder(RecordWriter);
 
 impl DebeziumEncoder {

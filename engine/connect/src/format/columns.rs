@@ -32,7 +32,7 @@ pub struct Flaw {
     pub message: String,
 }
 
-/// The result of decoding steps; boxed, since flaws are rare and results are passed for every value.
+/// The result of decoding steps; boxed, since errors are rare and results are passed for every value.
 pub type Decode<T> = std::result::Result<T, Box<Flaw>>;
 
 /// A flaw as an error.
@@ -45,7 +45,7 @@ pub fn flaw<T>(code: Code, message: impl Into<String>) -> Decode<T> {
 pub struct TextRules {
     /// The separator that timestamps must have; `None`: either.
     pub timestamps: Option<TimestampStandard>,
-    /// Bytes stand as they are instead of as base64.
+    /// Bytes are raw rather than base64.
     pub raw_bytes: bool,
 }
 
@@ -55,7 +55,7 @@ pub struct Column {
     pub field: FieldRef,
     /// The builder.
     pub kind: Kind,
-    /// How its values stand in the input.
+    /// How its values are encoded in the input.
     pub wire: Wire,
 }
 
@@ -226,7 +226,7 @@ impl Column {
         }
     }
 
-    /// Appends a value that nobody will see: NULL, or the least that a NOT NULL column takes.
+    /// Appends a placeholder: NULL, or a minimal value in a NOT NULL column.
     pub fn append_filler(&mut self) {
         if self.field.is_nullable() {
             return self.append_null();
@@ -259,7 +259,7 @@ impl Column {
         }
     }
 
-    /// Appends the value that `text` stands for; on an error filler.
+    /// Parses and appends `text`; appends filler on error.
     pub fn append_text(&mut self, text: &str, rules: TextRules) -> Decode<()> {
         let answer = self.try_append_text(text, rules);
         answer.or_else(|misfit| {
@@ -268,7 +268,7 @@ impl Column {
         })
     }
 
-    /// The flaw of a text that does not fit this column.
+    /// The error for a text that does not fit this column.
     pub fn misfit<T>(&self, misfit: Misfit, text: &str) -> Decode<T> {
         let shown: String = text.chars().take(80).collect();
         let more = if shown.len() < text.len() { "…" } else { "" };
@@ -304,7 +304,7 @@ impl Column {
             Kind::U64(b) => integer!(b),
             Kind::F32(b) => {
                 let wide = scalar::parse_double(text)?;
-                // Straight from the text: by way of f64 it would be rounded twice.
+                // Parse directly: going through f64 would round twice.
                 let value: f32 = if wide.is_finite() { text.parse().map_err(|_| Misfit::Type)? } else { wide as f32 };
                 if wide.is_finite() && !value.is_finite() {
                     return Err(Misfit::Range);
@@ -323,7 +323,7 @@ impl Column {
             }
             Kind::Bytes(b) if rules.raw_bytes => b.append_value(text.as_bytes()),
             Kind::Bytes(b) => {
-                // As PostgreSQL writes them, or as all others do.
+                // PostgreSQL's hex format, or else base64.
                 let bytes = match text.strip_prefix(r"\x") {
                     Some(digits) => scalar::parse_hex(digits),
                     None => scalar::parse_base64(text),
@@ -385,7 +385,7 @@ impl Column {
 
 /// Ends a list or map slot at child `end`.
 pub fn close_list(end: usize, offsets: &mut Vec<i32>, validity: &mut NullBufferBuilder, is_valid: bool) {
-    // A batch is cut long before: a slot takes at least one byte of input, and batches end after some MiB of input.
+    // Can't overflow: a slot takes at least one byte of input, and batches end after some MiB of input.
     offsets.push(i32::try_from(end).expect("fewer than 2^31 elements in a batch"));
     validity.append(is_valid);
 }
@@ -398,7 +398,7 @@ fn unsupported(field: &Field) -> Diagnostic {
     .hint("use BOOLEAN, a number, STRING, BYTES, DATE, TIME, TIMESTAMP, ARRAY, ROW or MAP with plain keys")
 }
 
-/// The SQL spelling of a field's type, as a table can declare it: the least type that takes all its values.
+/// The SQL spelling of a field's type, as a table can declare it: the narrowest type that holds all its values.
 #[must_use]
 pub fn sql_type(field: &Field) -> String {
     match field.data_type() {
@@ -454,7 +454,7 @@ impl FieldSet {
         debug_assert!(self.columns.iter().all(|c| c.len() == self.rows), "a slot a row");
     }
 
-    /// Gives up all rows from number `from` on, and the one that is being built: [`Self::finish`] leaves them out.
+    /// Discards all rows from number `from` on, and the one that is being built: [`Self::finish`] leaves them out.
     pub fn kill_from(&mut self, from: usize) {
         let mut is_partial = false;
         for column in &self.columns {

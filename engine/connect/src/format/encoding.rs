@@ -1,27 +1,27 @@
-//! What the bytes of a text mean: byte order marks, UTF-16 without one, and the code pages that people name or that a text looks like.
+//! Character encodings: byte order marks, UTF-16 without one, and declared or guessed code pages.
 
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-/// A text is judged by so many bytes at its start.
+/// The number of leading bytes used to detect the encoding.
 pub(crate) const HEAD_BYTES: usize = 64 * 1024;
 
-/// A way to write characters as bytes.
+/// A character encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Charset {
     /// One of the WHATWG's list, UTF-8 among them.
     Listed(&'static Encoding),
-    /// Four bytes a character, the highest first.
+    /// UTF-32, big endian.
     Utf32Be,
-    /// Four bytes a character, the lowest first.
+    /// UTF-32, little endian.
     Utf32Le,
 }
 
 impl Charset {
-    /// What a text is in that nothing else is said of.
+    /// The default encoding.
     pub const UTF_8: Self = Self::Listed(UTF_8);
 
-    /// By one of the names that the WHATWG lists (`windows-1252`, `latin1`, `shift_jis`, `utf-16le`), compared without case.
+    /// Looks up a WHATWG label (`windows-1252`, `latin1`, `shift_jis`, `utf-16le`), ignoring case.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Encoding::for_label_no_replacement(name.trim().as_bytes()).map(Self::Listed)
@@ -37,18 +37,18 @@ impl Charset {
         }
     }
 
-    /// The mark at the start of `text`, and its length.
+    /// The encoding of the BOM at the start of `text`, and the BOM's length.
     fn marked(text: &[u8]) -> Option<(Self, usize)> {
         match text {
-            // Before UTF-16, whose mark is the start of this one. A text in UTF-16 doesn't begin with the character 0.
+            // Checked before UTF-16, whose BOM is a prefix of this one. A text in UTF-16 doesn't begin with the character 0.
             [0xFF, 0xFE, 0, 0, ..] => Some((Self::Utf32Le, 4)),
             [0, 0, 0xFE, 0xFF, ..] => Some((Self::Utf32Be, 4)),
             _ => Encoding::for_bom(text).map(|(encoding, length)| (Self::Listed(encoding), length)),
         }
     }
 
-    /// What `head`, the start of a text, is in, and how long its mark is. A mark counts more than what was `declared`, and so do the zeros
-    /// that UTF-16 puts beside each letter of the West: no text has them otherwise.
+    /// Detects the encoding and BOM length from `head`, the start of a text. A BOM overrides `declared`, and so do the zero bytes
+    /// of Latin letters in UTF-16, which no other text has.
     #[must_use]
     pub(crate) fn of_head(head: &[u8], declared: Option<Self>) -> (Self, usize) {
         let head = &head[..head.len().min(HEAD_BYTES)];
@@ -56,8 +56,8 @@ impl Charset {
     }
 }
 
-/// UTF-16 without a mark, where it is certain: zeros stand often in the higher halves and hardly ever in the lower ones, no character is 0,
-/// and all else is sound.
+/// Detects UTF-16 without a BOM, if certain: high bytes are often zero and low bytes hardly ever, no character is 0, and the text
+/// is valid.
 fn unmarked_utf16(head: &[u8]) -> Option<Charset> {
     memchr::memchr(0, head)?;
     let (mut first, mut second, mut all) = (0usize, 0usize, 0usize);
@@ -78,7 +78,7 @@ fn unmarked_utf16(head: &[u8]) -> Option<Charset> {
     encoding.decode_without_bom_handling_and_without_replacement(whole).map(|_| Charset::Listed(encoding))
 }
 
-/// What a file is that is no text, by its first bytes, and what to do.
+/// Recognises a binary file by its first bytes; returns a description and a hint.
 pub(crate) fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
     const KINDS: &[(&[u8], &str, &str)] = &[
         (b"\x1F\x8B\x08", "is compressed with gzip", "set 'compression' = 'gzip', or name it .gz"),
@@ -97,17 +97,17 @@ pub(crate) fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
 
 /// Decodes a text piece by piece.
 pub(crate) enum Recoder {
-    /// By the library.
+    /// Decoded by `encoding_rs`.
     Listed(Box<encoding_rs::Decoder>),
-    /// UTF-32, of which there is hardly any. With the start of a character that is cut.
+    /// UTF-32, which is rare. `begun` holds an incomplete character.
     Utf32 { is_big: bool, begun: Vec<u8> },
 }
 
 impl Recoder {
-    /// Stands for what can't be decoded: no UTF-8 has it, so that the record is refused in which it stands.
+    /// Replaces undecodable input. It is invalid UTF-8, so the enclosing record is rejected.
     const BAD: &'static [u8] = b"\xFF";
 
-    /// For a text whose mark is skipped.
+    /// The caller must skip the BOM.
     pub fn new(charset: Charset) -> Self {
         match charset {
             Charset::Listed(encoding) => Self::Listed(Box::new(encoding.new_decoder_without_bom_handling())),
@@ -161,8 +161,7 @@ impl Recoder {
     }
 }
 
-/// Turns `\r` into `\n`, and a `\n` behind it into nothing; the answer is how much of `text` is left. `was_return`: whether the text before
-/// ended with `\r`.
+/// Converts `\r` and `\r\n` to `\n` in place; returns the new length. `was_return`: whether the text before ended with `\r`.
 pub(crate) fn plain_line_ends(text: &mut [u8], was_return: &mut bool) -> usize {
     let mut kept = 0;
     for at in 0..text.len() {
@@ -177,7 +176,7 @@ pub(crate) fn plain_line_ends(text: &mut [u8], was_return: &mut bool) -> usize {
     kept
 }
 
-/// The code page that bytes, which are no UTF-8, are most likely in.
+/// Guesses the code page of bytes that aren't UTF-8.
 #[must_use]
 pub(crate) fn likely(bytes: &[u8]) -> Charset {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
@@ -185,7 +184,7 @@ pub(crate) fn likely(bytes: &[u8]) -> Charset {
     Charset::Listed(detector.guess(None, Utf8Detection::Deny))
 }
 
-/// What to say of a record that is no UTF-8.
+/// The message for a record that isn't UTF-8.
 pub(super) fn not_utf8(record: &[u8]) -> String {
     let good = std::str::from_utf8(record).err().map_or(record.len(), |error| error.valid_up_to());
     let column = String::from_utf8_lossy(&record[..good]).chars().count() + 1;
@@ -207,7 +206,7 @@ pub(super) fn not_utf8(record: &[u8]) -> String {
     format!("{place}; it looks like {name}: if the whole file is so, set 'encoding' = '{name}'{or_else} on the table")
 }
 
-/// Why bytes are no text.
+/// Why bytes can't be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoText {
     /// Completes "the file …".
@@ -216,8 +215,8 @@ pub struct NoText {
     pub hint: String,
 }
 
-/// The text of a whole small file that people write: statements, a manifest, a secret. By its mark, else UTF-16 where that is certain, else
-/// UTF-8. The mark is left out.
+/// Decodes a small hand-written file: statements, a manifest, a secret. Uses the BOM, else UTF-16 if certain, else UTF-8. Strips
+/// the BOM.
 pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
     if let Some((what, _)) = foreign(&bytes) {
         return Err(NoText { what: what.to_owned(), hint: "give the text itself, in UTF-8".to_owned() });
@@ -245,7 +244,7 @@ pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
     })
 }
 
-/// The same text, where all lines end with `\r` alone: with `\n`, so that a comment ends with its line.
+/// Converts line endings to `\n` if all are a bare `\r`, so that comments end with their line.
 #[must_use]
 pub fn with_plain_line_ends(text: String) -> String {
     if text.contains('\n') { text } else { text.replace('\r', "\n") }

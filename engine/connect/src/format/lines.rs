@@ -9,26 +9,26 @@ use crate::format::{Decoded, Decoder};
 
 /// A format whose record is a line.
 pub trait LineDecoder: Send {
-    /// Whether a record's key may stand before it, with a tab between them.
+    /// Whether a record's key may precede it, with a tab between them.
     const HAS_KEYS: bool = false;
     /// Decodes one line, without its end, as any number of rows: appends them to the fields and a weight for each to `weights`.
     /// After an error the caller drops what it appended.
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()>;
-    /// The same for a line that is not UTF-8.
+    /// Like `line`, for a line that is not UTF-8.
     fn bytes_line(&mut self, line: &[u8], _weights: &mut Vec<i64>) -> Decode<()> {
         flaw(Code::BadUtf8, not_utf8(line))
     }
     /// The columns that are filled.
     fn fields(&mut self) -> &mut FieldSet;
-    /// A file starts.
+    /// Called at the start of a file.
     fn begin(&mut self) {}
-    /// What is kept of a bad record: the record, or the part of it that is worth the most where not all can be kept.
+    /// The part of a bad record to keep: all of it, or the most useful part if it is too long.
     fn kept<'a>(&self, record: &'a [u8]) -> &'a [u8] {
         record
     }
-    /// Another record follows the one that was kept back, if there is such: that is read now.
+    /// Decodes the deferred record, if any, now that another one follows.
     fn go_on(&mut self, _weights: &mut Vec<i64>) {}
-    /// The file ends: the record that was kept back, if it can't be read alone.
+    /// Called at end of file. Returns the deferred record if it is invalid on its own.
     fn end(&mut self) -> Option<(Box<Flaw>, String)> {
         None
     }
@@ -38,7 +38,7 @@ pub trait LineDecoder: Send {
     }
 }
 
-/// The decoder of a format of lines. Lines end with `\n` or `\r\n`, the last one may lack it.
+/// The decoder of a line-based format. Lines end with `\n` or `\r\n`, the last one may lack it.
 pub struct LineFramer<D> {
     decoder: D,
     /// The longest record, in bytes without the line's end.
@@ -46,11 +46,11 @@ pub struct LineFramer<D> {
     origin: String,
     /// The start of a line whose end is in a later block; at most `record_bytes_max + 2` bytes.
     carry: Vec<u8>,
-    /// Inside a line that is too long: pass over everything up to its end.
+    /// Inside a line that is too long: skip everything up to its end.
     is_skipping: bool,
     /// The number of the line that is read next, from 1.
     line: u64,
-    /// On which line the file's first record stands; 0: none came yet.
+    /// The line of the file's first record; 0: none yet.
     first: u64,
     weights: Vec<i64>,
     lines: Vec<i64>,
@@ -78,13 +78,13 @@ impl<D: LineDecoder> LineFramer<D> {
         self.rejected.push(rejected(flaw, &self.origin, self.line, self.decoder.kept(line)));
     }
 
-    /// Takes a record that was cut out elsewhere, and begins in line `line`.
+    /// Decodes a record framed by the caller, which starts on `line`.
     pub fn record(&mut self, line: u64, record: &[u8]) {
         self.line = line;
         self.line(record, None);
     }
 
-    /// Refuses one of which only the start is known.
+    /// Rejects a record of which only the start is known.
     pub fn refuse(&mut self, line: u64, flaw: Flaw, start: &[u8]) {
         self.line = line;
         self.reject(flaw, start);
@@ -223,7 +223,7 @@ impl<D: LineDecoder> LineFramer<D> {
         if self.is_skipping {
             return;
         }
-        // Two more for "\r" and so that the comparison in `line` can tell.
+        // Two extra bytes: one for "\r", and one so that `line` can detect an overlong record.
         let room = (self.record_bytes_max + 2).saturating_sub(self.carry.len());
         if block.len() > room {
             self.is_skipping = true;

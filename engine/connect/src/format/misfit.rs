@@ -1,11 +1,11 @@
-//! What to write instead, for a value that doesn't fit its column: one answer for each cause.
+//! Hints for values that don't fit their column, one per cause.
 
 use arrow::datatypes::{DataType, Field};
 
 use super::columns::sql_type;
 use super::scalar::{Misfit, parse_date, parse_decimal, parse_timestamp};
 
-/// Why `text` is no value of `field` and what to do, to stand behind "… is no INT: "; `None` where nothing can be said.
+/// Why `text` is invalid for `field` and how to fix it, to follow "… is no INT: "; `None` if there is no hint.
 pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
     let name = column_name(field.name());
     let is_number = parse_decimal(text, 38, 0).is_ok();
@@ -79,7 +79,7 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
     }
 }
 
-/// What to do with JSON that stands as a text in JSON.
+/// The hint for JSON embedded in a JSON string.
 fn inner_json(name: &str, path: &str) -> String {
     format!("it is JSON inside of a text: declare the column STRING, and take it apart as in json_value({name}, '{path}')")
 }
@@ -88,7 +88,7 @@ fn is_numeric(kind: &DataType) -> bool {
     kind.is_integer() || kind.is_floating() || matches!(kind, DataType::Decimal128(..))
 }
 
-/// A name as SQL takes it.
+/// Formats a name as a SQL identifier.
 pub fn column_name(name: &str) -> String {
     let is_plain =
         name.chars().all(|ch| ch.is_ascii_alphanumeric() || ch == '_') && !name.starts_with(|ch: char| ch.is_ascii_digit());
@@ -106,7 +106,7 @@ fn number_as_time(kind: &DataType, name: &str, text: &str) -> String {
     if digits == 5 && !matches!(kind, DataType::Time64(_)) {
         return number_of_days(kind, name);
     }
-    // What the number of digits says of today's times.
+    // Guess the unit from the number of digits, assuming a present-day time.
     let precision = match digits {
         0..=11 => 0,
         12..=14 => 3,
@@ -124,7 +124,7 @@ fn number_as_time(kind: &DataType, name: &str, text: &str) -> String {
     )
 }
 
-/// For a number as today's dates have where days are counted.
+/// The hint for a number that looks like a present-day date counted in days.
 fn number_of_days(kind: &DataType, name: &str) -> String {
     let plain = name.trim_matches('`');
     let (column, number, expression) = match kind {
@@ -215,7 +215,7 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
             "declare the column STRING, and write CASE WHEN {name} LIKE '{sign}' THEN -CAST(TRIM(BOTH '()-' FROM {name}) AS {kind}) ELSE CAST({name} AS {kind}) END"
         ));
     }
-    // Without signs of money, units, and blanks between digits; a minus as word processors write it counts.
+    // Strip currency symbols, units, and blanks between digits; accept a typographic minus.
     let mut expression = name.to_owned();
     let mut number = text.to_owned();
     if let Some(minus) = text.chars().find(|ch| matches!(ch, '\u{2212}' | '\u{2013}')) {
@@ -226,7 +226,7 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
     if !number.chars().all(is_of_number) {
         let inner = number.trim_matches(|ch| !is_of_number(ch));
         let is_spread = inner.chars().any(|ch| !is_of_number(ch) && !" \u{a0}\u{202f}'$€£¥".contains(ch));
-        // More than a unit or a currency is another text.
+        // Anything longer than a unit or currency means that this isn't a number.
         let around: usize = number.split(inner).map(|side| side.trim().chars().count()).sum();
         if inner.is_empty() || is_spread || around > 3 {
             return None;
@@ -256,7 +256,7 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
     Some(format!("declare the column STRING, and write CAST({plain} AS {kind})"))
 }
 
-/// What people and programs write where a number is missing; Excel's errors begin with `#`.
+/// Common placeholders for a missing number; Excel's errors begin with `#`.
 const NO_VALUES: [&str; 9] = ["", "null", "none", "nil", "n/a", "na", "-", "--", "?"];
 
 #[cfg(test)]

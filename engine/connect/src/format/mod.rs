@@ -4,7 +4,7 @@
 //! blocks of bytes ─▶ Decoder::push ─▶ lines / records ─▶ typed column builders ─▶ RecordBatch + weights
 //!                                          └─ what can't be decoded ─▶ Rejected (file, line, excerpt)
 //! ```
-//! A bad record never takes its neighbours with it. A format knows no files: who frames, names and counts bytes is the connector.
+//! A bad record never affects its neighbours. Formats know nothing of files: the connector frames, names and counts the bytes.
 
 #[doc(hidden)]
 pub mod cells;
@@ -61,7 +61,7 @@ pub struct FormatSpec {
     pub is_append_only: bool,
 }
 
-/// Options that all formats of text share.
+/// Options shared by all text formats.
 pub const COMMON_OPTIONS: &[OptionSpec] = &[
     OptionSpec {
         key: "max-record-size",
@@ -122,7 +122,7 @@ pub fn formats() -> &'static [FormatSpec] {
     ]
 }
 
-/// The format of that name, compared without case.
+/// Looks up a format by name, ignoring case.
 #[must_use]
 pub fn format(name: &str) -> Option<&'static FormatSpec> {
     formats().iter().find(|spec| spec.name.eq_ignore_ascii_case(name))
@@ -131,7 +131,7 @@ pub fn format(name: &str) -> Option<&'static FormatSpec> {
 /// A format with its options read and checked.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Format {
-    /// Which, and how.
+    /// The format and its options.
     pub kind: FormatKind,
     /// The longest record that is read, in bytes.
     pub record_bytes_max: usize,
@@ -154,15 +154,15 @@ pub enum FormatKind {
     Raw,
 }
 
-/// Marks the column that [`record_field`] makes.
+/// Marks the column that [`record_field`] creates.
 const IS_RECORD: &str = "tiderace.record";
 
-/// `field` as the column of a decoder in which the text of each row's record stands; see [`Format::keeps_records`].
+/// Marks `field` as the column that holds each row's raw record; see [`Format::keeps_records`].
 pub(crate) fn record_field(field: &FieldRef) -> FieldRef {
     Arc::new(Field::clone(field).with_metadata([(IS_RECORD.to_owned(), String::new())].into()))
 }
 
-/// The least and the greatest `max-record-size`.
+/// The valid range of `max-record-size`.
 const RECORD_BYTES_RANGE: std::ops::RangeInclusive<u64> = 16..=256 << 20;
 
 impl Format {
@@ -199,17 +199,18 @@ impl Format {
         }
     }
 
-    /// Whether its decoder fills the column of a [`record_field`], if that stands last.
+    /// Whether its decoder fills the column of a [`record_field`], if it is the last column.
     pub(crate) fn keeps_records(&self) -> bool {
         !matches!(self.kind, FormatKind::Parquet(_) | FormatKind::Raw)
     }
 
-    /// A decoder to the columns `schema` of a table that has the physical columns `declared`; not for Parquet, which is no stream of records.
+    /// A decoder to the columns `schema` of a table that has the physical columns `declared`; not for Parquet, which is not a
+    /// stream of records.
     pub fn decoder(&self, schema: &SchemaRef, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
         TextOptions::default().decoder(self, schema, declared)
     }
 
-    /// The part of it that knows nothing but UTF-8 without a mark and lines that end with `\n`.
+    /// The inner decoder, which only handles UTF-8 without a BOM and `\n` line endings.
     fn decoder_of_utf8(&self, schema: &SchemaRef, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
         let max = self.record_bytes_max;
         Ok(match &self.kind {
@@ -238,7 +239,7 @@ impl Format {
         })
     }
 
-    /// Refuses what a sink of this format can't do.
+    /// Rejects a schema or options that a sink of this format doesn't support.
     pub fn check_sink(&self, schema: &SchemaRef, options: &Options) -> Result<()> {
         TextOptions::check_sink(options, self)?;
         match &self.kind {
@@ -255,40 +256,41 @@ fn names() -> String {
     formats().iter().map(|spec| spec.name).collect::<Vec<_>>().join(", ")
 }
 
-/// What a decoder made of the bytes since the last call.
+/// A decoder's output since the last call.
 #[derive(Debug)]
 pub struct Decoded {
     /// The rows, in the order of the input.
     pub rows: RecordBatch,
-    /// A weight for each.
+    /// One weight per row.
     pub weights: Weights,
     /// The line on which each row's record starts, from 1.
     pub lines: Vec<i64>,
-    /// Records that are no rows, in the order of the input.
+    /// Rejected records, in input order.
     pub rejected: Vec<Rejected>,
 }
 
-/// Makes rows of bytes: `begin`, any number of `push`, `end` or `break_off` for each file, and `finish` whenever the caller wants a batch.
+/// Decodes bytes into rows. Call `begin`, any number of `push`, `end` or `break_off` for each file, and `finish` whenever the
+/// caller wants a batch.
 pub trait Decoder: Send {
-    /// A file starts. `origin` is its name in messages.
+    /// Starts a file. `origin` is its name in messages.
     fn begin(&mut self, origin: &str);
     /// Takes the next bytes of the file; records may be cut anywhere.
     fn push(&mut self, block: &[u8]);
-    /// The file ends here, and with it its last record.
+    /// Ends the file and its last record.
     fn end(&mut self);
-    /// The file breaks off here, damaged: the record that was begun is dropped, and `code` and `message` say why, at its line.
+    /// Ends a damaged file: drops the partial record and reports `code` and `message` at its line.
     fn break_off(&mut self, code: Code, message: String);
-    /// How many rows wait, about.
+    /// The approximate number of buffered rows.
     fn rows(&self) -> usize;
-    /// How many bad records wait.
+    /// The number of buffered bad records.
     fn rejections(&self) -> usize;
-    /// Takes all that waits.
+    /// Takes all buffered output.
     fn finish(&mut self) -> Result<Decoded>;
 }
 
-/// Makes bytes of rows.
+/// Encodes rows as bytes.
 pub trait Encoder: Send {
-    /// Appends what stands at the start of a file.
+    /// Appends the file header.
     fn start(&mut self, _out: &mut Vec<u8>) {}
     /// Appends rows; `kinds` says what happened to each, `None`: all were inserted.
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Vec<u8>) -> Result<()>;

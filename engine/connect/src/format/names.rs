@@ -1,18 +1,18 @@
-//! From field names in records to columns, with a guess that is nearly always right: the name that followed last time.
+//! Maps field names to columns, predicting that fields come in the same order as last time.
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-/// What a field of a record is.
+/// The result of looking up a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// This column of the schema.
     Column(usize),
     /// A column of the table that the plan does not need.
     Unneeded,
-    /// No column of the table.
+    /// Not a column of the table.
     Extra,
-    /// Several columns have that name but for case, blanks and `-`.
+    /// Several columns match, ignoring case, blanks and `-`.
     Ambiguous,
 }
 
@@ -32,7 +32,7 @@ fn as_member(name: &str) -> Option<(u128, u128)> {
     is_plain.then(|| (u128::from_le_bytes(bytes), u128::MAX >> (128 - 8 * text.len())))
 }
 
-/// Looks names up: exactly, else without case, else with blanks and `-` as `_`.
+/// Looks names up: exactly, else ignoring case, else with blanks and `-` as `_`.
 pub struct NameTable {
     /// Entry 0 stands for the start of a record. Bounded by [`NameTable::NAMES_MAX`].
     entries: Vec<Entry>,
@@ -41,12 +41,12 @@ pub struct NameTable {
     declared: Vec<(String, Option<usize>)>,
 }
 
-/// Where a record is: the entry of its last field.
+/// The position in a record: the entry of its last field.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Place(u32);
 
 impl NameTable {
-    /// More different names than these are looked up the slow way, so that data can't fill memory with names.
+    /// The maximum number of cached names. Others take the slow path, so that data can't fill memory with names.
     const NAMES_MAX: usize = 4096;
 
     /// For the columns `built`, in order, of a table with the columns `declared`.
@@ -58,7 +58,7 @@ impl NameTable {
         Self { entries: vec![start], by_name: HashMap::with_hasher(FixedState::default()), declared: all }
     }
 
-    /// How the table writes the name that `name` is found by; `name` itself when the table has no such column.
+    /// The declared name of the column that `name` matches; `name` itself when the table has no such column.
     pub fn declared<'a>(&'a self, name: &'a str) -> &'a str {
         match self.like(name) {
             Like::One(declared, _) => declared,
@@ -81,7 +81,7 @@ impl NameTable {
         Some((&guess.name, guess.target))
     }
 
-    /// What `name` is, where it follows `place`.
+    /// Looks up `name`, the field after `place`.
     pub fn find(&mut self, place: &mut Place, name: &str) -> Target {
         let next = self.entries[place.0 as usize].next;
         if next != 0 {
@@ -136,14 +136,14 @@ impl NameTable {
     }
 }
 
-/// The columns that a name may mean.
+/// The columns that a name may match.
 enum Like<'a> {
     None,
     One(&'a str, Option<usize>),
     Several,
 }
 
-/// A name as people change it for SQL: `Order-ID ` is `order_id`.
+/// Normalizes a name: `Order-ID ` is `order_id`.
 fn plain(name: &str) -> String {
     name.trim().to_lowercase().replace([' ', '-'], "_")
 }

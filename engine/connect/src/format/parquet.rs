@@ -1,4 +1,5 @@
-//! The options of the `parquet` format. Its files are read and written by `connect::filesystem`, since they are no streams of records.
+//! The options of the `parquet` format. Its files are read and written by `connect::filesystem`, since they are not streams of
+//! records.
 
 use ::parquet::arrow::ArrowSchemaConverter;
 use ::parquet::basic::{Compression, ZstdLevel};

@@ -21,7 +21,7 @@ pub const OPTIONS: &[OptionSpec] = &[OptionSpec {
     doc: "Flink's name for `encoding`.",
 }];
 
-/// Refuses all but one column of STRING or BYTES; true for BYTES.
+/// Requires exactly one STRING or BYTES column; returns true for BYTES.
 fn check(declared: &SchemaRef) -> Result<bool> {
     match declared.fields().iter().map(|f| f.data_type()).collect::<Vec<_>>()[..] {
         [DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8] => Ok(false),
@@ -31,7 +31,7 @@ fn check(declared: &SchemaRef) -> Result<bool> {
     }
 }
 
-/// Lines as they stand, also empty ones.
+/// Reads lines verbatim, including empty ones.
 pub struct RawLines {
     fields: FieldSet,
     takes_bytes: bool,

@@ -1,5 +1,5 @@
-//! The start of every text that a source reads: whatever a file is in, the format's decoder gets UTF-8 without a mark and lines that end
-//! with `\n`. Plain UTF-8 is handed on as it is.
+//! The first stage of reading text: whatever a file's encoding, the format's decoder gets UTF-8 without a BOM and with `\n` line
+//! endings. Plain UTF-8 passes through unchanged.
 
 use super::encoding::{Charset, HEAD_BYTES, Recoder, foreign, plain_line_ends};
 use super::{Decoded, Decoder};
@@ -8,23 +8,23 @@ use crate::error::{Code, Result};
 /// How much is decoded at once.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// What is known of the current file.
+/// The detection state of the current file.
 enum State {
-    /// Too little has come to judge it: it waits in `head`.
+    /// Too little input to detect the encoding; it is buffered in `head`.
     Begun,
-    /// It is as the decoder wants it.
+    /// No conversion is needed.
     Plain,
-    /// It is decoded.
+    /// The input is transcoded.
     Recoded(Recoder),
-    /// It is no text: the rest is skipped.
+    /// Not text: the rest is skipped.
     Refused,
 }
 
-/// A decoder behind what makes plain text of a file.
+/// Wraps a decoder and converts its input to plain UTF-8.
 pub struct Recoded {
     inner: Box<dyn Decoder>,
     declared: Option<Charset>,
-    /// Lines are bytes, of which only a mark of UTF-8 is taken away.
+    /// Lines are raw bytes; only a UTF-8 BOM is stripped.
     takes_bytes: bool,
     state: State,
     charset: Charset,
@@ -37,7 +37,7 @@ pub struct Recoded {
 }
 
 impl Recoded {
-    /// For texts in `declared`, where nothing in a file says otherwise. `takes_bytes`: for a table that wants the bytes of lines.
+    /// `declared` is the encoding unless a file indicates another. `takes_bytes`: for a table that wants the bytes of lines.
     pub fn new(inner: Box<dyn Decoder>, declared: Option<Charset>, takes_bytes: bool) -> Self {
         Self {
             inner,
@@ -52,7 +52,7 @@ impl Recoded {
         }
     }
 
-    /// Judges the file by its start, and goes on with that.
+    /// Detects the encoding from the start of the file, then decodes those bytes.
     fn start(&mut self, begun: &[u8]) {
         let head = &begun[..begun.len().min(HEAD_BYTES)];
         if self.takes_bytes {
@@ -67,7 +67,7 @@ impl Recoded {
         self.charset = charset;
         let is_plain = charset == Charset::UTF_8;
         self.state = if is_plain { State::Plain } else { State::Recoded(Recoder::new(charset)) };
-        // In UTF-16 both bytes may be halves of other characters. Then nothing is changed, or a `\r` stays that another file has in its lines.
+        // In UTF-16 either byte may be half of another character. Then either nothing changes, or a `\r` is left unconverted.
         self.has_returns = memchr::memchr(b'\n', head).is_none() && memchr::memchr(b'\r', head).is_some();
         self.flow(&begun[mark..], false);
     }
@@ -89,7 +89,7 @@ impl Recoded {
         }
     }
 
-    /// Nothing more comes that could tell what the file is.
+    /// Detects the encoding from `head` when no more input will arrive.
     fn start_with_head(&mut self) {
         if matches!(self.state, State::Begun) {
             let head = std::mem::take(&mut self.head);
@@ -143,7 +143,7 @@ impl Decoder for Recoded {
     fn finish(&mut self) -> Result<Decoded> {
         let mut decoded = self.inner.finish()?;
         if self.charset != Charset::UTF_8 {
-            // The decoder knows of UTF-8 only.
+            // The inner decoder only knows UTF-8.
             let name = self.charset.name();
             for bad in decoded.rejected.iter_mut().filter(|bad| bad.code == Code::BadUtf8) {
                 bad.message = format!("the record has bytes that mean nothing in {name}: is that what the file is in?");

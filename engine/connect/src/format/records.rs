@@ -1,4 +1,4 @@
-//! Formats of records that come cut already, as from a topic. A format sees the key or the value; the connector joins them.
+//! Formats for records that are already framed, as from a topic. A format sees the key or the value; the connector joins them.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub const FORMAT_KEYS: [(&str, &str); 3] = [("format", ""), ("value.format", "va
 pub struct RecordFormat {
     /// Its name and options.
     pub spec: FormatSpec,
-    /// Options that change no result, as in [`crate::connect::Connector::of_running`].
+    /// Options that don't affect results, as in [`crate::connect::Connector::of_running`].
     pub of_running: &'static [&'static str],
     /// The metadata that it offers, without `value.`.
     pub metadata: &'static [&'static str],
@@ -27,19 +27,19 @@ pub struct RecordFormat {
     pub encoders: fn(&RecordTable<'_>) -> Result<Encoders>,
 }
 
-/// Makes a decoder for each core.
+/// Creates a decoder for each core.
 pub type Decoders = Arc<dyn Fn() -> Result<Box<dyn RecordDecoder>> + Send + Sync>;
-/// Makes an encoder for each core.
+/// Creates an encoder for each core.
 pub type Encoders = Arc<dyn Fn() -> Result<Box<dyn RecordEncoder>> + Send + Sync>;
 
-/// What a format is told about the key or the value of a table.
+/// Describes a table's key or value to a format.
 #[derive(Debug)]
 pub struct RecordTable<'a> {
     /// The columns to build, perhaps none; for a sink the same as `declared`.
     pub schema: SchemaRef,
-    /// All columns that stand in this part of a record.
+    /// All columns stored in this part of a record.
     pub declared: SchemaRef,
-    /// Metadata columns with their keys, to be built behind those of `schema`.
+    /// Metadata columns with their keys, to be built after those of `schema`.
     pub metadata: Vec<(FieldRef, String)>,
     /// Whether it is the key.
     pub is_key: bool,
@@ -49,25 +49,26 @@ pub struct RecordTable<'a> {
     pub options: &'a Options,
 }
 
-/// Makes rows of records.
+/// Decodes records into rows.
 pub trait RecordDecoder: Send {
-    /// What must come before `record` can be pushed, such as its schema; its split waits and asks again. Blocks for at most 100 ms.
+    /// Describes what is still needed before `record` can be pushed, such as its schema; its split waits and retries. Blocks for
+    /// at most 100 ms.
     fn waits_for(&mut self, _record: &[u8]) -> Result<Option<String>> {
         Ok(None)
     }
     /// Decodes a record as any number of rows, or rejects it with `ordinal` as its position. Ordinals ascend until [`Self::finish`].
     fn push(&mut self, ordinal: u64, record: &[u8]);
-    /// Takes all that waits. [`Decoded::lines`] has the ordinal of each row.
+    /// Takes all buffered output. [`Decoded::lines`] has the ordinal of each row.
     fn finish(&mut self) -> Result<Decoded>;
 }
 
-/// Makes records of rows.
+/// Encodes rows as records.
 pub trait RecordEncoder: Send {
-    /// What must come before rows can be encoded; asked again until there is nothing.
+    /// Describes what is still needed before rows can be encoded; polled until it returns `None`.
     fn waits_for(&mut self) -> Result<Option<String>> {
         Ok(None)
     }
-    /// Appends records; exactly one a row if the format is append-only. `kinds` as in [`super::Encoder::encode`].
+    /// Appends records; exactly one per row if the format is append-only. `kinds` as in [`super::Encoder::encode`].
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()>;
 }
 
@@ -76,7 +77,7 @@ pub trait RecordEncoder: Send {
 pub struct Records {
     /// An encoder appends a record here, then calls [`Self::end`].
     pub bytes: Vec<u8>,
-    /// Of each record its row, its end, and whether it is there.
+    /// For each record: its row, its end offset, and whether it is present.
     ends: Vec<(usize, usize, bool)>,
 }
 
@@ -86,7 +87,7 @@ impl Records {
         self.ends.push((row, self.bytes.len(), true));
     }
 
-    /// `row` has no bytes at all, which is not the same as none of length 0.
+    /// Adds a null record for `row`, as distinct from an empty one.
     pub fn absent(&mut self, row: usize) {
         self.ends.push((row, self.bytes.len(), false));
     }

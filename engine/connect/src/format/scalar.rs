@@ -1,18 +1,19 @@
-//! Texts of single values: numbers, dates, times, base64. Exact in both directions: nothing wraps, no whole number is rounded.
+//! Parses and formats single values: numbers, dates, times, base64. Exact in both directions: nothing wraps, no whole number is
+//! rounded.
 
-/// Why a text is no value of a type.
+/// Why a text can't be parsed as a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misfit {
-    /// It is no text of such a value at all.
+    /// The text is malformed.
     Type,
-    /// It is one, but out of the type's range.
+    /// The value is out of the type's range.
     Range,
 }
 
 /// Microseconds of a day.
 pub const DAY_US: i64 = 86_400_000_000;
 
-/// A decimal number taken apart: `digits × 10^exponent`, without leading or trailing zeros in `digits`.
+/// A parsed decimal: `digits × 10^exponent`, without leading or trailing zeros in `digits`.
 struct Number {
     negative: bool,
     digits: smallvec::SmallVec<[u8; 48]>,
@@ -102,15 +103,15 @@ pub fn parse_integer(text: &str) -> Result<i128, Misfit> {
     number.scaled(0, false)?.ok_or(Misfit::Type)
 }
 
-/// A decimal of `precision` digits, `scale` of them behind the point, as its unscaled integer. More digits behind the point are rounded
-/// half away from zero, as PostgreSQL and Flink do; a number that needs more digits before it is a [`Misfit::Range`].
+/// A decimal of `precision` digits, `scale` of them after the point, as its unscaled integer. More digits after the point are
+/// rounded half away from zero, as PostgreSQL and Flink do; a number that needs more digits before it is a [`Misfit::Range`].
 pub fn parse_decimal(text: &str, precision: u8, scale: i8) -> Result<i128, Misfit> {
     let number = Number::parse(text.as_bytes()).ok_or(Misfit::Type)?;
     let value = number.scaled(i64::from(scale), true)?.ok_or(Misfit::Type)?;
     if value.unsigned_abs() < 10u128.pow(u32::from(precision.min(38))) { Ok(value) } else { Err(Misfit::Range) }
 }
 
-/// A finite double; one that is too large is a [`Misfit::Range`]. `NaN`, `Infinity` and `-Infinity` are taken as they stand.
+/// A finite double; one that is too large is a [`Misfit::Range`]. `NaN`, `Infinity` and `-Infinity` are accepted.
 pub fn parse_double(text: &str) -> Result<f64, Misfit> {
     match text {
         "NaN" => return Ok(f64::NAN),
@@ -171,8 +172,8 @@ pub fn parse_date(text: &str) -> Result<i32, Misfit> {
     i32::try_from(days_from_civil(year, month, day)).map_err(|_| Misfit::Range)
 }
 
-/// `HH:mm:ss` with up to 9 digits of a second's fraction, as microseconds of the day; digits behind the sixth are cut off. `HH:mm` is what
-/// Java writes of a full minute.
+/// `HH:mm:ss` with up to 9 digits of a second's fraction, as microseconds of the day; digits after the sixth are cut off. `HH:mm`
+/// is how Java writes a full minute.
 pub fn parse_time(text: &str) -> Result<i64, Misfit> {
     let bytes = text.as_bytes();
     let Some(([h1, h2, b':', m1, m2, b':', s1, s2], fraction)) = bytes.split_first_chunk::<8>() else {
@@ -204,9 +205,8 @@ pub enum TimestampStandard {
     Iso8601,
 }
 
-/// A timestamp as µs since 1970. `zoned`: it must end in `Z`, `UTC` or an offset such as `+02:00`, `+0200` or `+02` (TIMESTAMP_LTZ), else it
-/// must not (TIMESTAMP).
-/// `standard`: which separator must stand between date and time; `None`: either.
+/// A timestamp as µs since 1970. `zoned`: it must end in `Z`, `UTC` or an offset such as `+02:00`, `+0200` or `+02`
+/// (TIMESTAMP_LTZ), else it must not (TIMESTAMP). `standard`: the required separator between date and time; `None`: either.
 pub fn parse_timestamp(text: &str, zoned: bool, standard: Option<TimestampStandard>) -> Result<i64, Misfit> {
     let (Some(date), Some(separator), Some(rest)) = (text.get(..10), text.as_bytes().get(10), text.get(11..)) else {
         return Err(Misfit::Type);
@@ -287,7 +287,7 @@ pub fn write_time(us: i64, out: &mut String) {
     }
 }
 
-/// Appends a timestamp of µs since 1970, with `Z` behind it when `zoned`.
+/// Appends a timestamp of µs since 1970, followed by `Z` when `zoned`.
 pub fn write_timestamp(us: i64, zoned: bool, standard: TimestampStandard, out: &mut String) {
     write_date(us.div_euclid(DAY_US), out);
     out.push(match standard {
@@ -300,7 +300,7 @@ pub fn write_timestamp(us: i64, zoned: bool, standard: TimestampStandard, out: &
     }
 }
 
-/// Appends an unscaled decimal in plain notation with exactly `scale` digits behind the point.
+/// Appends an unscaled decimal in plain notation with exactly `scale` digits after the point.
 pub fn write_decimal(value: i128, scale: i8, out: &mut String) {
     let digits = value.unsigned_abs().to_string();
     if value < 0 {
@@ -340,7 +340,7 @@ pub fn write_base64(bytes: &[u8], out: &mut String) {
     }
 }
 
-/// Two digits a byte; `None` when it is something else.
+/// Parses two hex digits per byte; `None` if invalid.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let pairs = text.as_bytes().chunks(2).map(|pair| match *pair {
@@ -350,7 +350,7 @@ pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     pairs.collect()
 }
 
-/// Standard base64, padding required; `None` when it is none.
+/// Standard base64, padding required; `None` if invalid.
 pub fn parse_base64(text: &str) -> Option<Vec<u8>> {
     let bytes = text.as_bytes();
     if !bytes.len().is_multiple_of(4) {

@@ -1,4 +1,4 @@
-//! How a source reads formats of text, besides what [`Format`] says for sources and sinks alike.
+//! Source-only options of text formats; [`Format`] has those shared with sinks.
 
 use arrow::datatypes::{DataType, SchemaRef};
 
@@ -9,12 +9,12 @@ use super::{Decoder, Format, FormatKind};
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Result};
 
-/// The option that names what files are in.
+/// The option for the character encoding.
 pub(super) const ENCODING: &str = "encoding";
-/// Flink's name of it for `raw`.
+/// Flink's name for that option in `raw`.
 pub(super) const RAW_CHARSET: &str = "raw.charset";
 
-/// What a source's options say about text.
+/// A source's text options.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TextOptions {
     charset: Option<Charset>,
@@ -22,7 +22,7 @@ pub struct TextOptions {
 }
 
 impl TextOptions {
-    /// Reads them; `format` is that of the same options.
+    /// Reads the options; `format` must come from the same `options`.
     pub fn read(options: &Options, format: &Format) -> Result<Self> {
         let named = |key: &str| options.parsed(key, "a name such as windows-1252, shift_jis or utf-16le", Charset::named);
         let mut charset = named(ENCODING)?;
@@ -42,7 +42,7 @@ impl TextOptions {
         Ok(Self { charset, csv })
     }
 
-    /// A decoder as [`Format::decoder`] makes it, by these options.
+    /// Like [`Format::decoder`], with these options applied.
     pub fn decoder(&self, format: &Format, schema: &SchemaRef, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
         let inner: Box<dyn Decoder> = match &format.kind {
             FormatKind::Csv(options) => {
@@ -61,7 +61,7 @@ impl TextOptions {
         Ok(Box::new(Recoded::new(inner, self.charset, takes_bytes)))
     }
 
-    /// Refuses what a sink can't do.
+    /// Rejects options that sinks don't support.
     pub(super) fn check_sink(options: &Options, format: &Format) -> Result<()> {
         let keys: &[&str] = if format.kind == FormatKind::Raw { &[ENCODING, RAW_CHARSET] } else { &[ENCODING] };
         for key in keys {

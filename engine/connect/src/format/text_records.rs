@@ -1,4 +1,4 @@
-//! The built-in formats of text as formats of records. A record may hold line ends, and nothing is guessed from the first one.
+//! The built-in text formats as record formats. A record may hold line ends, and nothing is guessed from the first one.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,7 @@ use super::{Encoder, Format, FormatKind, formats};
 use crate::connect::{Options, RowKind};
 use crate::error::{Code, Diagnostic, Result};
 
-/// See the module.
+/// The built-in record formats.
 pub(crate) static TEXT_FORMATS: LazyLock<Vec<RecordFormat>> = LazyLock::new(|| {
     let of_text = formats().iter().filter(|spec| spec.name != "parquet");
     let metadata = |name| if name == "debezium-json" { metadata::KEYS } else { &[] };
@@ -85,10 +85,10 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     }))
 }
 
-/// Each line of a file's encoder as a record.
+/// Turns each line from a file encoder into a record.
 struct Lines {
     encoder: Box<dyn Encoder>,
-    /// A line end between two of these belongs to a value.
+    /// A line end between two quotes belongs to a value.
     quote: Option<u8>,
     /// The old and the new image of an update make one line.
     joins_updates: bool,

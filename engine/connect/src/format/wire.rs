@@ -1,17 +1,17 @@
-//! How the values of a column stand in JSON where that isn't as its type says: what Debezium's connectors send by default.
+//! JSON encodings that differ from a column's type, as Debezium's connectors send by default.
 
 use super::columns::{Column, Kind};
 use super::scalar::{self, DAY_US, Misfit};
 
-/// How the values of a column stand in the input.
+/// How the values of a column are encoded in the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Wire {
-    /// As the column's type says.
+    /// The usual encoding of the column's type.
     #[default]
     Plain,
-    /// As a connector with settings of its own chose, and the record doesn't say which.
+    /// Depends on connector settings that the record doesn't reveal.
     Untold(Numbers),
-    /// Base64 of the number without its point, most significant byte first; so many digits stand behind the point.
+    /// Base64 of the unscaled big-endian integer, with this scale.
     Decimal(i32),
     /// `{"scale": 2, "value": "BNI="}`
     VariableDecimal,
@@ -21,14 +21,14 @@ pub enum Wire {
     TimeOfDay(Unit),
     /// Time since 1970 on a clock without zone.
     ClockTime(Unit),
-    /// A text whose `Z` stands for nothing.
+    /// An ISO string whose `Z` is meaningless.
     IsoText,
 }
 
-/// What the texts of a column have shown about its numbers so far.
+/// The number encoding observed in a column so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Numbers {
-    /// Nothing.
+    /// No evidence yet.
     #[default]
     Unknown,
     /// They are written with digits.
@@ -37,7 +37,7 @@ pub enum Numbers {
     Binary,
 }
 
-/// What a number of a time counts.
+/// The unit of a numeric time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// ms
@@ -49,7 +49,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// As µs; digits beyond are cut off, as of texts.
+    /// Converts to µs, truncating as text parsing does.
     fn micros(self, number: i64) -> Option<i64> {
         match self {
             Self::Milli => number.checked_mul(1000),
@@ -62,7 +62,7 @@ impl Unit {
 /// The first and the last day of the years 1 to 9999, as days since 1970. Databases write "infinity" as numbers beyond.
 const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
 
-/// A date of so many days since 1970.
+/// Parses a date given as days since 1970.
 pub fn date(days: &str) -> Result<i32, Misfit> {
     let days = i64::try_from(scalar::parse_integer(days)?).map_err(|_| Misfit::Range)?;
     i32::try_from(days).ok().filter(|_| DAYS.contains(&days)).ok_or(Misfit::Range)
@@ -80,7 +80,7 @@ pub fn clock_time(number: &str, unit: Unit) -> Result<i64, Misfit> {
     unit.micros(number).filter(|us| DAYS.contains(&us.div_euclid(DAY_US))).ok_or(Misfit::Range)
 }
 
-/// The number whose digits, without the point, are the base64 `text`, in plain notation.
+/// Decodes a base64 unscaled decimal to plain notation.
 pub fn decimal(text: &str, scale: i32) -> Result<String, Misfit> {
     let bytes = scalar::parse_base64(text).filter(|bytes| !bytes.is_empty()).ok_or(Misfit::Type)?;
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xFF };
@@ -97,10 +97,10 @@ pub fn decimal(text: &str, scale: i32) -> Result<String, Misfit> {
     Ok(out)
 }
 
-/// What a text for a number may be where nobody says how numbers are written.
+/// How a string may encode a number when the encoding is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// Digits, or nothing of a number at all.
+    /// Digits, or not a number at all.
     Digits,
     /// Base64.
     Binary,
@@ -108,7 +108,7 @@ pub enum Reading {
     Either,
 }
 
-/// What `text` is for a column with or without a fraction, after what the column has `shown` so far.
+/// Classifies `text` for a column with or without a fraction, given what the column has `shown` so far.
 pub fn reading(text: &str, has_fraction: bool, shown: &mut Numbers) -> Reading {
     let is_number = scalar::parse_double(text).is_ok();
     let is_base64 = !text.is_empty() && scalar::parse_base64(text).is_some();
@@ -119,7 +119,7 @@ pub fn reading(text: &str, has_fraction: bool, shown: &mut Numbers) -> Reading {
             return Reading::Binary;
         }
         (true, true, Numbers::Binary) => return Reading::Binary,
-        // A connector that writes digits writes those behind the point, too.
+        // A connector that writes digits writes the fraction, too.
         (true, true, Numbers::Unknown) if has_fraction => return Reading::Either,
         _ => {}
     }
@@ -127,7 +127,7 @@ pub fn reading(text: &str, has_fraction: bool, shown: &mut Numbers) -> Reading {
 }
 
 impl Column {
-    /// Sets how the column's values stand in the input, and those inside of it.
+    /// Sets the input encoding of the column and its children.
     pub fn set_wire(&mut self, wire: Wire) {
         self.wire = wire;
         match &mut self.kind {
@@ -161,7 +161,7 @@ mod tests {
             ("/w==", 0, Ok("-1")),
             ("AP8=", 0, Ok("255")),
             ("AQ==", -3, Ok("1000")),
-            // 2^127 - 1, 2^127, and -2^127 with a sign more than it needs.
+            // 2^127 - 1, 2^127, and -2^127 with a redundant sign byte.
             ("f////////////////////w==", 0, Ok("170141183460469231731687303715884105727")),
             ("AIAAAAAAAAAAAAAAAAAAAAA=", 0, Err(Misfit::Range)),
             ("/4AAAAAAAAAAAAAAAAAAAAA=", 0, Ok("-170141183460469231731687303715884105728")),

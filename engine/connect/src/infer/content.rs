@@ -1,4 +1,4 @@
-//! The text of a file from its start on, whatever it is packed and encoded in, and what a table has to say about that.
+//! Reads a file as text, detecting its compression and encoding and the table options for them.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,12 +10,12 @@ use crate::connect::filesystem::compression::Compression;
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::encoding::{Charset, HEAD_BYTES, Recoder, foreign, likely, plain_line_ends};
 
-/// What is read at once.
+/// Bytes per read.
 const BLOCK_BYTES: usize = 256 * 1024;
 
-/// A file that was opened to be looked at.
+/// A file opened for inference.
 pub enum Opened {
-    /// Parquet, which says itself what it holds.
+    /// Parquet, which is self-describing.
     Parquet,
     /// Anything else.
     Text(Content),
@@ -32,7 +32,7 @@ pub struct Content {
     /// UTF-8 whose last character may be cut.
     text: Vec<u8>,
     is_at_end: bool,
-    /// What the table has to say: `encoding`, `compression`.
+    /// The required table options: `encoding`, `compression`.
     pub options: Vec<(String, String)>,
 }
 
@@ -54,7 +54,7 @@ fn packed_as(start: &[u8]) -> Option<(Compression, &'static str)> {
     }
 }
 
-/// Opens a file and judges its start.
+/// Opens a file and inspects its start.
 pub fn open(path: &Path, given: &Given) -> Result<Opened> {
     let failed = |error: io::Error| unreadable(path, &error);
     let mut start = [0; 4];
@@ -69,7 +69,7 @@ pub fn open(path: &Path, given: &Given) -> Result<Opened> {
         Some(given) => given,
         None => {
             let (compression, word) = found.unwrap_or((Compression::None, "none"));
-            // Of an empty file the name says enough.
+            // For an empty file, trust the name.
             if compression != by_name && length > 0 {
                 options.push(("compression".to_owned(), word.to_owned()));
             }
@@ -109,7 +109,7 @@ pub fn open(path: &Path, given: &Given) -> Result<Opened> {
     }))
 }
 
-/// What a text is most likely in that is no UTF-8; `None`: it is, but for single bad bytes.
+/// The likely code page of a text; `None` if it is UTF-8, apart from isolated bad bytes.
 fn code_page(raw: &[u8]) -> Option<Charset> {
     let (mut sound, mut unsound) = (0usize, 0usize);
     let mut around = Vec::new();
@@ -146,7 +146,7 @@ fn read_full(from: &mut impl Read, block: &mut [u8]) -> io::Result<usize> {
 }
 
 impl Content {
-    /// Whether all of the file was given out.
+    /// Whether the whole file has been returned.
     pub fn is_at_end(&self) -> bool {
         self.is_at_end && self.raw.is_empty()
     }

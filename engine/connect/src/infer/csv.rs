@@ -1,4 +1,4 @@
-//! The columns of a CSV file: what stands between its cells, which line names them, and what the cells below have in common.
+//! Infers the delimiter, header and column types of a CSV file.
 
 use super::given::Given;
 use super::kind::Kind;
@@ -8,21 +8,21 @@ use crate::error::Result;
 use crate::format::csv::cut::{Cell, Cut, Marks};
 use crate::format::csv::header::{DELIMITERS, separator_line};
 
-/// The delimiter is judged by so many records.
+/// The number of records used to detect the delimiter.
 const JUDGED_RECORDS_MAX: usize = 500;
-/// The header stands among so many first lines.
+/// The header must be within this many lines.
 const HEADER_RECORDS_MAX: usize = 30;
-/// The most columns that are told apart.
+/// The maximum number of columns.
 const COLUMNS_MAX: usize = 10_000;
-/// The most columns of which a note is made.
+/// The maximum number of columns that get a note.
 const NOTES_MAX: usize = 5;
 
-/// What was found in a file.
+/// The inference result for one file.
 #[derive(Debug)]
 pub struct Found {
     /// Its columns, in order.
     pub columns: Vec<Column>,
-    /// What the table has to say.
+    /// The required table options.
     pub options: Vec<(String, String)>,
     /// Whether columns are found by the names that the file gives them.
     pub has_names: bool,
@@ -35,7 +35,7 @@ fn texts<'t>(text: &'t str, cells: &[Cell]) -> Vec<&'t str> {
     cells.iter().map(|cell| text.get(cell.start..cell.end).unwrap_or_default().trim()).collect()
 }
 
-/// The records at the start of `text`, at most so many, without blank lines; and where each begins.
+/// Up to `most` records from the start of `text`, without blank lines; and where each begins.
 fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) -> Vec<(usize, Vec<&str>)> {
     let (mut at, mut cells, mut found) = (from, Vec::new(), Vec::new());
     while at < text.len() && found.len() < most {
@@ -56,7 +56,7 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
     found
 }
 
-/// How many records have as many cells as most have, of how many, and that number.
+/// Returns the number of records with the most common cell count, the total number, and that cell count.
 fn evenness(records: &[(usize, Vec<&str>)]) -> (usize, usize, usize) {
     let mut counts: Vec<usize> = records.iter().map(|(_, cells)| cells.len()).collect();
     counts.sort_unstable();
@@ -65,7 +65,7 @@ fn evenness(records: &[(usize, Vec<&str>)]) -> (usize, usize, usize) {
     (most, counts.len(), width)
 }
 
-/// Looks at a file. `None`: its lines are no records of several cells, and nothing else says that they are.
+/// Inspects a file. `None` if its lines don't have several cells and nothing else indicates CSV.
 pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Option<Found>> {
     let Sample { path, content, mut text, bytes } = sample;
     let character =
@@ -90,7 +90,7 @@ pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Opt
             let is_even = if is_named_csv { 2 * most >= all } else { all > 1 && 10 * most >= 9 * all };
             match is_even && most > 0 {
                 true => delimiter,
-                // A column of numbers is one, whatever the file is called.
+                // A single column of numbers is CSV, whatever the file is called.
                 false if is_named_csv || most == 0 => b',',
                 false => return Ok(None),
             }
@@ -135,7 +135,7 @@ pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Opt
         }
         names = Vec::new();
     }
-    // Empty cells behind the last column are none.
+    // Trailing empty cells are not columns.
     let is_named = |at: usize| names.get(at).is_some_and(|name| !name.is_empty());
     while below.len() > 1 && !is_named(below.len() - 1) && below.last().is_some_and(Texts::is_blank) {
         below.pop();
@@ -146,7 +146,7 @@ pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Opt
     if has_names {
         options.push(("csv.header".to_owned(), "true".to_owned()));
     } else if is_header {
-        // They are columns by their places.
+        // Columns are matched by position.
         options.push(("csv.ignore-first-line".to_owned(), "true".to_owned()));
     }
     let nulls = null_word(&below);
@@ -170,7 +170,7 @@ pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Opt
     Ok(Some(Found { columns, options, has_names, notes }))
 }
 
-/// Where the line stands that names the columns, if any does: the first of the fullest lines. Titles above it have fewer cells.
+/// The index of the header line, if any: the first of the fullest lines. Titles above it have fewer cells.
 fn header_place(records: &[(usize, Vec<&str>)]) -> Option<usize> {
     let filled = |at: usize| records[at].1.iter().filter(|cell| !cell.is_empty()).count();
     let most = (0..records.len()).map(filled).max()?;
@@ -183,7 +183,7 @@ fn header_place(records: &[(usize, Vec<&str>)]) -> Option<usize> {
     Some(if first > 0 && is_index(first - 1) { first - 1 } else { first })
 }
 
-/// The one word that stands for no value where all else is of a type, and nowhere for itself.
+/// The single NULL marker that occurs in otherwise typed columns and never as a real value.
 fn null_word(columns: &[Texts]) -> NullWords {
     let is_text = |texts: &&Texts| texts.kind(texts.null_words()) == Kind::Text || texts.is_blank();
     let all = |wanted: bool| {
@@ -194,7 +194,7 @@ fn null_word(columns: &[Texts]) -> NullWords {
     if words.single().is_some() && !words.meets(all(true)) { words } else { NullWords::default() }
 }
 
-/// The same names; one that is missing or stands twice gets one of its own.
+/// Replaces missing and duplicate names with unique ones.
 fn unique(names: Vec<String>) -> Vec<String> {
     let mut given: Vec<String> = Vec::with_capacity(names.len());
     for (at, name) in names.iter().enumerate() {
@@ -214,20 +214,20 @@ fn unique(names: Vec<String>) -> Vec<String> {
 /// The cells below the line that may be the header.
 struct Cells<'h> {
     texts: Vec<Texts>,
-    /// Whether the header's text stands again below it.
+    /// Whether the header's text recurs below it.
     repeats: Vec<bool>,
     header: &'h [String],
 }
 
 impl Cells<'_> {
-    /// Takes note of all whole records of `text`, and says where they end.
+    /// Samples all complete records of `text`; returns where they end.
     fn read(&mut self, marks: Marks, text: &str, is_last: bool) -> usize {
         let (mut at, mut cells) = (0, Vec::new());
         while at < text.len() {
             let next = match marks.cut(text.as_bytes(), at, is_last, &mut cells) {
                 Cut::Record { next } => next,
                 Cut::Open if !is_last => break,
-                // The reader gives such a line up as well.
+                // The decoder rejects such a line too.
                 _ => {
                     cells.clear();
                     text[at..].find('\n').map_or(text.len(), |end| at + end + 1)
@@ -252,7 +252,8 @@ impl Cells<'_> {
         at
     }
 
-    /// Whether the first line differs from those below it as names do. Where all is text, it counts as the header unless it looks like a record.
+    /// Whether the first line looks like a header for the lines below. If all cells are text, it counts as the header unless it
+    /// looks like a record.
     fn are_below_a_header(&self) -> bool {
         let mut is_typed = false;
         for (name, texts) in self.header.iter().zip(&self.texts) {

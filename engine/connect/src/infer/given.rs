@@ -1,12 +1,12 @@
-//! What the user says of a file, so that it need not be found.
+//! User-supplied options that override inference.
 
 use std::collections::BTreeMap;
 
-/// Options of the table that are given: they win over what the file looks like.
+/// Explicit table options, which take precedence over inferred ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Given {
     options: BTreeMap<String, String>,
-    /// The whole of each file is looked at, however long it is.
+    /// Scan whole files instead of a sample.
     pub looks_at_all: bool,
 }
 
@@ -18,7 +18,7 @@ impl Given {
         self
     }
 
-    /// The same, and all of each file is looked at if `yes`.
+    /// Sets whether to scan whole files.
     #[must_use]
     pub fn looking_at_all(mut self, yes: bool) -> Self {
         self.looks_at_all |= yes;

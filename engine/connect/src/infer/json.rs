@@ -1,4 +1,4 @@
-//! The fields of JSON records, whether these stand one a line, over several lines or in one array.
+//! The fields of JSON records, whether they are one per line, over several lines or in one array.
 
 use super::given::Given;
 use super::kind::Kind;
@@ -7,12 +7,12 @@ use super::{Column, Sample};
 use crate::error::Result;
 use crate::format::json::Scanner;
 
-/// An object with more different names than these holds values by name: a MAP.
+/// An object with more distinct keys than this is inferred as a MAP.
 const FIELDS_MAX: usize = 200;
-/// The most fields of a record that are told apart.
+/// The maximum number of fields per record.
 const COLUMNS_MAX: usize = 10_000;
 
-/// What the values of a field have been.
+/// The value types seen in a field.
 #[derive(Clone, Debug, Default)]
 struct Shape {
     has_boolean: bool,
@@ -27,7 +27,7 @@ struct Shape {
 #[derive(Clone, Debug, Default)]
 struct Fields {
     named: Vec<(String, Shape)>,
-    /// The field that came last: the next one is most often behind it.
+    /// The last field seen; the next one usually follows it.
     last: usize,
 }
 
@@ -52,7 +52,7 @@ impl Fields {
 }
 
 impl Shape {
-    /// Takes the value that is next. `None`: it is no JSON, or goes on behind the text.
+    /// Consumes the next value. `None` if it is invalid or incomplete.
     fn read(&mut self, scanner: &mut Scanner<'_>, scratch: &mut String, depth: usize, most: usize) -> Option<()> {
         match scanner.peek()? {
             b'"' => {
@@ -63,7 +63,7 @@ impl Shape {
             b'-' | b'0'..=b'9' => {
                 let text = scanner.number().ok()?;
                 self.has_number = true;
-                // Who writes 1E5 in JSON means a number.
+                // In JSON, 1E5 is always a number.
                 self.numbers.add(if text.contains(['e', 'E']) { "1.5" } else { text });
             }
             b't' => {
@@ -109,7 +109,7 @@ impl Shape {
             kinds.push(self.numbers.kind(Default::default()));
         }
         if self.has_text {
-            // An empty text is a text, which no date is.
+            // An empty string is a value here, so it rules out a date.
             kinds.push(self.texts.kind_in_json());
         }
         if let Some(elements) = &self.elements {
@@ -131,7 +131,7 @@ impl Shape {
     }
 }
 
-/// Looks at the records of a file.
+/// Infers columns from the records of a file.
 pub fn look(sample: Sample<'_>, given: &Given) -> Result<Vec<Column>> {
     let Sample { path, content, mut text, bytes } = sample;
     let (mut record, mut scratch) = (Shape::default(), String::new());
@@ -147,7 +147,7 @@ pub fn look(sample: Sample<'_>, given: &Given) -> Result<Vec<Column>> {
     Ok(fields.into_iter().filter(|(name, _)| !name.is_empty()).map(|(name, shape)| Column { name, kind: shape.kind() }).collect())
 }
 
-/// Takes note of all whole records of `text`, and says where they end.
+/// Samples all complete records of `text`; returns where they end.
 fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut String) -> usize {
     let mut at = 0;
     while let Some(next) = text[at..].find(|c: char| !c.is_whitespace() && !matches!(c, ',' | ']')) {
@@ -163,7 +163,7 @@ fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut Str
             at = begin + scanner.place();
             continue;
         }
-        // Cut off, or bad: the reader says so.
+        // Truncated or invalid: the decoder will report it.
         match text[begin..].find('\n') {
             Some(end) if is_last || text[begin + end..].len() > 1 << 20 || scanner.peek().is_some() => at = begin + end + 1,
             _ => return begin,

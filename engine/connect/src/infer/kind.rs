@@ -1,10 +1,10 @@
-//! The type of a column as it is found, before it is written as SQL.
+//! Inferred column types, before conversion to SQL.
 
 use std::fmt;
 
 use super::name::quoted;
 
-/// How a date is written that no reader takes as it stands.
+/// A date format that decoders can't parse directly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateOrder {
     /// `31.12.2025`
@@ -15,7 +15,7 @@ pub enum DateOrder {
     MonthFirst,
 }
 
-/// What the values of a column are.
+/// The inferred type of a column.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     /// There was no value.
@@ -24,7 +24,7 @@ pub enum Kind {
     Boolean,
     /// A BIGINT.
     Integer,
-    /// A DECIMAL of 38 digits, so many of them behind the point.
+    /// A DECIMAL of 38 digits, with this scale.
     Decimal(u8),
     /// A DOUBLE.
     Double,
@@ -32,24 +32,24 @@ pub enum Kind {
     Date,
     /// `12:30:00`
     Time,
-    /// A time on a clock.
+    /// A timestamp without a zone.
     Timestamp,
     /// A time with its zone.
     Instant,
     /// Anything.
     Text,
-    /// A date in a local spelling.
+    /// A date in a local format.
     LocalDate(DateOrder),
-    /// A number in a local spelling: `1.234,50` or `1,234.50`.
+    /// A number in a local format: `1.234,50` or `1,234.50`.
     LocalNumber {
-        /// Which of the two.
+        /// True for `1.234,50`.
         has_decimal_comma: bool,
     },
     /// A list.
     List(Box<Kind>),
     /// A record with these fields.
     Row(Vec<(String, Kind)>),
-    /// Values by names that differ from record to record.
+    /// An object whose keys vary between records.
     Map(Box<Kind>),
     /// A type that the file itself declares, as SQL.
     Declared(String),
@@ -73,7 +73,7 @@ impl Kind {
         }
     }
 
-    /// An expression that makes the value out of the text in `column`; `None`: the reader does it.
+    /// An expression that converts the text in `column`; `None`: the reader does it.
     pub fn conversion(&self, column: &str) -> Option<String> {
         let column = quoted(column);
         let date = |separator: char, day: u8, month: u8| {
@@ -93,7 +93,7 @@ impl Kind {
     }
 }
 
-/// The fields of both, in the order in which they came.
+/// The union of both field lists, in order of appearance.
 pub fn joined(mut one: Vec<(String, Kind)>, two: Vec<(String, Kind)>) -> Vec<(String, Kind)> {
     for (name, kind) in two {
         match one.iter_mut().find(|(known, _)| *known == name) {

@@ -1,10 +1,10 @@
-//! A table found from its files: the format, what a reader has to be told, and columns with the narrowest types that lose nothing.
+//! Infers a table from its files: the format, its options, and columns with the narrowest types that lose nothing.
 //!
 //! ```text
 //! path ─ files ─▶ some of them ─ content: unpacked, as UTF-8 ─▶ csv | json | parquet ─▶ columns ─ statement ─▶ CREATE TABLE …
 //! ```
-//! What is found is a statement like any other: whoever asks a file a question reads it by the same connector as a job with that table. Only
-//! the start of a long file is looked at. A value further on that has another type is a bad record, never NULL.
+//! The result is an ordinary statement, so an ad-hoc query uses the same connector as a job. Only the start of a long file is
+//! sampled. A later value of another type is a bad record, never NULL.
 
 mod content;
 mod csv;
@@ -29,16 +29,16 @@ use crate::connect::filesystem::listing::{FileInfo, Pattern};
 use crate::connect::filesystem::partition;
 use crate::error::{Code, Diagnostic, Result};
 
-/// How much of all files together is looked at, unpacked.
+/// The total sample size over all files, uncompressed.
 const SAMPLE_BYTES: usize = 2 << 20;
-/// How much of each file is looked at, at least.
+/// The minimum sample size per file.
 const SAMPLE_BYTES_MIN: usize = 64 << 10;
-/// The most files that are looked at.
+/// The maximum number of files sampled.
 const SAMPLE_FILES_MAX: usize = 64;
 /// How Hive names the folder of rows without a value.
 const HIVE_DEFAULT_NAME: &str = "__HIVE_DEFAULT_PARTITION__";
 
-/// A column that was found.
+/// An inferred column.
 #[derive(Clone, Debug, PartialEq)]
 struct Column {
     name: String,
@@ -54,19 +54,19 @@ struct Sample<'a> {
     bytes: usize,
 }
 
-/// What was found in one file.
+/// The inference result for one file.
 struct Look {
     format: &'static str,
     columns: Vec<Column>,
     options: Vec<(String, String)>,
-    /// Whether columns are found by their names, and not by their places.
+    /// Whether columns are matched by name rather than position.
     has_names: bool,
-    /// Columns that no table can have.
+    /// Unsupported columns.
     left_out: Vec<String>,
     notes: Vec<String>,
 }
 
-/// Finds the table in the files that `path` means: a file, a folder or a glob.
+/// Infers a table from `path`: a file, a folder or a glob.
 pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     let pattern = Pattern::parse(path, true)
         .map_err(|reason| Diagnostic::new(Code::InvalidOption, format!("the path '{path}' {reason}")))?;
@@ -81,7 +81,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
         let look = look(&file.path, given, bytes)?;
         table = match table {
             None => Some((look, &file.path)),
-            // Of a file without a row nothing can be said.
+            // A file without rows contributes nothing.
             Some((_, _)) if look.columns.is_empty() => table,
             Some((first, _)) if first.columns.is_empty() => Some((look, &file.path)),
             Some((first, at)) if first.format != look.format => {
@@ -129,7 +129,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     })
 }
 
-/// Some of the files, among them the first and the last; files without any byte last of all.
+/// Picks the files to sample, including the first and the last. Empty files are a last resort.
 fn chosen(files: &[FileInfo], is_all: bool) -> Vec<&FileInfo> {
     let filled: Vec<&FileInfo> = files.iter().filter(|file| file.size > 0).collect();
     match filled.len() {
@@ -207,14 +207,14 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
     })
 }
 
-/// What a file's name ends with, those of packed files taken away: `csv` of `a.csv.gz`.
+/// A file's extensions, excluding compression: `csv` for `a.csv.gz`.
 fn endings(path: &Path) -> Vec<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let packed = ["gz", "gzip", "zst", "zstd"];
     name.split('.').skip(1).filter(|part| !packed.contains(part)).last().map(str::to_owned).into_iter().collect()
 }
 
-/// The table of two files.
+/// Merges the results for two files.
 fn both(mut one: Look, two: Look) -> Look {
     if one.has_names && two.has_names {
         let fields = |columns: Vec<Column>| columns.into_iter().map(|column| (column.name, column.kind)).collect();
@@ -240,7 +240,7 @@ fn both(mut one: Look, two: Look) -> Look {
     one
 }
 
-/// The columns whose values stand in the names of folders (`dt=2025-01-01`) above all files, and whether one of them is Hive's word for none.
+/// The partition columns (`dt=2025-01-01`) common to all files, and whether each uses Hive's NULL marker.
 fn partitions(files: &[FileInfo]) -> Vec<(Column, bool)> {
     let parts = |file: &FileInfo| -> Vec<(String, String)> {
         let folders = file.path.parent().into_iter().flat_map(Path::iter).filter_map(|part| part.to_str()?.split_once('='));

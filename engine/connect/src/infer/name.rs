@@ -1,10 +1,10 @@
-//! Names as SQL has to have them.
+//! SQL identifiers and literals.
 
 use std::path::Path;
 
 use sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, Keyword, RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_TABLE_ALIAS};
 
-/// Words that begin something else where a column's name may stand.
+/// Keywords that can't be used as bare column names.
 const MORE_RESERVED: &[&str] = &[
     "ALL",
     "AND",
@@ -69,7 +69,7 @@ const MORE_RESERVED: &[&str] = &[
     "ALLOW",
 ];
 
-/// Whether a name means itself without quotes wherever a column may stand.
+/// Whether a name is valid unquoted wherever a column may appear.
 fn is_plain(name: &str) -> bool {
     let mut chars = name.chars();
     let is_word =
@@ -80,19 +80,19 @@ fn is_plain(name: &str) -> bool {
     is_word && !MORE_RESERVED.contains(&upper.as_str()) && !keyword.as_ref().is_some_and(is_reserved)
 }
 
-/// A name as it is written in a statement: in double quotes where it needs them.
+/// Double-quotes a name if necessary.
 #[must_use]
 pub fn quoted(name: &str) -> String {
     if is_plain(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// A text as a statement has it.
+/// Formats a SQL string literal.
 #[must_use]
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// What a table is called that reads `path`: `events` of `data/events.jsonl.gz` and of `data/events/*.csv`.
+/// Derives a table name from `path`: `events` for `data/events.jsonl.gz` and `data/events/*.csv`.
 #[must_use]
 pub fn of_path(path: &str) -> String {
     let is_named = |part: &&str| !part.is_empty() && !part.contains(['*', '?', '[', '{', '=']) && !matches!(*part, "." | "..");

@@ -10,7 +10,7 @@ use crate::connect::filesystem::parquet;
 use crate::error::Result;
 use crate::types;
 
-/// The columns of a file, and the names of those that no table can have.
+/// The columns of a file, and the names of unsupported ones.
 pub fn look(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {
     let schema = parquet::columns(path)?;
     let (mut columns, mut left_out) = (Vec::new(), Vec::new());
@@ -23,7 +23,7 @@ pub fn look(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {
     Ok((columns, left_out))
 }
 
-/// The type that takes all values of a field.
+/// The type that holds all values of a field.
 fn kind(field: &Field) -> Option<Kind> {
     Some(match field.data_type() {
         DataType::Null => Kind::Unknown,

@@ -1,16 +1,16 @@
-//! What was found, as statements.
+//! Renders an inferred table as SQL.
 
 use std::fmt::Write as _;
 
 use super::Column;
 use super::name::{literal, of_path, quoted};
 
-/// A table that was found from its files.
+/// A table inferred from its files.
 #[derive(Clone, Debug)]
 pub struct FoundTable {
     pub(super) path: String,
     pub(super) format: &'static str,
-    /// All columns, those in the names of folders last.
+    /// All columns, partition columns last.
     pub(super) columns: Vec<Column>,
     pub(super) partitioned_by: Vec<String>,
     pub(super) options: Vec<(String, String)>,
@@ -21,7 +21,7 @@ pub struct FoundTable {
 }
 
 impl FoundTable {
-    /// What the table may be called.
+    /// A suggested table name.
     #[must_use]
     pub fn name(&self) -> String {
         of_path(&self.path)
@@ -32,7 +32,7 @@ impl FoundTable {
         self.columns.iter().map(|column| column.name.as_str())
     }
 
-    /// `CREATE TABLE name (…) WITH (…)`. Columns in a local spelling are STRING: see [`Self::query`].
+    /// `CREATE TABLE name (…) WITH (…)`. Columns in a local format are STRING: see [`Self::query`].
     #[must_use]
     pub fn create_table(&self, name: &str) -> String {
         let mut out = format!("CREATE TABLE {} (\n", quoted(name));
@@ -53,7 +53,7 @@ impl FoundTable {
         out
     }
 
-    /// The query over the table `name` that makes dates and numbers of those in a local spelling; `None`: there are none.
+    /// The query over the table `name` that converts dates and numbers in a local format; `None`: there are none.
     #[must_use]
     pub fn query(&self, name: &str) -> Option<String> {
         self.columns.iter().find(|column| column.kind.conversion(&column.name).is_some())?;
@@ -64,7 +64,7 @@ impl FoundTable {
         Some(format!("SELECT\n{}\nFROM {}", columns.collect::<Vec<_>>().join(",\n"), quoted(name)))
     }
 
-    /// Statements to go on with: the table, and a view over it where columns have to be converted.
+    /// A starter script: the table, and a view over it where columns have to be converted.
     #[must_use]
     pub fn script(&self, name: &str) -> String {
         let in_file = format!("{name}_file");
@@ -74,7 +74,7 @@ impl FoundTable {
         }
     }
 
-    /// What people should know about it.
+    /// Notes for the user.
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
         let mut notes = self.notes.clone();

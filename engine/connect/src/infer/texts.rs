@@ -1,11 +1,11 @@
-//! What the texts of a column have in common, and so which type reads all of them without losing a digit.
+//! Infers the type that parses all texts of a column without losing a digit.
 
 use crate::format::scalar;
 use crate::types::TIME_DIGITS_MAX;
 
 use super::kind::{DateOrder, Kind};
 
-/// What a text can be read as; several at once.
+/// Bit flags for the types that a text can be parsed as.
 struct Readings;
 
 impl Readings {
@@ -14,7 +14,7 @@ impl Readings {
     const INTEGER: u16 = 1 << 1;
     /// Digits with or without a point: a DECIMAL of enough digits.
     const DECIMAL: u16 = 1 << 2;
-    /// A DOUBLE that gives the same digits back.
+    /// A DOUBLE that round-trips.
     const DOUBLE: u16 = 1 << 3;
     const DATE: u16 = 1 << 4;
     const TIME: u16 = 1 << 5;
@@ -33,20 +33,20 @@ impl Readings {
     const ALL: u16 = (1 << 13) - 1;
 }
 
-/// Words that programs write where there is no value.
+/// Common NULL markers.
 const NULL_WORDS: &[&str] = &["NULL", "null", "\\N", "NA", "N/A", "n/a", "#N/A", "nan", "None", "-"];
 
-/// Some of the [words for no value](NULL_WORDS).
+/// A set of [NULL markers](NULL_WORDS).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NullWords(u16);
 
 impl NullWords {
-    /// The word, if it is one alone.
+    /// The marker, if there is exactly one.
     pub fn single(self) -> Option<&'static str> {
         (self.0.count_ones() == 1).then(|| NULL_WORDS[self.0.trailing_zeros() as usize])
     }
 
-    /// Those of both.
+    /// The union of both sets.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -61,12 +61,12 @@ impl NullWords {
 /// The texts of a column so far.
 #[derive(Clone, Debug)]
 pub struct Texts {
-    /// How all of them can be read, words for no value left out.
+    /// The readings common to all texts, ignoring NULL markers.
     common: u16,
-    /// Whether there was any that is not blank, nor such a word.
+    /// Whether any text was neither blank nor a NULL marker.
     has_any: bool,
     words: NullWords,
-    /// The most digits before and behind the point.
+    /// The maximum digits before and after the point.
     whole_digits: usize,
     fraction_digits: usize,
     /// How many are numbers, times or booleans, how many are not, and the first of the latter.
@@ -91,7 +91,7 @@ impl Default for Texts {
 }
 
 impl Texts {
-    /// Takes note of one more.
+    /// Adds a text.
     pub fn add(&mut self, text: &str) {
         let text = text.trim();
         if text.is_empty() {
@@ -120,7 +120,7 @@ impl Texts {
         }
     }
 
-    /// The first of the few cells that make a column of numbers or times one of texts, where `nulls` are NULL.
+    /// The first of the few cells that turn a column of numbers or times into a text column, where `nulls` are NULL.
     pub fn odd_one(&self, nulls: NullWords) -> Option<&str> {
         let word = NULL_WORDS.get((self.words.0 & !nulls.0).trailing_zeros() as usize).copied();
         self.first_untyped.as_deref().or(word).filter(|_| self.typed >= 2 * self.untyped.max(1))
@@ -138,13 +138,13 @@ impl Texts {
         !self.has_any && self.words == NullWords::default()
     }
 
-    /// Whether a text could stand among these without changing their type.
+    /// Whether adding `text` would leave the type unchanged.
     pub fn would_take(&self, text: &str) -> bool {
         let text = text.trim();
         text.is_empty() || self.common == 0 || readings(text).0 & self.common != 0
     }
 
-    /// The words for no value among them.
+    /// The NULL markers seen.
     pub fn null_words(&self) -> NullWords {
         self.words
     }
@@ -158,7 +158,7 @@ impl Texts {
         }
     }
 
-    /// As [`Self::kind`], of texts in JSON: a number in quotes was meant as a text, and so was a time as people write it.
+    /// As [`Self::kind`], for JSON strings: quoted numbers and locally formatted times stay text.
     pub fn kind_in_json(&self) -> Kind {
         match self.kind(NullWords::default()) {
             kind @ (Kind::Date | Kind::Time | Kind::Timestamp | Kind::Instant) => kind,
@@ -190,21 +190,21 @@ impl Texts {
             match (has(Readings::DAY_FIRST), has(Readings::MONTH_FIRST)) {
                 (true, false) => return Kind::LocalDate(DateOrder::DayFirst),
                 (false, true) => return Kind::LocalDate(DateOrder::MonthFirst),
-                // 01/02/2025 may be both.
+                // 01/02/2025 is ambiguous.
                 (true, true) => return Kind::Text,
                 (false, false) => {}
             }
             match (has(Readings::DECIMAL_COMMA), has(Readings::GROUPED)) {
                 (true, false) => Kind::LocalNumber { has_decimal_comma: true },
                 (false, true) => Kind::LocalNumber { has_decimal_comma: false },
-                // 1,234 may be both.
+                // 1,234 is ambiguous.
                 _ => Kind::Text,
             }
         }
     }
 }
 
-/// What a text that is not blank can be read as, and its digits before and behind the point.
+/// The readings of a non-blank text, and its digits before and after the point.
 fn readings(text: &str) -> (u16, usize, usize) {
     let bytes = text.as_bytes();
     match bytes[0] {
@@ -225,8 +225,8 @@ fn readings(text: &str) -> (u16, usize, usize) {
     }
 }
 
-/// A number by JSON's grammar, but for a missing digit beside the point. A zero in front of other digits is a part of a name: a postal code, an
-/// article's number. So is a lone `E` between digits.
+/// Parses a number by JSON's grammar, allowing a missing digit next to the point. A leading zero, or a bare `E` between digits,
+/// indicates an identifier such as a postal code or article number.
 fn number(text: &str) -> Option<(u16, usize, usize)> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (mantissa, exponent) = digits.find(['e', 'E']).map_or((digits, None), |at| (&digits[..at], Some(&digits[at + 1..])));
@@ -251,7 +251,7 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
         readings |= Readings::DOUBLE;
     }
     if !mantissa.contains('.') {
-        // Among numbers with a comma, or with groups, it is one of them.
+        // It is also valid in a column with decimal commas or digit groups.
         readings |= Readings::DECIMAL_COMMA | Readings::GROUPED;
         if whole.len() <= 18 || text.parse::<i64>().is_ok() {
             readings |= Readings::INTEGER;
@@ -265,7 +265,7 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
     Some((readings, whole.len(), fraction.len()))
 }
 
-/// Whether a DOUBLE has all the digits of a long number, as those have that were written from one.
+/// Whether a long number round-trips through DOUBLE, as it does if it was printed from one.
 fn gives_back(text: &str, whole: &str, fraction: &str) -> bool {
     if whole.len() + fraction.len() > 40 || (fraction.is_empty() && whole.len() > 15) {
         return false;
@@ -289,7 +289,7 @@ fn time(text: &str) -> u16 {
                 0
             }
         }
-        // `12:30` may be a length as well.
+        // `12:30` could also be a duration.
         _ if bytes.len() >= 8 && bytes[2] == b':' && scalar::parse_time(text).is_ok() => Readings::TIME,
         _ => 0,
     }
@@ -300,7 +300,7 @@ fn fraction_digits(text: &str) -> usize {
     text.rsplit_once('.').map_or(0, |(_, fraction)| fraction.trim_end_matches('0').len())
 }
 
-/// Dates and numbers as they are written in one country and not in another.
+/// The readings of locale-specific dates and numbers.
 fn local(text: &str) -> u16 {
     let parts: Vec<&str> = text.split(['.', '/']).collect();
     if let [first, second, year] = parts[..]

@@ -1,4 +1,4 @@
-//! One generated column: what its options and its type say, and its values by row number.
+//! A generated column: its configuration, and its values by row number.
 
 use std::sync::Arc;
 
@@ -18,23 +18,24 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::types::data_type_name;
 use tiderace_base::closest::closest;
 
-/// The most characters of a string, bytes of a BYTES, elements of an ARRAY.
+/// The maximum length of a string (in characters), BYTES or ARRAY.
 const LENGTH_MAX: u64 = 1 << 20;
 /// The suffixes of `fields.*.` options.
 const SUFFIXES: [&str; 9] = ["kind", "min", "max", "max-past", "length", "var-len", "null-rate", "start", "end"];
 const DAY_US: i64 = 86_400_000_000;
 
-/// What all columns of a table share.
+/// Settings shared by all columns of a table.
 pub struct Scope<'a> {
     pub options: &'a Options,
     pub seed: u64,
     /// The clock at row 0, µs since 1970.
     pub start_us: i64,
-    /// Rows a second of that clock; 0: one a millisecond.
+    /// Rows per second of that clock; 0: one per millisecond.
     pub rate: u64,
 }
 
-/// Where the sequences of the table end, counting rows; `None` without a sequence. Refuses options of columns that are not in `physical`.
+/// The row count at which the table's sequences end; `None` without a sequence. Refuses options of columns that are not in
+/// `physical`.
 pub fn rows_of_sequences(options: &Options, physical: &SchemaRef) -> Result<Option<u64>> {
     let mut rows: Option<u64> = None;
     let keys: Vec<String> = options.iter().map(|(key, _)| key.to_owned()).collect();
@@ -134,7 +135,7 @@ enum Values {
 }
 
 impl Column {
-    /// The column at `path` (`a`, `a.b`, `a.element`), as its options say.
+    /// The column at `path` (`a`, `a.b`, `a.element`), configured by its options.
     pub fn new(scope: &Scope<'_>, path: &str, field: &Field) -> Result<Self> {
         let options = scope.options;
         let key = |suffix: &str| format!("fields.{path}.{suffix}");
@@ -278,7 +279,7 @@ impl Column {
                 Arc::new(Int64Array::new(longs(&value).into(), nulls.clone()))
             }
             Values::Decimal { min, max } => {
-                // 128 bits without sign hold the span of 38 digits on both sides of 0.
+                // A `u128` holds the range of 38 digits on both sides of 0.
                 let count = max.wrapping_sub(*min) as u128 + 1;
                 let value = |n: &u64| {
                     let word = u128::from(random.word_of(*n, 0)) << 64 | u128::from(random.word_of(*n, 1));

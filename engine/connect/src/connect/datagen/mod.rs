@@ -1,7 +1,7 @@
-//! `'connector' = 'datagen'`: random and counted columns, with the option names of Flink's `datagen`.
+//! `'connector' = 'datagen'`: random and sequence columns, with the option names of Flink's `datagen`.
 //!
-//! Row n is a pure function of seed and n, column by column, so the rows are the same at any number of cores: core c of k makes the blocks
-//! c, c + k, … of row numbers.
+//! Row n is a pure function of seed and n, column by column, so the rows are the same at any number of cores: core c of k
+//! generates the blocks c, c + k, … of row numbers.
 
 mod column;
 
@@ -80,7 +80,7 @@ const OPTIONS: &[OptionSpec] = &[
     option!("fields.*.end", OptionType::Integer, None, "The last number of a sequence: the source ends with it."),
 ];
 
-/// Rows of a block, and the most of a batch.
+/// Rows per block, and the maximum per batch.
 const BLOCK_ROWS: u64 = 4096;
 
 fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
@@ -91,7 +91,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     let start_ms = options
         .parsed("start-time", expected, super::nexmark::parse_start_ms)?
         .unwrap_or_else(|| chrono::Utc::now().timestamp_millis());
-    // Also of columns that this query does not need: a sequence ends the source whether it is looked at or not.
+    // Includes unused columns: a sequence ends the source even if the query doesn't read it.
     let sequences_end = column::rows_of_sequences(options, &table.physical)?;
     let rows = match (options.integer("number-of-rows")?, sequences_end) {
         (Some(wanted), Some(end)) => Some(wanted.min(end)),
@@ -104,7 +104,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
             error
         })
     };
-    // Columns that this query does not need are refused all the same when their options are wrong.
+    // Validate the options of unused columns too.
     table.physical.fields().iter().try_for_each(|field| column(field).map(drop))?;
     let columns = table.schema.fields().iter().map(column).collect::<Result<Vec<_>>>()?;
     Ok(Arc::new(DatagenSource { schema: table.schema.clone(), columns: columns.into(), rows, rate }))
@@ -115,7 +115,7 @@ struct DatagenSource {
     schema: SchemaRef,
     columns: Arc<[Column]>,
     rows: Option<u64>,
-    /// Rows a second; 0: not limited.
+    /// Rows per second; 0: unlimited.
     rate: u64,
 }
 
@@ -169,10 +169,10 @@ struct DatagenReader {
     gap_rows: u64,
     /// The row that pacing counts from.
     paced_from: u64,
-    /// The first poll.
+    /// The time of the first poll.
     since: Option<Instant>,
     finished: bool,
-    /// Kept for its capacity.
+    /// Reused to avoid allocation.
     numbers: Vec<u64>,
 }
 

@@ -1,7 +1,7 @@
 //! When a partition is complete: `sink.partition-commit.*`. A complete partition gets a file `_SUCCESS`.
 //!
-//! All cores write to the same partitions. So each core first closes its files of a partition, then says how far its clock is, and the last
-//! one writes the success file.
+//! All cores write to the same partitions. So each core first closes its files of a partition, then publishes its clock, and the
+//! last one writes the success file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,23 +13,23 @@ use crate::connect::{OptionSpec, OptionType, Options};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::scalar;
 
-/// Which clock decides.
+/// The clock that triggers a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trigger {
     /// The wall clock, from the partition's first row.
     ProcessTime,
-    /// The watermark, from the time that the partition's values stand for by this pattern (`$column`).
+    /// The watermark, from the time extracted from the partition's values with this pattern (`$column`).
     PartitionTime { pattern: String },
 }
 
-/// The options, checked.
+/// The validated commit options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitRule {
-    /// Which clock decides.
+    /// The clock that triggers a commit.
     pub trigger: Trigger,
     /// How long after a partition's time it is complete, µs.
     pub delay_us: i64,
-    /// The name of the file that says so.
+    /// The name of the success file.
     pub success_file: String,
 }
 
@@ -42,7 +42,7 @@ const SUCCESS_FILE: &str = "sink.partition-commit.success-file.name";
 const PATTERN: &str = "partition.time-extractor.timestamp-pattern";
 const EXTRACTOR: &str = "partition.time-extractor.kind";
 
-/// Its options.
+/// The partition commit options.
 pub const OPTIONS: [OptionSpec; 7] = [
     OptionSpec {
         key: KIND,
@@ -123,7 +123,7 @@ impl CommitRule {
         let trigger = match trigger {
             Some("partition-time") => {
                 let pattern = pattern.map_or_else(|| format!("${first}"), str::to_owned);
-                // With any value in place of each column, nothing that looks like a column may be left.
+                // No placeholder may remain after all columns are substituted.
                 if fill(&pattern, columns.iter().map(|c| (c.as_str(), "0"))).contains('$') {
                     return Err(options
                         .invalid(PATTERN, format!("names something other than the partition columns {}", columns.join(", "))));
@@ -170,7 +170,7 @@ fn fill<'a>(pattern: &str, pairs: impl Iterator<Item = (&'a str, &'a str)>) -> S
     pairs.iter().fold(pattern.to_owned(), |text, (column, value)| text.replace(&format!("${column}"), value))
 }
 
-/// What all writers of a sink know together.
+/// Commit state shared by all writers of a sink.
 #[derive(Debug, Default)]
 pub struct Commits {
     state: Mutex<State>,
@@ -178,7 +178,7 @@ pub struct Commits {
 
 #[derive(Debug, Default)]
 struct State {
-    /// How far each core's clock is.
+    /// Each core's clock.
     passed_us: Vec<i64>,
     /// Partitions that have no success file since their last row, and when they are due.
     pending: BTreeMap<PathBuf, i64>,
@@ -190,14 +190,14 @@ impl Commits {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a core; nothing is complete before its clock says so.
+    /// Registers a core; commits wait for its clock.
     pub fn join(&self, core: usize, cores: usize) {
         let mut state = self.lock();
         state.passed_us.resize(cores, i64::MIN);
         state.passed_us[core] = i64::MIN;
     }
 
-    /// A partition gets rows. It keeps its due time if it has one.
+    /// Registers a partition that receives rows. It keeps its due time if it has one.
     pub fn expect(&self, folder: &Path, due_us: i64) -> i64 {
         *self.lock().pending.entry(folder.to_owned()).or_insert(due_us)
     }

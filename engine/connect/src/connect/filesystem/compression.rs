@@ -11,7 +11,7 @@ use flate2::bufread::GzDecoder;
 /// How a file is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
-    /// Not at all.
+    /// Uncompressed.
     None,
     /// gzip
     Gzip,
@@ -19,11 +19,11 @@ pub enum Compression {
     Zstd,
 }
 
-/// The words of option `compression`.
+/// The values of the `compression` option.
 pub const WORDS: &[&str] = &["auto", "none", "gzip", "zstd"];
 
 impl Compression {
-    /// What a word of [`WORDS`] means; `None` for `auto`.
+    /// Parses one of [`WORDS`]; `None` for `auto`.
     pub fn from_word(word: &str) -> Option<Self> {
         match word {
             "none" => Some(Self::None),
@@ -33,7 +33,7 @@ impl Compression {
         }
     }
 
-    /// By the end of a file's name.
+    /// Detects the compression from the file extension.
     pub fn of_name(path: &Path) -> Self {
         match path.extension().map(|e| e.to_string_lossy().to_ascii_lowercase()).as_deref() {
             Some("gz" | "gzip") => Self::Gzip,
@@ -70,7 +70,7 @@ impl Read for Counted {
     }
 }
 
-/// The members of a gzip file, one after another. Zeros behind the last one, with which tapes and devices fill a block up, are its end.
+/// Reads the members of a gzip file in sequence. Trailing zeros (block padding from tapes and devices) count as end of file.
 struct Members<R> {
     member: Option<GzDecoder<R>>,
 }
@@ -90,7 +90,7 @@ impl<R: BufRead> Read for Members<R> {
     }
 }
 
-/// Whether more than zeros follows.
+/// Whether anything but zeros follows.
 fn has_member(rest: &mut impl BufRead) -> io::Result<bool> {
     let mut zeros = 0;
     loop {

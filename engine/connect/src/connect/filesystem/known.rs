@@ -1,8 +1,8 @@
 //! Which files of a watched folder are known, so that each is read once.
 //!
-//! A file is recognised by its name, and after a rename by what the file system says: its number, when it was made and changed, its length.
-//! The oldest of very many files are recognised by time alone: what wasn't changed since then has been seen. All of these times are the
-//! file system's own; they aren't compared with our clock.
+//! A file is recognised by its name, and after a rename by its metadata: inode, creation and modification time, and length. The
+//! oldest of very many files are recognised by time alone: a file unchanged since the horizon counts as seen. All of these times
+//! are the file system's own; they aren't compared with our clock.
 //!
 //! A position consists of pieces of which only the newest change, so a new file costs the same however many there were.
 
@@ -21,18 +21,18 @@ use super::place::{StoredPath, strange};
 use crate::connect::{CoreInit, Position};
 use crate::error::Result;
 
-/// How many files of a table are known by their names.
+/// The maximum number of files per table that are tracked by name.
 const NAMES_MAX: usize = 1_000_000;
 /// How many files are recognised after a rename.
 const RENAMES_MAX: usize = 100_000;
-/// Items of a piece.
+/// Items per piece.
 const PIECE_ITEMS: usize = 256;
-/// Entries of a position from here on are pieces of names, of renames, and what is told beside them; those before are splits.
+/// Position entries from this key on hold pieces of names, pieces of renames, and `Rest`; lower keys are splits.
 const NAMES: u64 = 1 << 40;
 const RENAMES: u64 = 1 << 41;
 const REST: u64 = u64::MAX;
 
-/// A path as a number. Over a million files the chance of a collision is one in 10^7.
+/// Hashes a path. Over a million files the chance of a collision is one in 10^7.
 pub fn name_of(path: &Path) -> u64 {
     XxHash3_64::oneshot(path.as_os_str().as_bytes())
 }
@@ -42,23 +42,23 @@ pub fn name_of(path: &Path) -> u64 {
 pub struct KnownFiles {
     core: u64,
     cores: u64,
-    /// Of the reader's own files.
+    /// Name hashes of this reader's files.
     names: HashSet<u64>,
-    /// Of files that other cores read. Not kept over a restart; they only save looking again.
+    /// Name hashes of other cores' files. Only a cache, so not kept across restarts.
     of_others: HashSet<u64>,
-    /// By what the system says of a file: its name.
+    /// Maps a file's identity to its name hash.
     renames: HashMap<u64, u64>,
-    /// The same in the order in which they came.
+    /// The same entries in arrival order.
     name_pieces: Pieces<1>,
     rename_pieces: Pieces<2>,
     /// Own files that were not changed after this time are known, whatever their names. µs by the file system's clock.
     horizon_us: i64,
-    /// The same from the next look at the folder on: what comes in one look is not judged by each other.
+    /// The horizon for the next scan, so that files found in one scan don't exclude each other.
     next_horizon_us: i64,
     told: Option<Rest>,
 }
 
-/// What stands in a position beside the pieces.
+/// The part of a position that isn't stored in pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Rest {
     /// The number that the next split gets.
@@ -77,7 +77,7 @@ fn is_never(us: &i64) -> bool {
 }
 
 impl KnownFiles {
-    /// None yet.
+    /// Creates an empty set.
     pub fn new(init: CoreInit) -> Self {
         let cores = init.cores.max(1);
         Self {
@@ -110,14 +110,15 @@ impl KnownFiles {
         before.filter(|name| *name != name_of(&file.path))
     }
 
-    /// Adds a file with a new name. Whether this reader is to read it. `is_renamed`: it was seen under a name that has gone.
+    /// Adds a file with a new name. Returns whether this reader should read it. `is_renamed`: it was seen under a name that no
+    /// longer exists.
     pub fn see(&mut self, file: &FileInfo, is_renamed: bool) -> bool {
         let name = name_of(&file.path);
         if let Some(identity) = file.identity
             && self.renames.insert(identity, name) != Some(name)
             && let Some(old) = self.rename_pieces.push([identity, name], file.changed_us)
         {
-            // Unless it has come again since.
+            // Keep entries that were added again since.
             for [identity, name] in &old.items {
                 if self.renames.get(identity) == Some(name) {
                     self.renames.remove(identity);
@@ -149,7 +150,7 @@ impl KnownFiles {
         }
     }
 
-    /// All files of a look at the folder were [seen](Self::see).
+    /// Ends a scan of the folder, once all its files were [seen](Self::see).
     pub fn end_look(&mut self) {
         self.horizon_us = self.next_horizon_us;
     }
@@ -175,9 +176,9 @@ impl KnownFiles {
         let mut known = Self::new(init);
         let rest = position.get(&REST).ok_or_else(strange)?;
         if let Some(paths) = rest.get("paths") {
-            // As 0.1 wrote it: the paths of all files, those of other cores among them.
+            // The 0.1 format: the paths of all files, including other cores'.
             let paths: Vec<StoredPath> = serde_json::from_value(paths.clone()).map_err(|_| strange())?;
-            // None of them was changed later than now; that matters when a million others have come.
+            // The current time is an upper bound on their change times, needed once a million more files have arrived.
             let now_us = since_1970_us(SystemTime::now());
             let own = paths.iter().map(|path| name_of(&path.path())).filter(|name| name % known.cores == known.core);
             for name in own.collect::<Vec<_>>() {
@@ -196,16 +197,16 @@ impl KnownFiles {
     }
 }
 
-/// Items in the order in which they came, of `N` numbers each. The oldest go when there are too many.
+/// Items of `N` numbers each, in arrival order. The oldest are evicted when there are too many.
 #[derive(Debug)]
 struct Pieces<const N: usize> {
-    /// Its entries in a position are this number and those that follow.
+    /// The first key of its entries in a position.
     base: u64,
     items_max: usize,
     /// The number of the first piece.
     first: u64,
     pieces: VecDeque<Piece<N>>,
-    /// Pieces that have to be told.
+    /// Pieces changed since the last report.
     changed: BTreeSet<u64>,
 }
 
@@ -233,7 +234,7 @@ impl<const N: usize> Pieces<N> {
         self.pieces.iter().flat_map(|piece| &piece.items)
     }
 
-    /// Appends an item; the oldest piece, if it has to go for that.
+    /// Appends an item; returns the oldest piece if it was evicted.
     fn push(&mut self, item: [u64; N], changed_us: i64) -> Option<Piece<N>> {
         if self.pieces.back().is_none_or(|piece| piece.items.len() >= PIECE_ITEMS) {
             self.pieces.push_back(Piece { items: Vec::with_capacity(PIECE_ITEMS), newest_us: i64::MIN });
@@ -243,7 +244,7 @@ impl<const N: usize> Pieces<N> {
             piece.newest_us = piece.newest_us.max(changed_us);
         }
         self.changed.insert(self.first + self.pieces.len() as u64 - 1);
-        // The last one is never whole.
+        // The last piece is never full.
         if (self.pieces.len() - 1) * PIECE_ITEMS <= self.items_max.max(PIECE_ITEMS) {
             return None;
         }
@@ -266,7 +267,7 @@ impl<const N: usize> Pieces<N> {
         }
     }
 
-    /// Takes over what a position has of it; `None`: it has something else there.
+    /// Restores the pieces from a position; `None` if the entries are malformed.
     fn resume(&mut self, position: &Position) -> Option<()> {
         for (number, value) in position.range(self.base..self.base * 2) {
             let stored = StoredPiece::deserialize(value).ok()?;
@@ -303,7 +304,7 @@ mod tests {
         FileInfo { path: path.into(), size: 1, modified_us: 0, changed_us, identity: Some(identity) }
     }
 
-    /// Takes over what is told; how many entries that were.
+    /// Applies the reported changes to `position`; returns their count.
     fn keep(known: &mut KnownFiles, position: &mut Position) -> usize {
         let mut changed = Vec::new();
         known.tell(7, &mut changed);
@@ -351,7 +352,7 @@ mod tests {
             for number in (0..3000).step_by(97) {
                 assert!(known.has(&of(number).path) || !known.see(&of(number), false), "{number} is read twice");
             }
-            // It came late and its rows are old, but its name was given now.
+            // A late file with old content, but renamed just now.
             assert!(known.see(&FileInfo { modified_us: 1, ..file("/in/late", 20_000, 100_001) }, false));
         }
     }

@@ -1,4 +1,4 @@
-//! Which files a path means.
+//! Resolves a path to a list of files.
 
 use std::fs;
 use std::io;
@@ -11,9 +11,9 @@ use twox_hash::XxHash3_64;
 
 use crate::error::{Code, Diagnostic, Result};
 
-/// More files than these are refused rather than kept in memory.
+/// Larger listings are refused rather than kept in memory.
 pub const FILES_MAX: usize = 1_000_000;
-/// Folders inside folders; deeper ones are most likely a loop of links.
+/// The maximum folder depth; anything deeper is probably a symlink loop.
 const DEPTH_MAX: usize = 64;
 
 /// A file of the input, as it was when it was found.
@@ -23,11 +23,11 @@ pub struct FileInfo {
     pub path: PathBuf,
     /// Bytes.
     pub size: u64,
-    /// When its content was changed, µs since 1970; 0 where the system does not say.
+    /// When its content was changed, µs since 1970; 0 if unavailable.
     pub modified_us: i64,
-    /// When it was last given a name, an owner, a mode or content: nobody can set that back.
+    /// The last change of name, owner, mode or content (ctime), which can't be backdated.
     pub changed_us: i64,
-    /// What it is known by whatever its name; `None` where the system doesn't say when it was made.
+    /// Identifies the file across renames; `None` if the creation time is unavailable.
     pub identity: Option<u64>,
 }
 
@@ -43,19 +43,19 @@ struct Found<'a> {
 pub struct Pattern {
     text: String,
     is_recursive: bool,
-    /// A pattern for each part of the path behind `base`; `None` in it stands for `**`. Empty: no glob.
+    /// A pattern for each part of the path after `base`; `None` in it stands for `**`. Empty: no glob.
     parts: Vec<Option<Regex>>,
     base: PathBuf,
 }
 
 impl Pattern {
-    /// Takes the option's text apart; `Err` is the reason why it is no path.
+    /// Parses the option's value; `Err` explains why it is invalid.
     pub fn parse(text: &str, is_recursive: bool) -> std::result::Result<Self, String> {
         let plain = strip_scheme(text)?;
         if plain.is_empty() {
             return Err("is empty".into());
         }
-        // A file whose name has such characters is meant before a glob is.
+        // An existing file with these characters in its name takes precedence over a glob.
         let is_glob = plain.contains(['*', '?', '[', '{']) && fs::symlink_metadata(plain).is_err();
         let (mut base, mut parts) = (PathBuf::new(), Vec::new());
         if is_glob {
@@ -80,13 +80,13 @@ impl Pattern {
         Ok(Self { text: text.to_owned(), is_recursive, parts, base })
     }
 
-    /// All files that it means now, sorted by path. Hidden files and folders, and those that start with `_`, are left out unless the path
-    /// itself names them.
+    /// Lists the matching files, sorted by path. Hidden files and folders, and those that start with `_`, are left out unless the
+    /// path itself names them.
     pub fn list(&self) -> Result<Vec<FileInfo>> {
         self.list_unless(&mut |_| false)
     }
 
-    /// The same without files that `skips` says yes to: these are not even looked at.
+    /// Like `list`, but omits files for which `skips` returns true, without reading their metadata.
     pub fn list_unless(&self, skips: &mut dyn FnMut(&Path) -> bool) -> Result<Vec<FileInfo>> {
         let mut found = Found { files: Vec::new(), skips };
         if self.parts.is_empty() {
@@ -105,7 +105,7 @@ impl Pattern {
         Ok(files)
     }
 
-    /// The error for a path that means no file.
+    /// The error for a path that matches no file.
     pub fn not_found(&self) -> Diagnostic {
         Diagnostic::new(Code::PathNotFound, format!("no file matches '{}'", self.text)).hint(
             "a relative path starts at the folder where the job is run; hidden files and those that start with '_' don't count",
@@ -222,7 +222,7 @@ impl Pattern {
     }
 }
 
-/// A file as it is now; `None` when it isn't there.
+/// A file's current metadata; `None` if it doesn't exist.
 pub fn look_at(path: &Path) -> io::Result<Option<FileInfo>> {
     match fs::metadata(path) {
         Ok(metadata) => Ok(Some(info(path.to_owned(), &metadata))),

@@ -13,7 +13,7 @@ mod source;
 
 use super::{ConnectorSpec, OptionSpec, OptionType, Options};
 
-/// The metadata with a record's text, which the planner asks for where refused rows are kept.
+/// The metadata key for a record's raw text, which the planner requests when rejected rows are kept.
 #[doc(hidden)]
 pub const FILE_RECORD: &str = "file.record";
 
@@ -106,7 +106,7 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
     ],
 };
 
-/// Passes over this connector's options that start so.
+/// Skips this connector's options with these prefixes.
 fn pass_over(options: &Options, prefixes: &[&str]) {
     for spec in SPEC.options.iter().filter(|spec| prefixes.iter().any(|prefix| spec.key.starts_with(prefix))) {
         options.pass_over(spec.key);

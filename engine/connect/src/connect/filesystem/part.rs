@@ -1,4 +1,4 @@
-//! A part file of a sink: hidden while it grows, then made durable and given its name in one step.
+//! A part file of a sink: hidden while it grows, then made durable and renamed atomically.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -19,9 +19,9 @@ use crate::format::{Encoder, Format, FormatKind};
 
 /// Encoded bytes are handed to the system in pieces of about this size.
 const WRITE_BYTES: usize = 256 * 1024;
-/// What ends the name of a part that is hidden.
+/// The suffix of a hidden part.
 const HIDDEN_END: &str = ".inprogress";
-/// A Parquet row group is closed when it has so many bytes.
+/// A Parquet row group is closed when it has this many bytes.
 const ROW_GROUP_BYTES: usize = 64 << 20;
 
 /// A part file that is being written. Dropped before [`PartFile::finish`], it leaves nothing behind.
@@ -103,7 +103,7 @@ pub fn poisoned(path: &Path, error: &dyn std::fmt::Display) -> Diagnostic {
         .hint("files that were complete stay; the file that was being written is removed")
 }
 
-/// A path without the values that partitions have in it (`region=…`): they are the rows', and errors go where rows must not.
+/// Redacts the partition values in a path (`region=…`): they are row data, which errors must not expose.
 fn without_values(path: &Path) -> PathBuf {
     let part = |part: Component<'_>| match part.as_os_str().to_str().and_then(|text| text.split_once('=')) {
         Some((column, _)) if matches!(part, Component::Normal(_)) => PathBuf::from(format!("{column}=…")),
@@ -113,7 +113,7 @@ fn without_values(path: &Path) -> PathBuf {
 }
 
 impl PartFile {
-    /// Creates the hidden file for `folder/name`; neither may exist. Makes the folder where it is missing.
+    /// Creates the hidden file for `folder/name`; neither may exist. Creates the folder if it is missing.
     pub fn create(folder: &Path, name: &str, format: &Format, schema: &SchemaRef, compression: Compression) -> Result<Self> {
         let (hidden, name) = (hidden_name(folder, name), folder.join(name));
         let open = || -> io::Result<File> {
@@ -148,7 +148,7 @@ impl PartFile {
         self.opened
     }
 
-    /// About how large the file is by now.
+    /// The approximate current file size.
     pub fn size_bytes(&self) -> u64 {
         match &self.output {
             Some(Output::Text { buffer, stream, .. }) => stream.written_bytes() + buffer.len() as u64,
@@ -179,13 +179,13 @@ impl PartFile {
         }
     }
 
-    /// Makes the content durable, then gives the file its name, then makes the name durable, up to the folder `root`.
+    /// Syncs the content, renames the file, then syncs its folders up to `root`.
     pub fn finish(mut self, root: &Path) -> Result<()> {
         let name = self.name.clone();
         self.try_finish(root).map_err(|e| poisoned(&name, &e))
     }
 
-    /// Makes the content durable under the hidden name: [`show`] gives it its own, given here, in this process or another one.
+    /// Syncs the content under the hidden name and returns the final name. [`show`] renames it, possibly in another process.
     pub fn close(mut self, root: &Path) -> Result<PathBuf> {
         let name = self.name.clone();
         let closed = self.end().and_then(|()| {
@@ -203,7 +203,7 @@ impl PartFile {
         sync_folders(&self.name, root)
     }
 
-    /// Writes what is left, durably.
+    /// Flushes and syncs the remaining data.
     fn end(&mut self) -> io::Result<()> {
         let file = match self.output.take() {
             Some(Output::Text { buffer, mut stream, .. }) => {
@@ -232,8 +232,8 @@ fn hidden_name(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!(".{name}{HIDDEN_END}"))
 }
 
-/// Gives parts that were [closed](PartFile::close) their names, and makes these durable. `parts`: paths below `root`. If the hidden name is
-/// gone the part was shown before: it was durable when the checkpoint named it. A reader may have taken it away since.
+/// Durably renames [closed](PartFile::close) parts to their final names. `parts`: paths below `root`. If the hidden name is gone
+/// the part was already published: it was durable when the checkpoint named it. A reader may have removed it since.
 pub fn show(parts: &[String], root: &Path) -> Result<()> {
     let mut folders = BTreeSet::new();
     for part in parts {
@@ -251,7 +251,7 @@ pub fn show(parts: &[String], root: &Path) -> Result<()> {
     }
     for folder in folders {
         match sync_directory(&folder) {
-            // It went with the files that lay in it.
+            // The folder was removed along with its files.
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             synced => synced.map_err(|e| poisoned(&folder, &e))?,
         }
@@ -259,7 +259,7 @@ pub fn show(parts: &[String], root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes hidden parts whose names begin so, down to folders of so many levels: what runs left that did not come to a checkpoint.
+/// Removes hidden parts with the prefix `begin`, down to `levels` folders deep: leftovers of runs that didn't reach a checkpoint.
 pub fn remove_hidden(folder: &Path, begin: &str, levels: usize) -> Result<()> {
     let remove = || -> io::Result<Vec<PathBuf>> {
         let mut below = Vec::new();
@@ -286,13 +286,13 @@ pub fn remove_hidden(folder: &Path, begin: &str, levels: usize) -> Result<()> {
     if levels == 0 { Ok(()) } else { below.iter().try_for_each(|folder| remove_hidden(folder, begin, levels - 1)) }
 }
 
-/// The folders in which the names stand that lead to a file: from its own up to that of `root`.
+/// A file's ancestor folders, up to the parent of `root`.
 fn folders_of<'a>(file: &'a Path, root: &'a Path) -> impl Iterator<Item = &'a Path> {
     let below = file.ancestors().skip(1).take_while(move |folder| *folder != root);
     below.chain([root]).chain(root.parent().filter(|parent| !parent.as_os_str().is_empty()))
 }
 
-/// Makes the names of a file and of the folders it lies in durable, from its folder up to `root` and root's own name.
+/// Syncs the directory entries of a file and its ancestors, up to and including that of `root`.
 pub fn sync_folders(file: &Path, root: &Path) -> io::Result<()> {
     folders_of(file, root).try_for_each(sync_directory)
 }

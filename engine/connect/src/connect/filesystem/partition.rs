@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 /// The folder's value for NULL and the empty string.
 pub const DEFAULT_NAME: &str = "__DEFAULT_PARTITION__";
 
-/// Characters that may not stand in a folder's name as they are: those of Hive.
+/// Characters that must be escaped in a folder name, as in Hive.
 fn is_escaped(c: char) -> bool {
     c.is_control()
         || matches!(c, '"' | '#' | '%' | '\'' | '*' | '/' | ':' | '=' | '?' | '\\' | '{' | '}' | '[' | ']' | '^' | '\u{7f}')
 }
 
-/// A value as a part of a folder's name: `%XX` for what can't stand there.
+/// Escapes a value for a folder name, using `%XX`.
 pub fn escape(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     for c in value.chars() {
@@ -27,7 +27,7 @@ pub fn escape(value: &str) -> String {
     out
 }
 
-/// The value behind a part of a folder's name. What is no valid escape stands for itself.
+/// Unescapes part of a folder name. Invalid escapes are kept literally.
 pub fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,7 +1,7 @@
 //! The position of a reader of files: what it has delivered of each split, as part of a checkpoint.
 //!
-//! It counts rows and bad records, not bytes: formats differ in where reading may start, and compressed files can't be entered in the
-//! middle. So the file that was being read is decoded again from its start, and what was delivered is skipped.
+//! It counts rows and bad records, not bytes: formats differ in where reading may start, and compressed files aren't seekable. So
+//! the file that was being read is decoded again from its start, and what was delivered is skipped.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ffi::OsStr;
@@ -38,18 +38,18 @@ impl Delivered {
 /// What a previous run has delivered of a split, to be skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeftOut {
-    /// As 0.1 counted. It refused records that are rows now, so that only both numbers together say how far it was.
+    /// Counts written by 0.1. It rejected records that are now valid rows, so only the sum gives the position.
     old: Delivered,
-    /// What came after that.
+    /// Counts added by later versions.
     since: Delivered,
-    /// Lines that are no record now were refused then, too: tombstones of Debezium.
+    /// Whether 0.1 also rejected lines that are now skipped (Debezium tombstones).
     counts_gaps: bool,
     /// The last line that was skipped.
     line: i64,
 }
 
 impl LeftOut {
-    /// Removes what was delivered before from decoded rows, and counts it down.
+    /// Drops already delivered records from `decoded`, and decrements the counts.
     pub fn leave_out(&mut self, mut decoded: Decoded) -> Decoded {
         if self.old != Delivered::default() {
             let (rows, rejected) = self.pass_old(&decoded);
@@ -66,7 +66,7 @@ impl LeftOut {
         decoded
     }
 
-    /// How many rows and bad records 0.1 has delivered of these: both stand in the order of their lines.
+    /// How many of these rows and bad records 0.1 delivered. Both are in line order.
     fn pass_old(&mut self, decoded: &Decoded) -> (usize, usize) {
         let mut left = self.old.rows + self.old.rejected;
         let (mut rows, mut rejected) = (0, 0);
@@ -106,22 +106,22 @@ fn drop_first(decoded: &mut Decoded, rows: usize, rejected: usize) {
     decoded.rejected.drain(..rejected);
 }
 
-/// What a table's option and format say of places in its files.
+/// Properties of a table and its format that affect positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traits {
     /// Files may come later.
     pub is_watched: bool,
-    /// Some lines that are no records were refused by 0.1.
+    /// The format skips some lines that 0.1 rejected.
     pub has_tombstones: bool,
 }
 
-/// A path as it can be written: one that is not UTF-8 as its bytes.
+/// A serializable path; stored as bytes if it isn't UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum StoredPath {
     /// UTF-8.
     Text(String),
-    /// What is none.
+    /// Not UTF-8.
     Bytes(Vec<u8>),
 }
 
@@ -151,10 +151,10 @@ struct Place {
     group: Option<usize>,
     /// The file's length when it was found.
     size: u64,
-    /// What it is known by when it has got another name, in a folder that is watched.
+    /// Identifies the file after a rename in a watched folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identity: Option<u64>,
-    /// As 0.1 counted, which is 0 for a file that was begun since.
+    /// Counts written by 0.1; zero for files started by later versions.
     #[serde(flatten)]
     old: Delivered,
     #[serde(default, skip_serializing_if = "Delivered::is_none")]
@@ -165,22 +165,22 @@ struct Place {
 #[derive(Debug, Default)]
 pub struct Places {
     of: BTreeMap<SplitId, Place>,
-    /// What is still to be left out of a split.
+    /// The records still to skip in each split.
     again: HashMap<SplitId, LeftOut>,
-    /// As many as there are splits at most, also where nobody asks.
+    /// Bounded by the number of splits, even if never drained.
     changed: BTreeSet<SplitId>,
     traits: Traits,
 }
 
 impl Places {
-    /// Of splits of which nothing was delivered.
+    /// Creates positions for unread splits.
     pub fn new(queue: &VecDeque<(SplitId, Split)>, traits: Traits) -> Self {
         let mut places = Self { traits, ..Self::default() };
         queue.iter().for_each(|(id, split)| places.found(*id, split));
         places
     }
 
-    /// A split that was found.
+    /// Adds a newly discovered split.
     pub fn found(&mut self, id: SplitId, split: &Split) {
         let path = StoredPath::of(&split.file.path);
         let (size, identity) = (split.file.size, split.file.identity.filter(|_| self.traits.is_watched));
@@ -189,12 +189,12 @@ impl Places {
         self.changed.insert(id);
     }
 
-    /// What another run has delivered of a split, and is to be left out.
+    /// The records of a split that a previous run delivered, to be skipped.
     pub fn begun(&mut self, id: SplitId) -> &mut LeftOut {
         self.again.entry(id).or_default()
     }
 
-    /// Takes note of what a poll delivers.
+    /// Counts the records that a poll delivers.
     pub fn note(&mut self, events: &[SourceEvent]) {
         for event in events {
             match event {
@@ -228,7 +228,7 @@ impl Places {
         position.keys().all(|number| !KnownFiles::is_split(*number))
     }
 
-    /// The files that a position has yet to read, and what they are known by when they have got other names.
+    /// The files that a position has yet to read, with the identities that find them after a rename.
     pub fn files(position: &Position) -> Result<BTreeMap<PathBuf, Option<u64>>> {
         let places = position.iter().filter(|(number, _)| KnownFiles::is_split(**number));
         places
@@ -265,7 +265,7 @@ impl Places {
             places.of.insert(id, place);
             queue.push_back((id, split.clone()));
         }
-        // What was begun goes first, as it did.
+        // Partly read splits come first, as in the previous run.
         queue
             .make_contiguous()
             .sort_by_key(|(id, _)| places.of.get(id).is_none_or(|place| place.old.is_none() && place.since.is_none()));
@@ -273,7 +273,7 @@ impl Places {
     }
 }
 
-/// The error for a position of something else.
+/// The error for an unrecognised position.
 pub fn strange() -> Diagnostic {
     Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has no position of a reader of files")
 }
@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_place_of_an_older_version_is_found_though_it_refused_other_records() {
-        // It was behind line 6 and had refused 2 and 5; then 6 more rows came under this version.
+        // 0.1 was past line 6 and had refused 2 and 5; then 6 more rows came under this version.
         let old = LeftOut { old: Delivered { rows: 4, rejected: 2 }, ..LeftOut::default() };
         for (rows, rejected) in
             [(vec![1, 3, 4, 6, 7, 8], vec![2, 5]), (vec![1, 2, 3, 4, 5, 6, 7, 8], vec![]), (vec![1, 2, 3, 4, 6, 7, 8], vec![5])]

@@ -1,4 +1,4 @@
-//! Writes part files into a folder, or into a folder a partition.
+//! Writes part files into a folder, or into one folder per partition.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,12 +28,12 @@ pub struct FileSink {
     shared: Arc<Shared>,
 }
 
-/// What all writers know.
+/// State shared by all writers.
 #[derive(Debug)]
 struct Shared {
     table: String,
     folder: PathBuf,
-    /// The columns that stand in the files: all but the partition columns.
+    /// The columns stored in the files: all but the partition columns.
     data: SchemaRef,
     data_columns: Vec<usize>,
     partition_columns: Vec<usize>,
@@ -48,7 +48,7 @@ struct Shared {
     commit: Option<(CommitRule, Commits)>,
     /// Different in each run.
     run: String,
-    /// The same where the job keeps checkpoints: what begins the names of the job's parts, and of this run's.
+    /// With checkpoints: the name prefixes of the job's parts and of this run's parts.
     checkpoints: OnceLock<(String, String)>,
     /// How many files were begun in this run.
     files: AtomicU64,
@@ -59,7 +59,7 @@ impl FileSink {
     /// Plans a sink.
     pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         let options = spec.options;
-        // One table may be read and written: options of the other side are known, not used.
+        // A table may be both read and written, so source options are accepted but unused.
         super::pass_over(options, &["source."]);
         let path = strip_scheme(options.required("path")?).map_err(|reason| options.invalid("path", reason))?;
         if path.is_empty() || path.contains(['*', '?']) {
@@ -134,12 +134,12 @@ impl FileSink {
     }
 }
 
-/// What begins the names of all parts of a job that keeps checkpoints.
+/// The name prefix of all parts of a job that keeps checkpoints.
 fn parts_of(job: &str) -> String {
     format!("part-{job}-")
 }
 
-/// A name that no other run has: the start's time and the process.
+/// A unique run name, from the start time and the process id.
 fn run_name() -> String {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     // Two sinks of one job may be planned in the same microsecond.
@@ -232,7 +232,7 @@ struct Writer {
     core: usize,
     /// By folder.
     open: BTreeMap<PathBuf, OpenPart>,
-    /// Parts that are whole and wait for a checkpoint, by their paths below the table's folder.
+    /// Closed parts that wait for a checkpoint, by their paths below the table's folder.
     closed: Vec<String>,
     writes: u64,
     watermark: Watermark,
@@ -241,7 +241,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Runs a step; once one failed, all do, and unfinished files are removed.
+    /// Runs a step; after a failure all later steps fail too, and unfinished files are removed.
     fn guarded<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         if self.has_failed {
             return Err(Diagnostic::new(Code::SinkPoisoned, format!("table '{}' failed before", self.shared.table)));
@@ -303,7 +303,7 @@ impl Writer {
         due.iter().try_for_each(|folder| self.close(folder))
     }
 
-    /// The wall clock of process-time commits: µs since the sink was made.
+    /// The wall clock of process-time commits: µs since the sink was created.
     fn wall_us(&self) -> i64 {
         i64::try_from(self.shared.started.elapsed().as_micros()).unwrap_or(i64::MAX)
     }
@@ -322,7 +322,7 @@ impl Writer {
         let columns = shared.partition_columns.iter().map(|i| Cells::new(schema.field(*i), changes.rows.column(*i)));
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let mut shares: BTreeMap<Vec<Option<String>>, Vec<u32>> = BTreeMap::new();
-        // Neighbours mostly share their partition, which is named once for each run of them.
+        // Adjacent rows usually share a partition, so its name is built once per run of rows.
         let runs = arrow::compute::partition(project(&changes.rows, &shared.partition_columns)?.columns());
         let runs = runs.map_or_else(|_| (0..changes.rows.num_rows()).map(|row| row..row + 1).collect(), |runs| runs.ranges());
         for run in runs {
@@ -400,7 +400,7 @@ impl SinkWriter for Writer {
                 Some(Trigger::ProcessTime) => writer.wall_us(),
                 None => return Ok(()),
             };
-            // The end of the input is not the end of a partition before `finish` says so.
+            // The end of the input completes partitions only in `finish`.
             writer.commit(clock_us.min(i64::MAX - 1))
         })
     }

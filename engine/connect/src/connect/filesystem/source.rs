@@ -33,12 +33,12 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::format::{Decoder, Format, FormatKind, TextOptions};
 use crate::ids::SplitId;
 
-/// What is read from a file at once.
+/// Bytes per read.
 const BLOCK_BYTES: usize = 256 * 1024;
 /// A poll returns what it has after this long.
 const POLL_TIME: Duration = Duration::from_millis(50);
-/// How many splits a core has open at once when some are held because they are ahead in event time. With more, one is read although it is
-/// held: otherwise splits that weren't begun yet would keep all others waiting.
+/// How many splits a core has open at once when some are held because they are ahead in event time. With more, one is read
+/// although it is held: otherwise splits that haven't been started would keep all others waiting.
 const OPEN_SPLITS_MAX: usize = 64;
 /// A poll returns what it has after this many bad records.
 const REJECTIONS_MAX: usize = 1024;
@@ -60,7 +60,7 @@ enum ColumnOrigin {
     ModificationTime,
     /// `file.line`
     Line,
-    /// [`super::FILE_RECORD`] in a format that doesn't give it.
+    /// [`super::FILE_RECORD`] in a format that doesn't provide it.
     Nothing,
 }
 
@@ -70,7 +70,7 @@ pub struct FileSource {
     shared: Arc<Shared>,
 }
 
-/// What all readers know.
+/// State shared by all readers.
 #[derive(Clone, Debug)]
 struct Shared {
     table: String,
@@ -86,7 +86,7 @@ struct Shared {
     monitor_interval: Option<Duration>,
     /// The value in a path that stands for NULL.
     default_name: String,
-    /// Made once, by whoever is first, so that all cores share out the same files.
+    /// Listed once, by the first caller, so that all cores divide the same files.
     splits: OnceLock<Result<Vec<Split>>>,
 }
 
@@ -98,7 +98,7 @@ pub struct Split {
     pub(super) group: Option<usize>,
     /// Its share of the file's bytes, for spreading and progress.
     bytes: u64,
-    /// Why the file can't be read: what was wrong with it already when it was found.
+    /// Corruption detected when the file was discovered.
     damage: Option<Damage>,
 }
 
@@ -106,7 +106,7 @@ impl FileSource {
     /// Plans a source.
     pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
         let options = spec.options;
-        // One table may be read and written: options of the other side are known, not used.
+        // A table may be both read and written, so sink options are accepted but unused.
         super::pass_over(options, &["sink.", "partition."]);
         let path = options.required("path")?;
         let is_recursive = options.bool("source.recursive")?.unwrap_or(true);
@@ -153,7 +153,7 @@ impl FileSource {
             default_name: options.text("partition.default-name").unwrap_or(partition::DEFAULT_NAME).to_owned(),
             splits: OnceLock::new(),
         };
-        // Refuses columns that the format can't hold now, not when the first file is opened.
+        // Reject columns that the format doesn't support at planning time, not when the first file is opened.
         if !matches!(shared.format.kind, FormatKind::Parquet(_)) {
             shared.text.decoder(&shared.format, &shared.data, &shared.declared)?;
         } else if compression.is_some_and(|c| c != Compression::None) {
@@ -182,7 +182,7 @@ fn metadata_origin(key: &str, data_type: &DataType) -> std::result::Result<Colum
 }
 
 impl Shared {
-    /// All splits that there are at the start, in the order of their paths; a split's number is its place here.
+    /// The initial splits, sorted by path; a split's id is its index.
     fn splits(&self) -> Result<&[Split]> {
         let list = || -> Result<Vec<Split>> {
             let files = self.pattern.list()?;
@@ -221,7 +221,7 @@ impl Shared {
     }
 }
 
-/// Which core reads each split: the largest first, each to the core that has the least so far. The answer depends on nothing but its arguments.
+/// Assigns splits to cores: largest first, each to the least loaded core. Deterministic.
 fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..bytes.len()).collect();
     order.sort_by_key(|i| (std::cmp::Reverse(bytes[*i]), *i));
@@ -286,7 +286,7 @@ impl Source for FileSource {
         let mut reader = self.reader(init, &[]);
         if let Some(watch) = &mut reader.watch {
             (watch.known, watch.next_id) = KnownFiles::resume(position, init)?;
-            // All others are found when the folder is looked at, however many there are by now.
+            // The next scan of the folder finds all other files, however many there are.
             reader.go_on(position, &self.shared.splits_left(position)?)?;
         } else {
             let splits = match self.shared.splits() {
@@ -331,12 +331,12 @@ impl FileSource {
     }
 }
 
-/// What a core knows of files that came later.
+/// A core's state for discovering new files.
 struct Watch {
-    /// How often the folder is looked at.
+    /// How often the folder is scanned.
     interval: Duration,
     known: KnownFiles,
-    /// The number of the next split that this core finds; it grows by the number of cores, so that no two cores give the same.
+    /// The number of the next split that this core finds; it grows by the number of cores, so that ids are unique across cores.
     next_id: usize,
     looked_at: Option<Instant>,
 }
@@ -382,16 +382,16 @@ struct Reader {
     places: Places,
     queue: VecDeque<(SplitId, Split)>,
     current: Option<Current>,
-    /// Splits that were begun and are held; at most [`OPEN_SPLITS_MAX`] with the current one.
+    /// Open splits that are held; at most [`OPEN_SPLITS_MAX`] with the current one.
     aside: Vec<Current>,
-    /// The splits that shall not be read on now, in ascending order.
+    /// The paused splits, in ascending order.
     held: Vec<SplitId>,
-    /// Decoders of files that are read to their end.
+    /// Decoders of finished files, for reuse.
     spare: Vec<Box<dyn Decoder>>,
     has_failed: bool,
     block: Vec<u8>,
     read_bytes: Arc<AtomicU64>,
-    /// Where files may come later.
+    /// Set if the folder is watched.
     watch: Option<Watch>,
 }
 
@@ -473,7 +473,7 @@ impl Reader {
                 Current::Text(file) => {
                     self.read_block(file, out)?;
                     let Some(Current::Text(file)) = &mut self.current else {
-                        // Many small files: what they give together is bounded, too.
+                        // Also bound the total over many small files.
                         if rows_in(out) >= rows_max || started.elapsed() > POLL_TIME {
                             return Ok(SourcePoll::More);
                         }
@@ -510,7 +510,7 @@ impl Reader {
         }
     }
 
-    /// A split aside that may be read on.
+    /// A parked split that is no longer held.
     fn free_aside(&self) -> Option<usize> {
         self.aside.iter().position(|split| self.held.binary_search_by_key(&split.id().0, |held| held.0).is_err())
     }
@@ -529,7 +529,7 @@ impl Reader {
         }
     }
 
-    /// Begins a split, also of a file that has got another name since it was found.
+    /// Opens a split, even if its file was renamed since discovery.
     fn begin(&mut self, id: SplitId, split: Split, out: &mut Vec<SourceEvent>) -> Result<()> {
         let Err(error) = self.open_split(id, split.clone(), out) else { return Ok(()) };
         if error.code != Code::PathNotFound {
@@ -595,7 +595,7 @@ impl Reader {
         out.push(SourceEvent::SplitFinished(id));
     }
 
-    /// Reads on in a file; at its end delivers what is left.
+    /// Reads the next block; at end of file, delivers the remaining rows.
     fn read_block(&mut self, mut file: OpenFile, out: &mut Vec<SourceEvent>) -> Result<()> {
         let n = loop {
             match file.content.read(&mut self.block) {
@@ -643,7 +643,7 @@ impl Reader {
         let files = self.shared.pattern.list_unless(&mut |path| watch.known.has(path))?;
         let left = self.shared.names_left(files.iter().filter_map(|file| watch.known.name_before(file)).collect())?;
         for file in files {
-            // One that has its old name, too, is another file for all that we know: a copy, or a second link.
+            // If the old name still exists, treat this as a different file: a copy or a hard link.
             let is_renamed = watch.known.name_before(&file).is_some_and(|name| !left.contains(&name));
             if !watch.known.see(&file, is_renamed) {
                 continue;
@@ -667,7 +667,7 @@ impl Reader {
 }
 
 impl Shared {
-    /// The splits of the files that a position has yet to read, as far as they are there.
+    /// The splits of the files that a position has yet to read, if they still exist.
     fn splits_left(&self, position: &Position) -> Result<Vec<Split>> {
         let mut splits = Vec::new();
         for (path, identity) in Places::files(position)? {
@@ -679,7 +679,7 @@ impl Shared {
         Ok(splits)
     }
 
-    /// The file that is known by this, under the name that it has now.
+    /// Finds the file with this identity under its current name.
     fn renamed(&self, identity: Option<u64>) -> Result<Option<FileInfo>> {
         if identity.is_none() {
             return Ok(None);
@@ -687,7 +687,7 @@ impl Shared {
         Ok(self.pattern.list()?.into_iter().find(|file| file.identity == identity))
     }
 
-    /// Which of these files are there now.
+    /// Which of these files still exist.
     fn names_left(&self, names: HashSet<u64>) -> Result<HashSet<u64>> {
         let mut left = HashSet::new();
         if !names.is_empty() {
@@ -753,7 +753,7 @@ impl Shared {
         .map_err(|e| Diagnostic::new(Code::Internal, format!("table '{}': {e}", self.table)))
     }
 
-    /// Refuses NULL for a column whose value stands in the file's path, as pandas and Spark write it.
+    /// Refuses NULL for a column whose value is in the file's path, as pandas and Spark write it.
     fn check_path(&self, name: &str, file: &FileInfo) -> Result<()> {
         let is_default = |value: &str| value == partition::DEFAULT_NAME || value == self.default_name;
         if in_path(file, name).is_none_or(is_default) {
@@ -764,7 +764,7 @@ impl Shared {
             .hint(format!("write PARTITIONED BY ({name}) behind the table's columns")))
     }
 
-    /// The constant column of a partition's value, which stands in the file's path.
+    /// The constant column of a partition's value, which comes from the file's path.
     fn partition_column(&self, field: &arrow::datatypes::FieldRef, name: &str, file: &FileInfo, rows: usize) -> Result<ArrayRef> {
         let path = file.path.display();
         let Some(value) = in_path(file, name) else {
@@ -787,7 +787,7 @@ impl Shared {
     }
 }
 
-/// The value that a folder `name=value` above the file says.
+/// The value of a `name=value` folder in the file's path.
 fn in_path<'a>(file: &'a FileInfo, name: &str) -> Option<&'a str> {
     file.path.parent()?.iter().find_map(|part| {
         let (key, value) = part.to_str()?.split_once('=')?;
@@ -795,7 +795,7 @@ fn in_path<'a>(file: &'a FileInfo, name: &str) -> Option<&'a str> {
     })
 }
 
-/// A damaged content.
+/// Corruption in a file.
 #[derive(Clone, Debug)]
 pub struct Damage {
     /// One sentence, without the file's name.
@@ -805,9 +805,9 @@ pub struct Damage {
 /// Why a file can't be read.
 #[derive(Debug)]
 pub enum Failure {
-    /// Its content is damaged: a bad record, which the table's policy judges.
+    /// Its content is damaged: a bad record, handled by the table's error policy.
     Damaged(Damage),
-    /// Anything else: the job can't go on.
+    /// Anything else: the job can't continue.
     Other(Diagnostic),
 }
 

@@ -79,7 +79,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// What came out of a source: rows as text with their weights, sorted, and bad records.
+/// The output of a source: rows as text with their weights, sorted, and bad records.
 #[derive(Debug, PartialEq)]
 struct Read {
     rows: Vec<(String, i64)>,
@@ -155,7 +155,7 @@ fn dirty_files_give_every_good_row_and_name_every_bad_one() {
         ("wrong_types.json", vec![1, 5], vec![(FieldType, 2), (FieldType, 3), (FieldType, 4)]),
         ("out_of_range.json", vec![1, 5], vec![(FieldRange, 2), (FieldRange, 3), (FieldRange, 4)]),
         ("missing_and_extra.json", vec![1, 4, 5], vec![(MissingField, 2), (MissingField, 3)]),
-        // The comma behind the last field of line 11 is skipped.
+        // The comma after the last field of line 11 is skipped.
         ("no_json.json", vec![1, 11, 13], (2..=10).map(|line| (BadRecord, line)).chain([(long, 12)]).collect()),
         ("long_line.json", vec![1, 3], vec![(long, 2)]),
         ("empty.json", vec![], vec![]),
@@ -202,7 +202,7 @@ fn a_damaged_file_is_one_bad_record_behind_what_could_be_read() {
         let read = read(&source, 1).unwrap();
         let [bad] = read.rejected.as_slice() else { panic!("{file}: {:?}", read.rejected) };
         assert_eq!((bad.code, bad.origin.as_str()), (Code::CorruptFile, path.as_str()), "{file}");
-        // Every whole record before the damage is a row, the one that is cut off is none: its line is named.
+        // Every whole record before the damage is a row; the truncated one is rejected with its line number.
         let line = (format == "json").then_some(read.rows.len() as u64 + 1);
         assert_eq!(bad.position, line, "{file}: {}", bad.message);
         assert_eq!(file == "truncated.json.gz", read.rows.len() > 200, "{file}: {} rows", read.rows.len());
@@ -546,7 +546,7 @@ fn envelopes_of_debezium_are_read_with_and_without_schema_and_bad_ones_refused()
     assert_eq!(net, BTreeMap::from([("| 4 |".to_owned(), 1)]));
     let bad: Vec<_> = read.rejected.iter().map(|r| (r.code, r.position.unwrap())).collect();
     use Code::{BadRecord, FieldType, PartialRow};
-    // Line 8 is what follows a deletion.
+    // Line 8 is the tombstone after a deletion.
     assert_eq!(bad, [(PartialRow, 4), (FieldType, 5), (BadRecord, 6), (BadRecord, 7), (BadRecord, 9)]);
 }
 

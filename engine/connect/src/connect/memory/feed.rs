@@ -29,7 +29,7 @@ struct Queue {
     opened: bool,
 }
 
-/// Why a batch was not taken. It comes back unchanged.
+/// Why a push failed. Returns the batch unchanged.
 #[derive(Debug)]
 pub enum PushError {
     /// The queue has [`MemoryFeed::ROWS_MAX`] rows: try again when the job has read some.
@@ -41,7 +41,7 @@ pub enum PushError {
 }
 
 impl MemoryFeed {
-    /// A batch is taken as long as fewer rows than this wait.
+    /// Batches are accepted while fewer rows than this are queued.
     pub const ROWS_MAX: usize = 1 << 20;
     /// The longest that a reader waits for rows.
     const WAIT: Duration = Duration::from_millis(50);
@@ -78,7 +78,7 @@ impl MemoryFeed {
         Ok(())
     }
 
-    /// No more rows come: the job ends when it has read what is there.
+    /// Ends the input: the job finishes once it has read the queued rows.
     pub fn finish(&self) {
         lock(&self.queue.0).finished = true;
         self.queue.1.notify_all();

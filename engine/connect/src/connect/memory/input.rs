@@ -1,4 +1,4 @@
-//! Rows that are given beforehand. Every job that reads them reads all of them, in the same order at every run.
+//! A fixed set of input rows. Every job that reads them reads all of them, in the same order at every run.
 
 use std::sync::Arc;
 
@@ -21,29 +21,29 @@ use crate::ids::SplitId;
 pub struct MemoryInput {
     schema: SchemaRef,
     splits: Arc<Vec<Vec<DeltaBatch>>>,
-    /// How readers go from split to split; in turn when `None`.
+    /// Seeds the order in which readers visit splits; round-robin if `None`.
     seed: Option<u64>,
 }
 
-/// How [`MemoryInput::scattered`] deals the rows anew.
+/// How [`MemoryInput::scattered`] redistributes the rows.
 #[derive(Clone, Copy, Debug)]
 pub struct Scatter {
-    /// What all choices follow from.
+    /// The random seed.
     pub seed: u64,
-    /// Over how many splits, at least 1.
+    /// The number of splits, at least 1.
     pub splits: usize,
-    /// The most rows of a batch, at least 1; batches have between one row and this many.
+    /// The maximum rows per batch, at least 1; batches have between one row and this many.
     pub rows_max: usize,
     /// Whether rows change their order.
     pub shuffle: Shuffle,
 }
 
-/// How far rows may leave their order.
+/// How far rows may be reordered.
 #[derive(Clone, Copy, Debug)]
 pub enum Shuffle {
     /// Rows of a split stay in order.
     Never,
-    /// Any order. Equal rows keep theirs, so that no row is retracted before it was there.
+    /// Any order. Equal rows keep theirs, so that no row is retracted before it is inserted.
     Free,
     /// No row comes after one whose event time is `bound_us` or more later, so that a watermark with that delay makes none of them late.
     /// Rows without event time may come anywhere. Equal rows keep their order.
@@ -61,7 +61,7 @@ impl MemoryInput {
         Self::with_splits(schema, vec![batches])
     }
 
-    /// Batches of several splits. Core c of n reads the splits c, c + n, … in turn, a batch a poll.
+    /// Batches of several splits. Core c of n reads the splits c, c + n, … in turn, one batch per poll.
     pub fn with_splits(schema: SchemaRef, splits: Vec<Vec<DeltaBatch>>) -> Result<Self> {
         for batch in splits.iter().flatten() {
             let found = batch.rows.schema_ref();
@@ -72,7 +72,7 @@ impl MemoryInput {
         Ok(Self { schema, splits: Arc::new(splits), seed: None })
     }
 
-    /// The same rows with the same weights, but dealt over splits, shuffled and cut into batches as `scatter` says.
+    /// The same rows with the same weights, but distributed over splits, shuffled and cut into batches according to `scatter`.
     pub fn scattered(&self, scatter: Scatter) -> Result<Self> {
         let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let batches: Vec<_> = self.splits.iter().flatten().collect();
@@ -216,7 +216,7 @@ struct InputReader {
     /// Splits that are not finished, and the next batch of each.
     open: Vec<(usize, usize)>,
     announced: bool,
-    /// Splits whose position was told.
+    /// Splits whose position was reported.
     told: Vec<usize>,
     /// Splits that are not to be read now, in ascending order.
     held: Vec<SplitId>,
@@ -253,7 +253,7 @@ impl SourceReader for InputReader {
         self.polls += 1;
         let count = self.open.len() as u64;
         let choice = self.random.map_or(self.polls % count, |random| below_wide(random.word(self.polls), count)) as usize;
-        // The next one from there that is not held.
+        // Find the next split that is not held.
         let is_free = |at: &usize| self.held.binary_search_by_key(&(self.open[*at].0 as u32), |split| split.0).is_err();
         let places = (choice..self.open.len()).chain(0..choice);
         let Some(choice) = places.into_iter().find(is_free) else { return Ok(SourcePoll::Idle) };

@@ -1,7 +1,7 @@
 //! `'connector' = 'memory'`: rows from and to this process, for users of the library and for tests.
 //!
 //! ```text
-//! MemoryInput (given beforehand, read anew by every job) ─┐                      ┌─▶ MemoryOutput (kept until taken)
+//! MemoryInput (fixed in advance, reread by every job) ────┐                      ┌─▶ MemoryOutput (kept until taken)
 //! MemoryFeed  (pushed while the job runs, once) ──────────┴─ 'name' = … ─ job ───┘
 //! ```
 //! They are registered under a name, which the table names with the option `name` (the table's own name when it is left out), and are
@@ -45,7 +45,7 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
     metadata: &[],
 };
 
-/// What a name may stand for as a source.
+/// A registered source.
 #[derive(Clone, Debug)]
 enum Rows {
     Input(MemoryInput),
@@ -55,12 +55,12 @@ enum Rows {
 static SOURCES: Mutex<BTreeMap<String, Rows>> = Mutex::new(BTreeMap::new());
 static SINKS: Mutex<BTreeMap<String, MemoryOutput>> = Mutex::new(BTreeMap::new());
 
-/// A panic of another thread leaves maps and queues whole: each change to them is one call.
+/// Poisoning is ignored: each change to a map or queue is a single call, so a panic leaves them consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a name; dropping it gives the name back.
+/// Reserves a name until dropped.
 #[derive(Debug)]
 #[must_use = "the name is given back when this is dropped"]
 pub struct Registration {

@@ -1,4 +1,4 @@
-//! What jobs have written, kept in memory.
+//! Job output, collected in memory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::connect::{ChangelogMode, Changes, CoreInit, Ring, RowKind, Sink, Sink
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 
-/// Collects what jobs write to it, all jobs into one heap. Clones are handles of the same heap.
+/// Collects the output of any number of jobs in one buffer. Clones share the buffer.
 #[derive(Clone, Debug)]
 pub struct MemoryOutput {
     collected: Arc<Mutex<Heap>>,
@@ -25,7 +25,7 @@ pub struct MemoryOutput {
 /// Changes that one core wrote in one epoch.
 #[derive(Clone, Debug)]
 pub struct Collected {
-    /// The run of the job that wrote it; 0 of one without checkpoints.
+    /// The run of the job that wrote it; 0 without checkpoints.
     pub run: u64,
     /// The core.
     pub core: CoreId,
@@ -38,12 +38,12 @@ pub struct Collected {
 #[derive(Debug, Default)]
 struct Heap {
     parts: Vec<Collected>,
-    /// What writers have prepared for a checkpoint, by the piece's name.
+    /// Changes prepared for a checkpoint, by the piece's name.
     prepared: BTreeMap<String, Vec<Collected>>,
     rows: usize,
-    /// Of the writer that was opened last.
+    /// The schema of the most recently opened writer.
     schema: Option<SchemaRef>,
-    /// Writers that have finished in good order.
+    /// Writers that have finished successfully.
     finished: usize,
 }
 
@@ -54,27 +54,27 @@ impl Default for MemoryOutput {
 }
 
 impl MemoryOutput {
-    /// The most rows that [`Self::default`] keeps.
+    /// The maximum number of rows that [`Self::default`] keeps.
     pub const ROWS_MAX: usize = 10_000_000;
 
-    /// An empty heap. A job that would make it larger than `rows_max` rows fails with `MemoryExceeded`.
+    /// An empty buffer. A job that would make it larger than `rows_max` rows fails with `MemoryExceeded`.
     #[must_use]
     pub fn new(rows_max: usize) -> Self {
         Self { collected: Arc::default(), rows_max }
     }
 
-    /// Gives the heap a name, for `'connector' = 'memory', 'name' = …`.
+    /// Gives the output a name, for `'connector' = 'memory', 'name' = …`.
     pub fn register(&self, name: &str) -> Result<Registration> {
         register(&SINKS, name, self.clone(), false)
     }
 
-    /// A sink into this heap, without a name.
+    /// A sink into this output, without a name.
     #[must_use]
     pub fn sink(&self) -> SinkRef {
         Arc::new(OutputSink { output: self.clone(), run: AtomicU64::new(0) })
     }
 
-    /// The changes of all epochs that were ended, by run and epoch, then by core. Of a job that keeps checkpoints: those that were committed.
+    /// The changes of all epochs that were ended, by run and epoch, then by core. With checkpoints, only committed changes.
     #[must_use]
     pub fn changes(&self) -> Vec<Collected> {
         let mut parts = lock(&self.collected).parts.clone();
@@ -82,7 +82,7 @@ impl MemoryOutput {
         parts
     }
 
-    /// As [`Self::changes`], and empties the heap.
+    /// As [`Self::changes`], and empties the buffer.
     #[must_use]
     pub fn take(&self) -> Vec<Collected> {
         let mut heap = lock(&self.collected);
@@ -92,7 +92,7 @@ impl MemoryOutput {
         parts
     }
 
-    /// How many writers have finished in good order, over all jobs: a job has one a core.
+    /// How many writers have finished successfully, over all jobs: a job has one per core.
     #[must_use]
     pub fn writers_finished(&self) -> usize {
         lock(&self.collected).finished
@@ -201,7 +201,7 @@ impl Sink for OutputSink {
     fn commit(&self, pieces: &[String]) -> Result<()> {
         let mut heap = lock(&self.output.collected);
         for piece in pieces {
-            // What is not there any more was shown by the first call.
+            // A missing piece was already committed.
             for part in heap.prepared.remove(piece).unwrap_or_default() {
                 heap.add(part, self.output.rows_max)?;
             }
@@ -225,9 +225,9 @@ struct OutputWriter {
     run: u64,
     core: CoreId,
     output: MemoryOutput,
-    /// Of the epoch that is not ended, or since the last checkpoint: nobody sees half of one.
+    /// Changes of the current epoch, or since the last checkpoint, which become visible atomically.
     pending: Vec<Collected>,
-    /// How many it has prepared.
+    /// The number of pieces prepared.
     pieces: u64,
 }
 

@@ -1,4 +1,4 @@
-//! From the rows that there are to the columns that a table wants: by name, into structs too, cast where only the layout differs.
+//! Projects rows onto a table's columns by name, including struct fields, and casts where only the layout differs.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 
 use crate::error::{Code, Diagnostic, Result};
 
-/// Whether values of one type can be given as the other without changing them.
+/// Whether values of one type can be converted to the other without changing them.
 pub fn fits(from: &DataType, to: &DataType) -> bool {
     let is_text = |t: &DataType| matches!(t, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View);
     let is_bytes = |t: &DataType| matches!(t, DataType::Binary | DataType::LargeBinary | DataType::BinaryView);
@@ -28,7 +28,7 @@ fn same_name(a: &Field, b: &Field) -> bool {
     a.name() == b.name()
 }
 
-/// Refuses a table that wants a column which is not there or has another type.
+/// Fails if a column of the table is missing or has a different type.
 pub fn check(table: &str, from: &SchemaRef, to: &SchemaRef) -> Result<()> {
     for field in to.fields() {
         let message = match from.fields().iter().find(|f| same_name(f, field)) {
@@ -46,7 +46,7 @@ pub fn check(table: &str, from: &SchemaRef, to: &SchemaRef) -> Result<()> {
     Ok(())
 }
 
-/// The columns of `to` from `rows`, which [`check`] has let pass.
+/// The columns of `to` from `rows`, which [`check`] has accepted.
 pub fn project(rows: &RecordBatch, to: &SchemaRef) -> Result<RecordBatch> {
     if rows.schema_ref() == to {
         return Ok(rows.clone());

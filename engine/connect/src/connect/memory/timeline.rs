@@ -1,4 +1,4 @@
-//! Rows of several tables in one given order, on a clock of their own: what tests of jobs run with.
+//! Rows of several tables in a fixed order on a simulated clock, for testing jobs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +13,9 @@ use crate::connect::{CoreInit, Rejected, Ring, Source, SourceBatch, SourceEvent,
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::SplitId;
 
-/// Steps that a job takes one after another: each is an epoch, with rows of one table or a move of the clock. What comes out depends neither on the
-/// machine's clock nor on the number of cores. The job must be started with [`Self::start_us`], and all of its sources replaced by this one's.
+/// Steps that a job takes one after another: each is an epoch, with rows of one table or a move of the clock. The output depends
+/// neither on the machine's clock nor on the number of cores. The job must be started with [`Self::start_us`], and all of its
+/// sources replaced by this one's.
 #[derive(Clone, Debug)]
 pub struct Timeline {
     start_us: i64,
@@ -23,11 +24,11 @@ pub struct Timeline {
     /// By table and epoch.
     rows: BTreeMap<String, BTreeMap<usize, GivenRows>>,
     is_open: bool,
-    /// Readers that have something to give, and those of them that have given all.
+    /// The number of readers with rows to deliver, and how many of them are done.
     readers: Arc<(AtomicUsize, AtomicUsize)>,
 }
 
-/// What a table gets at once.
+/// A table's input in one step.
 #[derive(Clone, Debug)]
 pub struct GivenRows {
     /// Rows with their weights. Columns that the job reads and that are not here are NULL.
@@ -37,49 +38,49 @@ pub struct GivenRows {
 }
 
 impl Timeline {
-    /// Nothing yet, at that time, µs since 1970.
+    /// Creates an empty timeline that starts at `start_us`, in µs since 1970.
     #[must_use]
     pub fn new(start_us: i64) -> Self {
         Self { start_us, ends_us: Vec::new(), rows: BTreeMap::new(), is_open: false, readers: Arc::default() }
     }
 
-    /// When it begins.
+    /// The start time.
     #[must_use]
     pub fn start_us(&self) -> i64 {
         self.start_us
     }
 
-    /// The time that it has come to.
+    /// The current time.
     #[must_use]
     pub fn now_us(&self) -> i64 {
         self.ends_us.last().copied().unwrap_or(self.start_us)
     }
 
-    /// Moves the clock on; it never goes back.
+    /// Advances the clock; it never goes back.
     pub fn move_to(&mut self, time_us: i64) {
         self.ends_us.push(time_us.max(self.now_us()));
     }
 
-    /// Rows of `table` come now.
+    /// Adds rows for `table` at the current time.
     pub fn give(&mut self, table: &str, rows: GivenRows) {
         self.rows.entry(table.to_owned()).or_default().insert(self.ends_us.len(), rows);
         self.ends_us.push(self.now_us());
     }
 
-    /// The input doesn't end with the last step: event time stays where it is until the job is stopped, which it must be when
+    /// Keeps the input open after the last step, so event time stops advancing. The caller must stop the job once
     /// [`Self::is_through`].
     pub fn stay_open(&mut self) {
         self.is_open = true;
     }
 
-    /// Whether the job has taken all of an input that doesn't end.
+    /// Whether the job has consumed all steps of an input that stays open.
     #[must_use]
     pub fn is_through(&self) -> bool {
         let (readers, through) = (self.readers.0.load(Ordering::Acquire), self.readers.1.load(Ordering::Acquire));
         readers > 0 && through == readers
     }
 
-    /// What `table` reads in place of `source`, which is never opened.
+    /// The source that `table` reads in place of `source`, which is never opened.
     pub fn in_place_of(&self, table: &str, source: &SourceRef) -> SourceRef {
         let timeline = self.clone();
         Arc::new(TimelineSource {
@@ -90,7 +91,7 @@ impl Timeline {
         })
     }
 
-    /// `source`, which has constant rows and ends by itself, on this clock.
+    /// Runs `source`, a bounded source of constant rows, on this clock.
     pub fn with_clock(&self, source: &SourceRef) -> SourceRef {
         Arc::new(ConstantSource { source: source.clone(), time_us: self.start_us })
     }
@@ -121,7 +122,7 @@ impl Source for TimelineSource {
         Ring::Core
     }
 
-    /// One core reads all, so that each row is judged by all rows before it.
+    /// One core reads everything, so that a row's lateness depends on all rows before it.
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
         let reads = init.core.0 == 0;
         if reads {

@@ -1,5 +1,5 @@
-//! Columns from event numbers. Every value is a pure function of the settings, the seed and its event's number, and of nothing else, so
-//! that a column is the same whether its neighbours are made or not, and on whichever core.
+//! Columns from event numbers. Every value is a pure function of the settings, the seed and its event's number, and of nothing
+//! else, so that a column is the same on any core, whichever other columns are generated.
 
 use std::sync::Arc;
 
@@ -16,33 +16,33 @@ const FIRST_ID: i64 = 1000;
 const FIRST_BIDDER_ID: i64 = 2 * FIRST_ID;
 const FIRST_CATEGORY_ID: i64 = 10;
 const CATEGORIES: u64 = 5;
-/// Every so many ids begin with a hot one.
+/// The first id of each batch of this size is hot.
 const HOT_BATCH: i64 = 100;
-/// Bids choose among so many of the newest auctions.
+/// Bids choose among this many of the newest auctions.
 const IN_FLIGHT_AUCTIONS: i64 = 100;
-/// Bids and auctions choose among so many of the newest persons.
+/// Bids and auctions choose among this many of the newest persons.
 const ACTIVE_PERSONS: i64 = 1000;
-/// Ids may be used so many before they exist.
+/// How far a referenced id may be ahead of the existing ones.
 const ID_LEAD: i64 = 10;
 /// Names have fewer characters than this.
 const NAME_END: usize = 20;
 /// Descriptions have fewer characters than this.
 const DESCRIPTION_END: usize = 100;
 
-/// What the table's options say of the data.
+/// The shape of the data, from the table's options.
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// Clock and proportions.
     pub timeline: Timeline,
     /// Average bytes of a row of each kind.
     pub average_bytes: [usize; 3],
-    /// One in so many bids is not for a hot auction.
+    /// One in this many bids is not for a hot auction.
     pub hot_auction_ratio: u64,
-    /// One in so many bids is not by a hot bidder.
+    /// One in this many bids is not by a hot bidder.
     pub hot_bidder_ratio: u64,
-    /// One in so many auctions is not by a hot seller.
+    /// One in this many auctions is not by a hot seller.
     pub hot_seller_ratio: u64,
-    /// What everything random follows from.
+    /// The random seed.
     pub seed: u64,
 }
 
@@ -105,8 +105,8 @@ pub enum Field {
 }
 
 impl Field {
-    /// The field of that name, compared without case, and its type. Some published scripts say `customTime` for `dateTime`, as Flink's
-    /// source goes by the order of the fields.
+    /// The field of that name, ignoring case, and its type. Some published scripts use `customTime` for `dateTime`, as Flink's
+    /// source matches fields by position.
     pub fn named(kind: Kind, name: &str) -> Option<(Self, Value)> {
         let name = if name.eq_ignore_ascii_case("customTime") { "dateTime" } else { name };
         fn find<F: Copy>(all: &[(F, &'static str, Value)], name: &str, wrap: fn(F) -> Field) -> Option<(Field, Value)> {
@@ -129,7 +129,7 @@ impl Field {
     }
 }
 
-/// Makes columns. Shared by all cores.
+/// Generates columns. Shared by all cores.
 #[derive(Debug)]
 pub struct Generator {
     shape: Shape,
@@ -138,7 +138,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// A generator of that shape; makes its text, which takes some milliseconds.
+    /// Creates a generator. Building its text takes a few milliseconds.
     pub fn new(shape: Shape) -> Self {
         Self { text: Text::new(shape.seed), prices: Prices::new(), shape }
     }
@@ -159,7 +159,7 @@ impl Generator {
         made.into_iter().map(|(_, column)| column).collect()
     }
 
-    /// One column; `made` are others of the same events, which say how long their texts are.
+    /// Generates one column. `made` holds columns already generated for these events, for their string lengths.
     fn column(&self, field: Field, runs: &[Run], rows: usize, made: &[(Field, ArrayRef)]) -> ArrayRef {
         match field {
             Field::Person(field) => self.person(field, runs, rows, made),
@@ -179,7 +179,7 @@ impl Generator {
         Arc::new(TimestampMicrosecondArray::from(times))
     }
 
-    /// Adds to `used` the lengths of the texts of `field`, which are made if they aren't there yet.
+    /// Adds to `used` the lengths of the texts of `field`, generating them if needed.
     fn add_lengths(&self, used: &mut [usize], field: Field, runs: &[Run], made: &[(Field, ArrayRef)]) {
         match made.iter().find(|(known, _)| *known == field) {
             Some((_, column)) => add_lengths(used, column),
@@ -238,7 +238,7 @@ impl Generator {
             }
             AuctionField::DateTime => self.times(runs, rows),
             AuctionField::Expires => {
-                // On average as long as it takes until all auctions that are open now have been followed by new ones.
+                // On average, the time until all currently open auctions have been replaced by new ones.
                 let [_, auctions, _] = timeline.proportions;
                 let ahead = IN_FLIGHT_AUCTIONS as u64 * timeline.round_events() / auctions.max(1);
                 Arc::new(TimestampMicrosecondArray::from(each(runs, rows, |n| {
@@ -330,7 +330,7 @@ impl Generator {
     }
 }
 
-/// A value for each event, run by run: the inner loops know how long they are.
+/// A value for each event, run by run, so that the inner loops have known lengths.
 fn each<T>(runs: &[Run], rows: usize, of: impl Fn(u64) -> T) -> Vec<T> {
     let mut out = Vec::with_capacity(rows);
     for run in runs {
@@ -343,7 +343,7 @@ fn longs(runs: &[Run], rows: usize, of: impl Fn(u64) -> i64) -> ArrayRef {
     Arc::new(Int64Array::from(each(runs, rows, of)))
 }
 
-/// Ascending ids; `last` says the id, from 0, of a run's first event.
+/// Ascending ids; `last` returns the id, from 0, of a run's first event.
 fn ids(runs: &[Run], rows: usize, last: impl Fn(&Run) -> i64) -> ArrayRef {
     let mut out = Vec::with_capacity(rows);
     for run in runs {
@@ -413,7 +413,7 @@ struct Prices {
 impl Prices {
     const STEPS: usize = 1 << 11;
 
-    /// Made by multiplication alone, which every machine rounds alike, other than `powf`.
+    /// Uses only multiplication, which unlike `powf` rounds the same on every machine.
     fn new() -> Self {
         // 10^(6 / 2^11) and 10^(6 / 2^22).
         let powers = |base: f64, first: f64| {

@@ -5,12 +5,12 @@
 //! options ─▶ Shape ─▶ Generator (text, prices; one for all cores)
 //! core c of n: blocks c, c + n, c + 2n, … of event numbers ─ timeline: kind, time ─▶ generate: columns ─▶ one batch for each kind
 //! ```
-//! Every event is a pure function of seed and event number, so the stream is the same at any number of cores. What it owes to speed:
-//! a batch holds events of one kind, so that the structs of the other kinds are slices of one shared block of NULLs; strings are views
-//! into text that was made once; columns and struct fields that nobody asks for are not made; kinds that nobody asks for are only counted.
+//! Every event is a pure function of seed and event number, so the stream is the same at any number of cores. For speed: a batch
+//! holds events of one kind, so that the structs of the other kinds are slices of one shared block of NULLs; strings are views
+//! into text that is generated once; unused columns and struct fields are not generated; unused kinds are only counted.
 //!
 //! Kept from the original although it looks like an oversight: bidders' ids begin at 2000 (it adds 1000 twice), and `extra` has
-//! characters below `a`. Other than there, the first event has the number 0, and the clock begins at a fixed time.
+//! characters below `a`. Unlike in the original, the first event has the number 0, and the clock begins at a fixed time.
 
 mod generate;
 mod reader;
@@ -94,11 +94,11 @@ const OPTIONS: &[OptionSpec] = &[
     option!("seed", Integer, Some("0"), "What everything random follows from: the same seed gives the same events."),
 ];
 
-/// What `rate.shape` may be.
+/// The values of `rate.shape`.
 const RATE_SHAPES: &[&str] = &["SQUARE", "SINE"];
-/// Events of a block; a core makes whole blocks, rounded down to whole rounds.
+/// Events per block, rounded down to whole rounds. A core generates whole blocks.
 const BLOCK_EVENTS: u64 = 8000;
-/// The most rows of a batch.
+/// The maximum rows per batch.
 const BATCH_ROWS_MAX: usize = 8192;
 /// The largest proportion of a kind.
 const PROPORTION_MAX: u64 = 1_000_000;
@@ -189,7 +189,7 @@ fn timeline(options: &Options) -> Result<Timeline> {
             .hint("rates that change over time are not supported: give both options the same value"));
     }
     let expected = "a timestamp such as '2024-01-01 00:00:00', ms since 1970, or now, between the years 1 and 9999";
-    // Between equal rates there is nothing to shape; the values are checked all the same.
+    // The shape has no effect between equal rates, but is still validated.
     options.choice("rate.shape", RATE_SHAPES)?;
     options.duration("rate.period")?;
     let start_ms = options.parsed("start-time", expected, parse_start_ms)?.unwrap_or(1_704_067_200_000);
@@ -231,13 +231,13 @@ struct NexmarkSource {
     generator: Arc<Generator>,
     /// Which kinds are wanted.
     kinds: [bool; 3],
-    /// How many events there are; `None`: no end is wanted.
+    /// The number of events; `None`: unbounded.
     events_num: Option<u64>,
-    /// Whether the source goes on, without rows, after the last event.
+    /// Whether the source stays open, without rows, after the last event.
     keep_alive: bool,
-    /// How many there can be.
+    /// The largest possible number of events.
     events_max: u64,
-    /// Events a second by the wall clock; `None`: as fast as they can be made.
+    /// Events per wall-clock second; `None`: unthrottled.
     paced_rate: Option<u64>,
 }
 
@@ -324,15 +324,15 @@ impl Source for NexmarkSource {
 /// A column of the table.
 #[derive(Debug, Clone)]
 enum Column {
-    /// `event_type`: a constant column for each kind, of the most rows that a batch can have.
+    /// `event_type`: a constant column for each kind, of the maximum batch length.
     EventType { constants: [ArrayRef; 3] },
     /// `person`, `auction` or `bid`.
     Struct {
         kind: Kind,
         fields: Fields,
-        /// What each of `fields` is, and the type in which it is wanted.
+        /// The generated field and the requested type for each of `fields`.
         sources: Vec<(Field, DataType)>,
-        /// NULL structs, as many as a batch can have rows.
+        /// NULL structs, of the maximum batch length.
         nulls: StructArray,
     },
 }

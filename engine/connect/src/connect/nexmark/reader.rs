@@ -12,7 +12,7 @@ use crate::connect::{CoreInit, Position, SourceBatch, SourceEvent, SourcePoll, S
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::SplitId;
 
-/// The most events that one poll skips, when most of them are of a kind that is not wanted.
+/// The maximum number of events that one poll skips, when most of them are of a kind that is not wanted.
 const POLL_EVENTS_MAX: u64 = 1 << 16;
 
 /// Reads blocks `core`, `core + cores`, … as one split.
@@ -30,14 +30,14 @@ pub struct NexmarkReader {
     /// The event that pacing counts from.
     paced_from: u64,
     left_out: u64,
-    /// Kept for its capacity.
+    /// Reused to avoid allocation.
     runs: [Vec<Run>; 3],
 }
 
 #[derive(Debug, PartialEq)]
 enum Progress {
     Unopened,
-    /// Since when; `None` without pacing.
+    /// Holds the start time; `None` without pacing.
     Open(Option<Instant>),
     Finished,
 }
@@ -132,7 +132,8 @@ impl SourceReader for NexmarkReader {
         let (mut rows, mut events) = ([0usize; 3], 0);
         self.runs.iter_mut().for_each(Vec::clear);
         loop {
-            // So many events have no more than the missing rows: whole rounds, or events that are all wanted at the worst.
+            // Choose an event count that yields at most the missing rows: whole rounds, or else assume that every event yields a
+            // row.
             let missing = rows_max - rows.iter().sum::<usize>() as u64;
             let events_max = match wanted {
                 0 => POLL_EVENTS_MAX,

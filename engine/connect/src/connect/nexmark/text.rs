@@ -1,4 +1,4 @@
-//! The text of a stream: made once from its seed, shared by all cores, cut and looked up by the columns.
+//! The text of a stream: generated once from its seed, shared by all cores, sliced and looked up by the columns.
 
 use super::timeline::Kind;
 use super::views::{TextPool, TextTable};
@@ -15,11 +15,11 @@ const CITIES: [&str; 10] =
     ["Phoenix", "Los Angeles", "San Francisco", "Boise", "Portland", "Bend", "Redmond", "Seattle", "Kent", "Cheyenne"];
 const STATES: [&str; 6] = ["AZ", "CA", "ID", "OR", "WA", "WY"];
 
-/// `extra` columns are cut from so much random text.
+/// The size of the random text that `extra` values are sliced from.
 const EXTRA_BYTES: usize = EXTRA_GROUP * 90_000;
-/// So many characters of `extra` in a row are all from the same half of its alphabet; cuts begin at such a group.
+/// This many consecutive characters of `extra` come from the same half of its alphabet; slices start at group boundaries.
 const EXTRA_GROUP: usize = 6;
-/// Names and descriptions are cut from so much random text.
+/// The size of the random text that names and descriptions are sliced from.
 const WORDS_BYTES: usize = 1 << 16;
 
 /// The shortest random word.
@@ -28,9 +28,9 @@ const WORD_BYTES_MIN: usize = 3;
 /// All text that a stream is made of.
 #[derive(Debug)]
 pub struct Text {
-    /// What `extra` is cut from.
+    /// The pool for `extra`.
     pub extra: TextPool,
-    /// What `itemName` and `description` are cut from.
+    /// The pool for `itemName` and `description`.
     pub words: TextPool,
     /// Channels: the four hot ones, then `channel-0` to `channel-9999`.
     pub channels: TextTable,
@@ -45,7 +45,7 @@ pub struct Text {
 }
 
 impl Text {
-    /// The longest `extra` that can be asked for, so that there are always many places to cut it from.
+    /// The maximum length of `extra`, small enough to leave many possible offsets.
     pub const EXTRA_BYTES_MAX: usize = EXTRA_BYTES / 4;
 
     /// The text of `seed`.
@@ -65,7 +65,7 @@ impl Text {
         }
     }
 
-    /// The place in [`Self::channels`] and [`Self::urls`] that 33 random bits choose: a hot one in half of the cases.
+    /// The index in [`Self::channels`] and [`Self::urls`] that 33 random bits choose: a hot one in half of the cases.
     #[inline]
     pub fn channel(hot: bool, bits: u32) -> usize {
         if hot {
@@ -90,7 +90,7 @@ impl Text {
     }
 }
 
-/// The sizes of an `extra` column: what fills rows up to their average size, ±20 %.
+/// The sizes of an `extra` column: padding that brings rows to their average size, ±20 %.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExtraSize {
     min: usize,
@@ -106,7 +106,7 @@ impl ExtraSize {
         Self { min: wanted - delta, spread: 2 * delta as u64 }
     }
 
-    /// Where 64 random bits cut the text of one row: offset and length.
+    /// Picks the offset and length of one row's text from 64 random bits.
     #[inline]
     pub fn cut(self, word: u64) -> (usize, usize) {
         let len = self.min + below(high(word), self.spread) as usize;

@@ -1,4 +1,4 @@
-//! What follows from an event's number alone: its kind, its time, and which ids exist by then.
+//! Properties derived from an event's number alone: its kind, its time, and which ids exist by then.
 //!
 //! Events come in rounds of `person + auction + bid` proportions, in that order: with the official 1 : 3 : 46, event 0 is a person,
 //! 1 to 3 are auctions, 4 to 49 bids, and so on for every 50.
@@ -21,7 +21,7 @@ impl Kind {
     pub const ALL: [Self; 3] = [Self::Person, Self::Auction, Self::Bid];
 }
 
-/// Events of one kind that follow each other in one round.
+/// Consecutive events of one kind in one round.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Run {
     /// The round's number.
@@ -35,7 +35,7 @@ pub struct Run {
 pub struct Timeline {
     /// When event 0 happens, in ms since 1970.
     pub start_ms: i64,
-    /// Events a second of event time.
+    /// Events per second of event time.
     pub rate: u64,
     /// How many events of each kind a round has.
     pub proportions: [u64; 3],
@@ -59,7 +59,7 @@ impl Timeline {
         seconds.saturating_mul(self.rate).min(u64::MAX / 1000 / 2)
     }
 
-    /// Where in each round the events of `kind` stand.
+    /// The offsets of the events of `kind` within a round.
     fn offsets(&self, kind: Kind) -> Range<u64> {
         let start = self.proportions[..kind as usize].iter().sum();
         start..start + self.proportions[kind as usize]
@@ -102,7 +102,7 @@ impl Timeline {
         }
     }
 
-    /// Calls `each` with the time of every event of `runs`, in ms. One division a run, not one an event.
+    /// Calls `each` with the time of every event of `runs`, in ms. One division per run, not per event.
     #[inline]
     pub fn for_each_time_ms(&self, runs: &[Run], mut each: impl FnMut(i64)) {
         let (step, step_rest) = ((1000 / self.rate) as i64, 1000 % self.rate);

@@ -1,8 +1,8 @@
-//! String columns whose bytes already exist: only the 16-byte views are made, the bytes are shared by all batches.
+//! String columns whose bytes already exist: only the 16-byte views are built, the bytes are shared by all batches.
 //!
-//! This module is meant for `unsafe`: Arrow's checked constructor reads every byte of every string again (is it UTF-8, does the prefix
-//! match), which costs more than making the whole event. Views are made here only, from text that was checked once, so that the check
-//! can be left to debug builds, which do it in full.
+//! This module needs `unsafe`: Arrow's checked constructor reads every byte of every string again (is it UTF-8, does the prefix
+//! match), which costs more than generating the whole event. Views are built only here, from text that was checked once, so that
+//! the check can be left to debug builds, which do it in full.
 #![expect(unsafe_code, reason = "see the module's text; one block, in `assemble`")]
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use arrow::buffer::{Buffer, ScalarBuffer};
 
 use super::timeline::Run;
 
-/// Strings up to this length stand inside their view.
+/// Strings up to this length are inlined in their view.
 const INLINE_BYTES_MAX: usize = 12;
 
 /// Random ASCII text that strings are cut from.
@@ -34,7 +34,7 @@ impl TextPool {
     }
 }
 
-/// A column of cuts from a [`TextPool`], in the making.
+/// Builds a column of slices of a [`TextPool`].
 #[derive(Debug)]
 pub struct PoolViews<'p> {
     pool: &'p TextPool,
@@ -42,7 +42,7 @@ pub struct PoolViews<'p> {
 }
 
 impl<'p> PoolViews<'p> {
-    /// An empty column with room for `rows`.
+    /// An empty column with capacity for `rows`.
     pub fn new(pool: &'p TextPool, rows: usize) -> Self {
         Self { pool, views: Vec::with_capacity(rows) }
     }
@@ -59,7 +59,7 @@ impl<'p> PoolViews<'p> {
         }
     }
 
-    /// Appends the `len` bytes from `offset` without the spaces at both ends; says how many bytes are left.
+    /// Appends the `len` bytes from `offset` without the spaces at both ends; returns the trimmed length.
     pub fn push_trimmed(&mut self, offset: usize, len: usize) -> usize {
         let text = &self.pool.bytes()[offset..offset + len];
         let trimmed = text.trim_ascii();
@@ -89,7 +89,7 @@ impl TextTable {
         Self { views, buffers }
     }
 
-    /// How many there are.
+    /// The number of strings.
     pub fn len(&self) -> usize {
         self.views.len()
     }
@@ -104,7 +104,7 @@ impl TextTable {
     }
 }
 
-/// `views` must have been made over `buffers`, all UTF-8: everything above does, and nothing else calls it.
+/// `views` must have been built over `buffers`, all UTF-8: the code above ensures this, and there are no other callers.
 fn assemble(views: Vec<u128>, buffers: Arc<[Buffer]>) -> StringViewArray {
     let views = ScalarBuffer::from(views);
     if cfg!(debug_assertions) {

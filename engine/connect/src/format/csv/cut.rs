@@ -1,4 +1,4 @@
-//! Where records and their cells end.
+//! Finds record and cell boundaries.
 
 use super::CsvOptions;
 
@@ -8,12 +8,12 @@ pub struct Cell {
     pub start: usize,
     pub end: usize,
     pub is_quoted: bool,
-    /// Doubled quotes stand in it.
+    /// The cell contains doubled quotes.
     pub has_doubled: bool,
 }
 
 impl Cell {
-    /// Whether nothing stands in it, and no quotes around that.
+    /// Whether the cell is blank and unquoted.
     pub fn is_blank(&self, buffer: &[u8]) -> bool {
         !self.is_quoted && buffer[self.start..self.end].iter().all(|b| matches!(b, b' ' | b'\t'))
     }
@@ -24,13 +24,13 @@ impl Cell {
 pub enum Cut {
     /// It ends, and the next one starts at this offset.
     Record { next: usize },
-    /// More bytes are needed to say.
+    /// More input is needed.
     Open,
-    /// Something other than a delimiter or line end stands behind a closing quote.
+    /// Something other than a delimiter or line end follows a closing quote.
     Malformed,
 }
 
-/// The marks of the current file.
+/// The delimiter and quote of the current file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marks {
     /// Between cells.
@@ -39,21 +39,21 @@ pub struct Marks {
     pub quote: u8,
 }
 
-/// What a try to read a cell in quotes gives.
+/// The result of parsing a quoted cell.
 enum Quoted {
-    /// The cell, and where what follows it stands.
+    /// The cell, and the offset after it.
     Cell(Cell, usize),
     Open,
     Malformed,
 }
 
 impl Marks {
-    /// Those that the table declares.
+    /// The delimiter and quote from the table's options.
     pub fn of(options: &CsvOptions) -> Self {
         Self { delimiter: options.delimiter, quote: options.quote }
     }
 
-    /// Finds the end of the record at `at` and its cells. `is_last`: nothing comes behind `buffer`.
+    /// Finds the end of the record at `at` and its cells. `is_last`: no input follows `buffer`.
     pub fn cut(self, buffer: &[u8], mut at: usize, is_last: bool, cells: &mut Vec<Cell>) -> Cut {
         let Self { delimiter, quote } = self;
         cells.clear();
@@ -90,7 +90,7 @@ impl Marks {
         }
     }
 
-    /// Behind the blanks at `at`.
+    /// The offset after the blanks at `at`.
     fn blanks(self, buffer: &[u8], at: usize) -> usize {
         let blanks = buffer[at..].iter().take_while(|byte| **byte == b' ' && self.delimiter != b' ').count();
         at + blanks

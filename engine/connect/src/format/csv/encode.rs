@@ -35,7 +35,7 @@ impl CsvEncoder {
 fn has_special(text: &[u8], options: &CsvOptions) -> bool {
     let (delimiter, quote) = (options.delimiter, options.quote);
     let is_special = |b: &u8| (*b == delimiter) | (*b == quote) | (*b == b'\n') | (*b == b'\r');
-    // Blocks without an early end become vector instructions.
+    // Blocks without an early exit are vectorized.
     let in_block = |block: &[u8; 16]| block.iter().fold(false, |any, b| any | is_special(b));
     match text.last_chunk() {
         Some(last) => in_block(last) || text.as_chunks().0.iter().any(in_block),
@@ -92,7 +92,7 @@ impl Encoder for CsvEncoder {
                     write_cell(&cell, true, &self.options, &mut line);
                 }
             }
-            // A line without anything is no record for those who read it, nor are delimiters alone below the last one.
+            // Readers skip empty lines, and trailing lines that contain only delimiters.
             if line.bytes().all(|byte| byte == self.options.delimiter) {
                 line.insert_str(0, &empty);
             }

@@ -6,18 +6,18 @@ use super::cut::{Cell, Cut, Marks};
 use crate::error::Code;
 use crate::format::columns::Flaw;
 
-/// Lines that begin behind so many bytes of a file are not taken for its header, but for the first.
+/// Except for the first line, a header must start within this many bytes.
 const SEARCH_BYTES: usize = 32 * 1024;
-/// What files have between cells, whatever the table says.
+/// Common delimiters, tried regardless of the table's options.
 pub const DELIMITERS: &[u8] = b",;\t|";
-/// The most characters of a line that a message shows.
+/// The maximum characters of a line that a message shows.
 const SHOWN_CHARS: usize = 80;
 
 /// The columns of a table by their names in headers.
 pub struct HeaderNames {
     names: Vec<String>,
     exact: HashMap<String, usize>,
-    /// By the name without what people write differently.
+    /// Keyed by normalized name.
     folded: HashMap<String, Vec<usize>>,
 }
 
@@ -28,7 +28,7 @@ fn folded(name: &str) -> String {
 }
 
 impl HeaderNames {
-    /// Of a table with the columns `names`.
+    /// For a table with the columns `names`.
     pub fn new(names: Vec<String>) -> Self {
         let exact = names.iter().cloned().zip(0..).collect();
         let mut by_folded: HashMap<String, Vec<usize>> = HashMap::new();
@@ -47,8 +47,8 @@ impl HeaderNames {
         found.len()
     }
 
-    /// The column of the table that each name of a header stands for. The same name wins over one that only differs in case, blanks or `-`; what
-    /// may be two columns, or two names that may be one column, are refused.
+    /// Maps each header name to a table column. An exact match wins over one that differs in case, blanks or `-`. Ambiguity in
+    /// either direction is an error.
     pub fn resolve(&self, header: &[String]) -> Result<Vec<Option<usize>>, Flaw> {
         let bad = |message: String| Err(Flaw { code: Code::BadRecord, message });
         let short = |name: &str| name.chars().take(SHOWN_CHARS).collect::<String>();
@@ -86,15 +86,15 @@ impl HeaderNames {
     }
 }
 
-/// What the start of a file says.
+/// The layout detected at the start of a file.
 pub struct Start {
-    /// The marks that the file has.
+    /// The file's delimiter and quote.
     pub marks: Marks,
     /// Where its records begin.
     pub at: usize,
-    /// On which line that is.
+    /// The line number at `at`.
     pub line: u64,
-    /// A blank stands behind each delimiter of the header, and so belongs to it.
+    /// A blank follows each delimiter in the header, and so counts as part of the delimiter.
     pub is_spaced: bool,
     /// For each cell of a record the column of the table, or why the records can't be read.
     pub columns: Result<Vec<Option<usize>>, Flaw>,
@@ -107,9 +107,9 @@ struct Candidate {
     is_spaced: bool,
     /// Where it begins, and on which line.
     at: (usize, u64),
-    /// The same of what follows.
+    /// The offset and number of the next line.
     next: (usize, u64),
-    /// Behind it stands a line with as many cells that names no column: a record, if this is the header.
+    /// It is followed by a line with as many cells that names no column: a record, if this is the header.
     has_records: bool,
     /// A later line that names more columns, below such records.
     rival: Option<u64>,
@@ -119,7 +119,7 @@ struct Candidate {
 pub fn separator_line(buffer: &[u8]) -> Option<(u8, usize)> {
     let end = memchr::memchr(b'\n', &buffer[..buffer.len().min(16)])?;
     let line = buffer[..end].strip_suffix(b"\r").unwrap_or(&buffer[..end]);
-    // Programs that write tables put it into quotes, and the rest of the row behind it.
+    // Spreadsheet programs quote it and append the rest of the row.
     let line = line.strip_prefix(b"\"").unwrap_or(line);
     let (name, rest) = line.split_at_checked(4)?;
     let (delimiter, rest) = rest.split_first()?;
@@ -127,7 +127,7 @@ pub fn separator_line(buffer: &[u8]) -> Option<(u8, usize)> {
     (name.eq_ignore_ascii_case(b"sep=") && is_whole && !delimiter.is_ascii_alphanumeric()).then_some((*delimiter, end + 1))
 }
 
-/// Looks for the header from `from` on. `None`: more bytes are needed to say. `longest`: no record is longer.
+/// Looks for the header from `from` on. `None`: more bytes are needed to decide. `longest`: the maximum record length.
 pub fn find(
     names: &HeaderNames,
     marks: Marks,
@@ -143,7 +143,7 @@ pub fn find(
     }
     for delimiter in DELIMITERS.iter().copied().filter(|byte| *byte != marks.delimiter && *byte != marks.quote) {
         let marks = Marks { delimiter, ..marks };
-        // One column of many may be chance.
+        // A single match among many columns may be a coincidence.
         if let Some(found) = search(marks)?.filter(|found| found.named >= names.names.len().min(2)) {
             return Some(found.start(names, marks));
         }
@@ -186,8 +186,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The first line that names columns; but a later one that names more, if no records stand between: then the first belongs to a title
-    /// (`Date,2024-05-01`). The outer `None`: more bytes are needed to say.
+    /// The first line that names columns; or a later one that names more, if no records are in between: then the first belongs to
+    /// a title (`Date,2024-05-01`). The outer `None`: more bytes are needed to decide.
     fn best(&self) -> Option<Option<Candidate>> {
         let buffer = self.buffer;
         let (mut at, mut line) = (self.from, self.line);
@@ -204,7 +204,7 @@ impl Search<'_> {
             let next = match self.marks.cut(buffer, at, self.is_last, &mut cells) {
                 Cut::Record { next } if next - at <= reach => next,
                 Cut::Open if may_wait => return None,
-                // A stray quote in a title, or a very long line, costs its line.
+                // Skip a title with a stray quote, or a very long line.
                 _ => {
                     cells.clear();
                     match memchr::memchr(b'\n', &buffer[at..]) {
@@ -233,7 +233,7 @@ impl Search<'_> {
                     best.rival = Some(here.1);
                     break;
                 }
-                // A table of metadata alone wants no cell.
+                // A table with only metadata columns needs no cells.
                 _ if named > 0 || self.names.names.is_empty() => {
                     let is_spaced = cells.len() > 1
                         && cells[1..].iter().all(|cell| buffer[..cell.start].ends_with(b" ") || buffer[cell.start] == b' ');

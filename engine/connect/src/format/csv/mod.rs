@@ -1,7 +1,7 @@
-//! The `csv` format: RFC 4180 with a choice of delimiter and quote, and what spreadsheets and reports make of it.
+//! The `csv` format: RFC 4180 with a choice of delimiter and quote, and the variations found in spreadsheets and reports.
 //!
-//! A quoted cell may hold line ends. So that a stray quote can't swallow what follows, a record that went wrong over several lines gives up
-//! its first line only, and reading goes on with the next.
+//! A quoted cell may hold line ends. So that a stray quote can't swallow what follows, only the first line of a malformed
+//! multi-line record is rejected, and reading resumes at the next.
 
 pub(crate) mod cut;
 mod encode;
@@ -24,7 +24,7 @@ use header::{DELIMITERS, HeaderNames};
 pub use encode::CsvEncoder;
 pub use options::{CsvOptions, CsvReading, OPTIONS};
 
-/// So many rows of bare delimiters are kept back until it shows whether more follows; sheets have no more.
+/// The maximum number of delimiter-only rows buffered until it is known whether a record follows; a spreadsheet's row limit.
 const BARE_ROWS_MAX: usize = 1 << 20;
 
 /// The decoder of `csv`.
@@ -35,7 +35,7 @@ pub struct CsvDecoder {
     fields: FieldSet,
     declared: SchemaRef,
     names: HeaderNames,
-    /// For each column of the table: the one of `fields`, if it is needed.
+    /// For each column of the table: its index in `fields`, if it is needed.
     needed: Vec<Option<usize>>,
     /// For each cell of a record of the current file: the column of `fields` that it fills.
     targets: Vec<Option<usize>>,
@@ -43,11 +43,12 @@ pub struct CsvDecoder {
     record_text: Option<usize>,
     /// The column of the table that the first cell of a record fills.
     first: Option<FieldRef>,
-    /// Where nobody needs that column, and it is no STRING: a builder that tells whether a text is a value of it.
+    /// If that column is unused and not a STRING: a builder that tests whether a text parses as its type.
     probe: Option<Column>,
-    /// Blanks behind delimiters belong to them.
+    /// Blanks after a delimiter are part of it.
     is_spaced: bool,
-    /// The lines with nothing but delimiters since the last record. Spreadsheets leave such below a table; between records they are rows.
+    /// The lines with nothing but delimiters since the last record. Spreadsheets leave these below a table; between records they
+    /// are rows.
     bare: Vec<u64>,
     /// Why the current file's records can't be read.
     bad_header: Option<Flaw>,
@@ -57,7 +58,7 @@ pub struct CsvDecoder {
     scratch: String,
     origin: String,
     line: u64,
-    /// It is known where the current file's records begin.
+    /// Whether the start of the current file's records was found.
     has_begun: bool,
     /// The next record is skipped.
     passes_over: bool,
@@ -108,13 +109,13 @@ impl CsvDecoder {
         })
     }
 
-    /// The same with the options that only sources have.
+    /// Sets the source-only options.
     #[must_use]
     pub fn reading(self, reading: CsvReading) -> Self {
         Self { reading, ..self }
     }
 
-    /// Finds where the records of a file begin and which column each cell fills. `None`: more bytes are needed to say.
+    /// Finds where the records of a file begin and which column each cell fills. `None`: more bytes are needed to decide.
     fn find_records(&mut self, buffer: &[u8], is_last: bool) -> Option<usize> {
         if buffer.len() < 16 && !is_last {
             return None;
@@ -222,7 +223,7 @@ impl CsvDecoder {
         self.buffer = rest;
     }
 
-    /// Whether a line is no record. A lone cell of blanks may be a value where the table has one column.
+    /// Whether a line is blank rather than a record. A lone cell of blanks may be a value where the table has one column.
     fn is_blank(&self, buffer: &[u8], record: &[u8]) -> bool {
         record.is_empty() || (self.targets.len() > 1 && matches!(self.cells[..], [lone] if lone.is_blank(buffer)))
     }
@@ -232,7 +233,7 @@ impl CsvDecoder {
         !record.is_empty() && record.iter().all(|byte| *byte == self.marks.delimiter)
     }
 
-    /// Rows of bare delimiters with a record behind them are rows.
+    /// Emits the buffered delimiter-only rows, since a record follows them.
     fn take_bare(&mut self) {
         let (cells, line) = (std::mem::take(&mut self.cells), self.line);
         let record = vec![self.marks.delimiter; self.targets.len().saturating_sub(1)];
@@ -245,7 +246,7 @@ impl CsvDecoder {
         (self.cells, self.line) = (cells, line);
     }
 
-    /// Refuses the line from `at` to `end`; the answer is where the next one starts.
+    /// Rejects the line from `at` to `end`; returns the start of the next line.
     fn give_up_line(&mut self, buffer: &[u8], at: usize, end: usize) -> usize {
         let line = trim_end(&buffer[at..end]);
         if line.len() > self.record_bytes_max {
@@ -267,7 +268,7 @@ impl CsvDecoder {
         self.rejected.push(rejected(Flaw { code, message }, &self.origin, self.line, record));
     }
 
-    /// Takes the record whose cells are found; false when it went wrong and only its first line is given up.
+    /// Decodes a record already split into cells; false if it is malformed and only its first line is rejected.
     fn record(&mut self, buffer: &[u8], record: &[u8], has_newlines: bool) -> bool {
         if std::mem::take(&mut self.passes_over) {
             return true;
@@ -352,7 +353,7 @@ impl CsvDecoder {
         format!("the record has {found} cell{} for {wanted} column{}", plural(found), plural(wanted))
     }
 
-    /// Judges cells behind the last column.
+    /// Checks cells after the last column.
     fn check_extra(&self, buffer: &[u8]) -> Decode<()> {
         let are_blank = self.cells[self.targets.len()..].iter().all(|cell| cell.is_blank(buffer));
         if self.reading.ignores_extra || (are_blank && !self.reading.refuses_trailing_comma) {
@@ -365,7 +366,7 @@ impl CsvDecoder {
         )
     }
 
-    /// Judges a record that ends before the last column.
+    /// Checks a record that ends before the last column.
     fn check_missing(&self, buffer: &[u8], record: &str, has_newlines: bool) -> Decode<()> {
         let policy = self.reading.fails_on_missing;
         if policy == Some(false) && !has_newlines {
@@ -401,7 +402,7 @@ impl CsvDecoder {
         }
     }
 
-    /// Refuses a total below the records (`Total,,18.5`) also where the column is not needed that shows that it is no record.
+    /// Rejects a totals line (`Total,,18.5`), even if the query doesn't read the column that reveals it.
     fn check_total(&mut self, buffer: &[u8]) -> Decode<()> {
         let (Some(probe), Some(first)) = (&mut self.probe, self.cells.first()) else { return Ok(()) };
         let is_word =
@@ -430,7 +431,7 @@ fn is_string(field: &FieldRef) -> bool {
     matches!(field.data_type(), DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8)
 }
 
-/// A delimiter as an option has it.
+/// Formats a delimiter as an option value.
 fn shown(delimiter: u8) -> String {
     if delimiter == b'\t' { "'\\t'".to_owned() } else { format!("'{}'", char::from(delimiter)) }
 }
@@ -447,7 +448,7 @@ fn append(column: &mut Column, text: &str, is_quoted: bool, options: &CsvOptions
     let is_null = match (&options.null_literal, is_quoted) {
         (Some(literal), false) if text == literal => true,
         _ if !text.trim().is_empty() => false,
-        // Many programs put quotes around each cell, also where nothing is.
+        // Many programs quote every cell, even empty ones.
         _ if is_string => reading.empty_is_null && text.is_empty(),
         _ => !is_quoted || !matches!(column.kind, Kind::Bytes(_)),
     };
@@ -481,7 +482,7 @@ impl Decoder for CsvDecoder {
 
     fn break_off(&mut self, code: Code, message: String) {
         if !self.has_begun {
-            // No more comes to judge the start by: what is whole behind it is read.
+            // No more input will arrive for header detection: decode the complete records so far.
             let mut begun = std::mem::take(&mut self.buffer);
             let at = self.find_records(&begun, true).unwrap_or(0);
             begun.drain(..at);

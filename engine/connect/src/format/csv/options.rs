@@ -8,31 +8,31 @@ use crate::error::Result;
 pub struct CsvOptions {
     /// Between cells.
     pub delimiter: u8,
-    /// Around cells that hold other marks; doubled inside.
+    /// Encloses cells that contain special characters; escaped by doubling.
     pub quote: u8,
     /// Whether the first line of a file names the columns.
     pub header: bool,
-    /// What an unquoted cell of NULL looks like.
+    /// The unquoted text that represents NULL.
     pub null_literal: Option<String>,
 }
 
-/// How CSV is read, besides.
+/// Source-only CSV options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CsvReading {
-    /// Empty cells behind the last column make a record bad.
+    /// Empty cells after the last column make a record bad.
     pub refuses_trailing_comma: bool,
-    /// Whether a record with too few cells is bad; if not, the last columns are NULL. Left out: only a lone text is bad, which is no record but
-    /// a title or a total.
+    /// Whether a record with too few cells is bad; if not, the last columns are NULL. By default only a single text cell is bad,
+    /// since it is a title or a total.
     pub fails_on_missing: Option<bool>,
-    /// Cells behind the last column are left out, whatever is in them.
+    /// Cells after the last column are ignored, whatever they contain.
     pub ignores_extra: bool,
-    /// Blanks around an unquoted cell don't count in STRING either.
+    /// Unquoted cells are trimmed in STRING columns too.
     pub trims: bool,
     /// An empty cell is NULL in STRING too, with quotes or without.
     pub empty_is_null: bool,
     /// The first record of each file is skipped.
     pub ignores_first: bool,
-    /// Lines that begin with `#` are no records.
+    /// Lines that begin with `#` are skipped.
     pub allows_comments: bool,
 }
 
@@ -112,7 +112,7 @@ impl CsvOptions {
             return Err(options.invalid("csv.field-delimiter", "must differ from 'csv.quote-character'"));
         }
         let header = options.bool("csv.header")?.unwrap_or(false);
-        // Of a table that may be read, too: its source reads them.
+        // If the table is also a source, the source reads these options.
         OPTIONS[SOURCES_FROM..].iter().for_each(|spec| options.pass_over(spec.key));
         Ok(Self { delimiter, quote, header, null_literal: options.text("csv.null-literal").map(str::to_owned) })
     }

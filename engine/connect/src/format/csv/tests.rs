@@ -1,4 +1,4 @@
-//! CSV as its grammar has it, and as people have it.
+//! Tests of standard and real-world CSV.
 #![allow(clippy::unwrap_used, reason = "tests")]
 use std::sync::Arc;
 
@@ -214,7 +214,7 @@ fn what_is_no_record_is_refused_with_its_cause() {
         let bad = &decoded.rejected[0];
         assert!(bad.position == Some(line) && bad.message.contains(cause), "{input}: {bad:?}");
     }
-    // Who asks for `s` alone gets no total either.
+    // The totals line is rejected even if only `s` is read.
     let narrow = Arc::new(schema().project(&[1]).unwrap());
     let wide = Arc::new(Schema::new([&schema().fields()[..], &[Arc::new(Field::new("n", DataType::Int32, true))]].concat()));
     let mut decoder = CsvDecoder::new(&narrow, &wide, options(), 200).unwrap();

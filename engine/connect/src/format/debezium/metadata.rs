@@ -1,4 +1,4 @@
-//! What Debezium's envelope says beside the rows, as metadata columns.
+//! Debezium envelope fields as metadata columns.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub const KEYS: &[&str] = &[
     "source.properties",
 ];
 
-/// `rows` with the columns `wanted` behind its own.
+/// Wraps `rows` to append the columns `wanted`.
 pub fn beside(rows: Box<dyn RecordDecoder>, wanted: &[(FieldRef, String)]) -> Result<Box<dyn RecordDecoder>> {
     if let Some((field, key)) = wanted.iter().find(|(field, key)| !field.is_nullable() || column(field, key, &[]).is_err()) {
         let message = format!("column `{}` can't take the metadata 'value.{key}'", field.name());

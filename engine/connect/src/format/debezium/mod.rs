@@ -1,11 +1,11 @@
-//! `debezium-json` as a source: what Debezium's connectors send, as they are set up by default.
+//! `debezium-json` as a source: the output of Debezium's connectors in their default configuration.
 //!
 //! ```text
 //! line ─▶ envelope {before, after, op} ─┬─▶ old row −1   (refused where the database sent only its key)
 //!         perhaps beside its schema     └─▶ new row +1   (refused where the database left out a long value)
 //! ```
-//! The schema says how numbers and times are written; without it what may mean several things is refused. Nothing is guessed: a wrong number would be
-//! found by nobody.
+//! The schema specifies how numbers and times are encoded; without it, ambiguous values are rejected. Nothing is guessed, since a
+//! wrong number would go unnoticed.
 
 pub(super) mod metadata;
 mod mongo;
@@ -32,7 +32,7 @@ use old_rows::{OldRows, Source};
 pub struct DebeziumOptions {
     /// How `before` and `after` are read.
     pub json: JsonOptions,
-    /// Whether the envelope must (not) stand in a field `payload`; `None`: as it comes.
+    /// Whether the envelope must (not) be wrapped in a field `payload`; `None`: either.
     pub schema_include: Option<bool>,
 }
 
@@ -85,8 +85,8 @@ pub const OPTIONS: &[OptionSpec] = &[
     },
 ];
 
-/// What Debezium writes for a long value that an update didn't change, and which the database therefore left out: as a text, in base64, and as
-/// a list of numbers.
+/// Debezium's placeholder for a long value that an update didn't change, and which the database therefore left out: as a text, in
+/// base64, and as a list of numbers.
 const UNSENT: [&str; 3] =
     ["\"__debezium_unavailable_value", "\"X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1Z", "[95,95,100,101,98,101,122,105,117,109,95,"];
 
@@ -107,7 +107,7 @@ struct Envelope<'a> {
     before: Option<&'a str>,
     after: Option<&'a str>,
     op: Option<&'a str>,
-    /// The object in which they stand.
+    /// The enclosing object.
     whole: &'a str,
 }
 
@@ -180,7 +180,7 @@ impl DebeziumLines {
         self.reader.columns().iter_mut().for_each(|column| column.set_wire(Wire::Untold(Numbers::Unknown)));
     }
 
-    /// A row as the object that it is; MongoDB's stand as text.
+    /// A row image as a JSON object; MongoDB's are encoded as strings.
     fn row<'a>(&self, image: &'a str) -> Cow<'a, str> {
         match image.starts_with('"').then(|| mongo::plain_row(image)).flatten() {
             Some(row) => Cow::Owned(row),
@@ -231,7 +231,7 @@ impl DebeziumLines {
         self.unsent.iter().any(|unsent| unsent.find(text.as_bytes()).is_some())
     }
 
-    /// The new row with the values that it lacks because they didn't change, from the old row; `None`: that has none of them.
+    /// Fills the new row's omitted, unchanged values from the old row; `None` if the old row has none of them.
     #[cold]
     fn completed(&self, after: &str, before: &str) -> Option<String> {
         let (old, mut is_changed) = (old_rows::members(before)?, false);
@@ -272,7 +272,7 @@ impl LineDecoder for DebeziumLines {
     const HAS_KEYS: bool = true;
 
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()> {
-        // What Debezium sends behind a deletion, for Kafka to forget the key by.
+        // The tombstone that Debezium sends after a deletion, for Kafka's log compaction.
         if text.trim() == "null" {
             return Ok(());
         }

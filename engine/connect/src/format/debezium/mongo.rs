@@ -1,4 +1,4 @@
-//! Rows of MongoDB, which stand as text in Debezium's envelope: MongoDB's Extended JSON, where `{"$numberLong": "5"}` is 5.
+//! MongoDB rows, which are strings in Debezium's envelope: MongoDB's Extended JSON, where `{"$numberLong": "5"}` is 5.
 
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ fn plain(value: Value) -> Value {
     }
 }
 
-/// What `{name: value}` stands for.
+/// The plain value of `{name: value}`.
 fn typed(name: &str, value: &Value) -> Option<Value> {
     match name {
         "$oid" | "$numberDecimal" | "$symbol" | "$code" | "$uuid" => Some(value.clone()),

@@ -1,5 +1,5 @@
-//! Whether an old row is whole. PostgreSQL sends only the key of it unless told otherwise, and Debezium fills the rest with NULL, or with 0 and the
-//! empty string where the column is NOT NULL. Such a row was never there, so taking it back would make every sum wrong.
+//! Detects partial old rows. By default PostgreSQL sends only the key, and Debezium fills the rest with NULL, or with 0 and the
+//! empty string where the column is NOT NULL. Such a row never existed, so retracting it would make every sum wrong.
 
 use std::collections::VecDeque;
 
@@ -10,29 +10,29 @@ use crate::error::Code;
 use crate::format::columns::{Decode, flaw};
 use crate::format::json::{RecordReader, Scanner};
 
-/// Databases that send whole old rows unless told otherwise.
+/// Databases that send complete old rows by default.
 const WHOLE_BY_DEFAULT: [&str; 6] = ["mysql", "mariadb", "sqlserver", "oracle", "db2", "informix"];
 
-/// What the file has shown so far.
+/// Evidence collected from the file so far.
 #[derive(Default)]
 pub struct OldRows {
-    /// An old row had values beside its key: the table is set up as it should be.
+    /// An old row had values besides its key, so the table is configured correctly.
     are_whole: bool,
     /// An old row lacked values that it had when it was new.
     are_partial: bool,
     /// The fields of the first new row.
     fields: Option<Vec<String>>,
-    /// The last new rows, until it shows whether old ones are whole.
+    /// Recent new rows, kept until it is known whether old rows are complete.
     recent: VecDeque<String>,
-    /// How often an old row was looked for among them.
+    /// The number of searches in `recent`.
     searches: usize,
 }
 
-/// So many new rows are kept to compare old ones with.
+/// The number of new rows kept for comparison with old rows.
 const RECENT_MAX: usize = 256;
-/// Longer ones are not.
+/// Longer rows are not kept.
 const RECENT_BYTES_MAX: usize = 4096;
-/// So many old rows are looked for.
+/// The maximum number of searches for old rows.
 const SEARCHES_MAX: usize = 64;
 
 /// The names and texts of the members of an object.
@@ -52,7 +52,7 @@ fn value_in<'a>(row: &[(String, &'a str)], name: &str) -> Option<&'a str> {
     row.iter().find(|(n, _)| n == name).map(|(_, value)| *value)
 }
 
-/// Whether a value is what Debezium writes for one that it wasn't sent.
+/// Whether a value is Debezium's filler for a missing one.
 fn is_nothing(value: &str) -> bool {
     let inner = value.trim_matches('"');
     is_zero(value)
@@ -61,16 +61,16 @@ fn is_nothing(value: &str) -> bool {
         || inner.starts_with("1970-01-01T00:00:00") && inner.ends_with('Z')
 }
 
-/// Whether it is one of those that true rows have often, too.
+/// Whether it is a filler that is also common in real rows.
 fn is_zero(value: &str) -> bool {
     matches!(value, "0" | "0.0" | "false")
 }
 
-/// So many columns of a true row are seldom all 0.
+/// A real row rarely has this many columns that are all 0.
 const ZEROS_MIN: usize = 3;
 
 impl OldRows {
-    /// A new row of the table.
+    /// Records a new row.
     pub fn saw_new(&mut self, image: &str) {
         if self.fields.is_none() {
             self.fields = members(image).map(|members| members.into_iter().map(|(name, _)| name).collect());
@@ -85,8 +85,8 @@ impl OldRows {
         self.recent.push_back(row);
     }
 
-    /// The fields that the row `old` had when it was new, and now has not; `None`: it isn't known as a new one. Without a key a row may stand
-    /// there more than once.
+    /// The fields that `old` had as a new row but now lacks; `None` if it wasn't seen as a new row. Without a key, a row may
+    /// occur more than once.
     fn lost(&mut self, old: &[(String, &str)], has_key: bool) -> Option<Vec<String>> {
         if self.searches == SEARCHES_MAX || old.iter().all(|(_, value)| is_nothing(value)) {
             return None;
@@ -136,7 +136,7 @@ impl OldRows {
             has_key && declared.field_with_name(reader.names().declared(name)).is_ok_and(|field| !field.is_nullable())
         };
         let beside_key: Vec<&str> = members.iter().filter(|(name, _)| !is_key(name)).map(|(_, value)| *value).collect();
-        // Fields that new rows don't have either are no columns of the database's table.
+        // Fields that new rows don't have either are not columns of the database's table.
         let new_fields = new.and_then(members_names).or_else(|| self.fields.clone());
         let filled = beside_key.iter().filter(|value| !is_nothing(value)).count();
         let is_whole = match has_key {
@@ -156,7 +156,7 @@ impl OldRows {
             self.are_partial = !lost.is_empty();
             lacking.extend(needed.into_iter().filter(|column| lost.iter().any(|name| reader.names().declared(name) == column)));
         } else {
-            // Where no key is declared, one value is taken for it. More may be a key of several columns.
+            // Without a declared key, a single value is assumed to be the key. Several may be a composite key.
             let may_be_whole = !has_key && filled > 1;
             for name in needed {
                 let is_key = has_key && declared.field_with_name(&name).is_ok_and(|field| !field.is_nullable());
@@ -211,7 +211,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Of the record `envelope`.
+    /// Reads the source from `envelope`.
     pub fn of(envelope: &str) -> Self {
         let envelope: Value = serde_json::from_str(envelope).unwrap_or_default();
         let part = |name: &str| envelope["source"][name].as_str().unwrap_or_default().to_owned();
@@ -231,7 +231,7 @@ impl Source {
     }
 }
 
-/// A name as PostgreSQL takes it.
+/// Formats a PostgreSQL identifier.
 fn identifier(name: &str) -> String {
     let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
         && !name.starts_with(|c: char| c.is_ascii_digit());

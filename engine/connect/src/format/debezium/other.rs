@@ -1,4 +1,4 @@
-//! Records beside those of inserts, updates and deletions.
+//! Records other than inserts, updates and deletions.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::error::Code;
 use crate::error::record::value;
 use crate::format::columns::{Decode, flaw};
 
-/// What a record without a usual `op` says of the table's rows.
+/// The effect of a record without a usual `op` on the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Other {
     /// Nothing.
@@ -15,7 +15,7 @@ pub enum Other {
     NewRow,
 }
 
-/// Judges the record `text`, whose operation is `op`.
+/// Classifies the record `text`, whose operation is `op`.
 pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
     match op {
         // A message that a program wrote into the database's log.
@@ -36,7 +36,7 @@ pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
     let Some(members) = record.as_object() else { return flaw(Code::BadRecord, "the record is no envelope of Debezium") };
     let has = |name: &str| members.get(name).is_some_and(|value| !value.is_null());
     let is_only_of = |names: &[&str]| members.keys().all(|name| names.contains(&name.as_str()));
-    // A tombstone beside its schema, and a heartbeat.
+    // A tombstone with its schema, and a heartbeat.
     if is_only_of(&["schema", "payload"]) && !has("payload") || has("ts_ms") && is_only_of(&["ts_ms", "ts_us", "ts_ns"]) {
         return Ok(Other::Nothing);
     }

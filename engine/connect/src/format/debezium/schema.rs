@@ -1,4 +1,4 @@
-//! The schema that Kafka Connect's JSON converter puts beside each record: how the values of each column stand.
+//! The schema that Kafka Connect's JSON converter embeds in each record: how the values of each column are encoded.
 
 use serde_json::Value;
 

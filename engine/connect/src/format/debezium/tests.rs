@@ -48,7 +48,7 @@ fn refused(schema: &SchemaRef, lines: &[&str]) -> Rejected {
     decoded.rejected.pop().unwrap()
 }
 
-/// A record with its schema, which has these fields: name, type, its name, and more of it.
+/// A record with its schema, which has these fields: name, type, logical type name, and extra attributes.
 fn with_schema(fields: &[(&str, &str, &str, &str)], after: &str) -> String {
     let fields: Vec<String> = fields
         .iter()
@@ -94,7 +94,7 @@ fn an_old_row_with_nothing_but_its_key_is_refused() {
     assert!(none.message.contains("REPLICA IDENTITY FULL"), "{}", none.message);
 }
 
-/// Lines of orders, whose key has two columns that nobody declared, or that is declared.
+/// Order lines with a two-column key, declared or not.
 fn order_lines(has_key: bool) -> SchemaRef {
     let number = |name, is_key: bool| (name, DataType::Int64, !(is_key && has_key));
     table(&[number("order", true), number("line", true), number("quantity", false), ("note", DataType::Utf8View, true)])
@@ -117,7 +117,7 @@ fn an_old_row_is_compared_with_what_it_was_when_it_was_new() {
             assert!(bad.message.contains("without 'quantity': run ALTER TABLE"), "{}", bad.message);
             assert_eq!(bad.message.contains("declare the table's PRIMARY KEY"), !has_key, "{}", bad.message);
         }
-        // Whole rows, also with nothing in them.
+        // Complete rows, even with zero values.
         let lines = [new(1, "2"), new(2, "0"), gone(2, "0"), gone(1, "2")];
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         assert_eq!(rows(&schema, &lines), ["+1 7 1 2 NULL", "+1 7 2 0 NULL", "-1 7 2 0 NULL", "-1 7 1 2 NULL"]);
@@ -149,7 +149,7 @@ fn records_are_found_however_they_were_saved() {
     }
 }
 
-/// Each tab might stand behind a key.
+/// Each tab might follow a key.
 #[test]
 fn a_line_of_brackets_and_tabs_is_one_bad_record() {
     assert_eq!(refused(&places(), &[&"}\t".repeat(500_000)]).code, Code::BadRecord);
@@ -168,7 +168,7 @@ fn whole_old_rows_are_taken_back_also_when_they_hold_nothing_beside_their_key() 
         r#"{"before":{"id":1,"city":null},"after":null,"op":"d"}"#,
     ];
     assert_eq!(rows(&places(), &lines), ["-1 1 Oslo", "+1 1 NULL", "-1 1 NULL"]);
-    // A balance of 0 is one.
+    // A balance of 0 is a real value.
     let accounts = table(&[("id", DataType::Int64, false), ("balance", DataType::Int64, true)]);
     assert_eq!(rows(&accounts, &[r#"{"before":{"id":1,"balance":0},"after":null,"op":"d"}"#]), ["-1 1 0"]);
     // MySQL sends whole rows.
@@ -206,7 +206,7 @@ fn a_long_value_that_was_not_sent_is_never_taken_for_one() {
         );
         let bad = refused(&schema, &[&change]);
         assert!(bad.code == Code::PartialRow && bad.message.contains("'text' was not sent"), "{}", bad.message);
-        // Nobody needs it.
+        // The query doesn't read the column.
         let needed = Arc::new(schema.project(&[0, 1]).unwrap());
         assert_eq!(decode(&needed, &schema, &[&change]).rows.num_rows(), 2);
     }
@@ -307,7 +307,7 @@ fn without_a_schema_nothing_is_guessed_and_the_setting_is_named() {
         assert!(bad.code == Code::UntoldEncoding && bad.message.contains(setting), "{kind} {value}: {}", bad.message);
         assert!(with_values(&bad.message).contains(value.trim_matches('"')), "{}", bad.message);
     }
-    // What has one meaning is read.
+    // Unambiguous values are accepted.
     for (kind, value, wanted) in [
         (DataType::Decimal128(10, 2), r#""1234.00""#, "1234.00"),
         (DataType::Decimal128(10, 2), r#""-5""#, "-5.00"),

@@ -17,7 +17,7 @@ pub struct RecordReader {
     fields: FieldSet,
     names: NameTable,
     values: ValueReader,
-    /// How many of the fields have a value in the record; the one behind them, if there is one, has its text.
+    /// The number of fields read from the record. The next field, if any, holds the record's raw text.
     valued: usize,
 }
 
@@ -52,17 +52,17 @@ impl RecordReader {
         &mut self.fields.columns[..self.valued]
     }
 
-    /// Looks up which columns fields are.
+    /// The table that maps field names to columns.
     pub fn names(&mut self) -> &mut NameTable {
         &mut self.names
     }
 
-    /// Reads a text that is one object, as one row. After an error the caller gives the row up with [`FieldSet::kill_from`].
+    /// Reads a text that is one object, as one row. After an error the caller discards the row with [`FieldSet::kill_from`].
     pub fn record(&mut self, text: &str) -> Decode<()> {
         self.read::<false>(text)
     }
 
-    /// The same for a record whose values stand as their columns' [`Wire`] says.
+    /// Like `record`, for values encoded according to their columns' [`Wire`].
     pub fn encoded_record(&mut self, text: &str) -> Decode<()> {
         self.read::<true>(text)
     }
@@ -79,7 +79,7 @@ impl RecordReader {
         self.values.members::<ENCODED>(&mut scanner, columns, &mut self.names, rows, 0)?;
         scanner.end()?;
         if let Some(Column { kind: Kind::Text(texts), .. }) = record.first_mut() {
-            // What is too long to be kept whole can't be read back: then the row's columns say more.
+            // A truncated record can't be parsed again, so the row's columns are more useful.
             texts.append_option((text.len() <= Rejected::RAW_BYTES_MAX).then_some(text));
         }
         self.fields.end_row();
@@ -87,9 +87,9 @@ impl RecordReader {
     }
 }
 
-/// `ENCODED`: whether columns may have another [`Wire`] than plain; without it nobody looks.
+/// `ENCODED`: whether columns may have a non-plain [`Wire`]; if false, it isn't checked.
 impl ValueReader {
-    /// The members of the object that opens here, into `columns`, which have `rows` slots each, and one more on success.
+    /// Reads the members of the next object into `columns`, which have `rows` slots each, and one more on success.
     fn members<const ENCODED: bool>(
         &mut self,
         scanner: &mut Scanner<'_>,
@@ -153,7 +153,7 @@ impl ValueReader {
         Ok(())
     }
 
-    /// One value into one slot of `column`; filler after an error.
+    /// Reads one value into one slot of `column`; filler after an error.
     fn value<const ENCODED: bool>(&mut self, scanner: &mut Scanner<'_>, column: &mut Column, depth: usize) -> Decode<()> {
         let slots = column.len();
         let answer = self.try_value::<ENCODED>(scanner, column, depth);
@@ -241,7 +241,7 @@ impl ValueReader {
             Some(b'-' | b'0'..=b'9') => {
                 let text = scanner.number()?;
                 match column.kind {
-                    // A number is no date; its unit would be a guess.
+                    // A number is not a date; its unit would be a guess.
                     Kind::Date(_) | Kind::Time(_) | Kind::Timestamp(..) | Kind::Bytes(_) | Kind::Bool(_) => {
                         column.misfit(crate::format::scalar::Misfit::Type, text)
                     }
@@ -286,7 +286,7 @@ impl ValueReader {
         while scanner.next_item(b'}', &mut is_first)? {
             let name = scanner.name(&mut self.scratch)?;
             let key = keys.append_text(name, rules);
-            // Both get their slot, whatever becomes of the key.
+            // Key and value both get a slot, even if the key is invalid.
             let value = self.value::<ENCODED>(scanner, values, depth + 1);
             key.and(value)?;
         }
@@ -294,12 +294,13 @@ impl ValueReader {
     }
 }
 
-/// JSON lines: a row a record.
+/// JSON lines: one row per record.
 pub struct JsonLines {
     reader: RecordReader,
-    /// No record of the file came yet.
+    /// No record of the file has been read yet.
     is_start: bool,
-    /// The first record of the file, if it names none of the table's columns: alone it is no row, but what stands around rows.
+    /// The first record of the file, if it names none of the table's columns. If it is the only record, it is a wrapper around
+    /// rows rather than a row.
     kept_back: Option<String>,
 }
 
@@ -309,7 +310,7 @@ impl JsonLines {
         Ok(Self { reader: RecordReader::new(schema, declared, options)?, is_start: true, kept_back: None })
     }
 
-    /// The same for records that stand in no file, so that the first is like any other.
+    /// For records that don't come from a file: the first gets no special treatment.
     #[must_use]
     pub fn of_no_file(self) -> Self {
         Self { is_start: false, ..self }
@@ -317,7 +318,8 @@ impl JsonLines {
 }
 
 impl JsonLines {
-    /// What was no object as it stands: an array gives a row for each element, and what people and programs write beside the standard is read.
+    /// Retries a record that didn't parse as an object: an array yields one row per element, and common non-standard JSON is
+    /// accepted.
     #[cold]
     fn again(&mut self, text: &str, flaw: Box<Flaw>, weights: &mut Vec<i64>) -> Decode<()> {
         if flaw.code != Code::BadRecord {
@@ -354,7 +356,7 @@ impl JsonLines {
         scanner.end()
     }
 
-    /// Leaves out the row that was begun.
+    /// Discards the partial row.
     fn give_up(&mut self, weights: &mut Vec<i64>) {
         let fields = self.reader.fields();
         fields.kill_from(weights.len());
@@ -384,7 +386,7 @@ impl crate::format::lines::LineDecoder for JsonLines {
     }
 
     fn go_on(&mut self, weights: &mut Vec<i64>) {
-        // It was read before.
+        // The record has already been parsed once.
         if let Some(text) = self.kept_back.take()
             && self.reader.record(&text).is_ok()
         {
@@ -592,7 +594,7 @@ mod tests {
         let strict = JsonOptions { fail_on_missing_field: true, fail_on_unknown_field: true, ..JsonOptions::default() };
         let codes: Vec<_> = decode(&table, strict, input, &[]).rejected.iter().map(|r| r.code).collect();
         assert_eq!(codes, [Code::MissingField, Code::ExtraField]);
-        // A column that the plan does not need is no extra field.
+        // A column that the plan does not need is not an extra field.
         let needed = schema(vec![nullable("a", DataType::Int32)]);
         let mut lines = JsonLines::new(&needed, &table, strict).unwrap();
         lines.reader.record(r#"{"a":1,"B":2}"#).unwrap();

@@ -1,4 +1,4 @@
-//! Values that don't stand in JSON as their column's type says: see [`Wire`].
+//! Values whose JSON encoding differs from their column's type: see [`Wire`].
 
 use super::decode::ValueReader;
 use super::scan::Scanner;
@@ -8,11 +8,11 @@ use crate::format::columns::{Column, Decode, Kind, TextRules, flaw};
 use crate::format::scalar::Misfit;
 use crate::format::wire::{self, Numbers, Reading, Wire};
 
-/// What a connector can be told to make numbers readable.
+/// The connector setting that makes numbers decodable.
 const SCHEMAS: &str = "value.converter.schemas.enable=true in the connector, so that each record says it";
 
 impl ValueReader {
-    /// Reads the value that is next by the column's [`Wire`]; `None`, and nothing taken, where it stands as usual.
+    /// Reads the next value according to the column's [`Wire`]. Returns `None` and consumes nothing for a plain value.
     #[inline(never)]
     pub(super) fn encoded_value(
         &mut self,
@@ -112,7 +112,7 @@ impl ValueReader {
     }
 }
 
-/// A number of days, or of parts of a second, as the column's wire says.
+/// Reads a count of days or sub-second units, according to the column's encoding.
 fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
     let text = scanner.number()?;
     let answer = match (column.wire, &mut column.kind) {
@@ -138,7 +138,7 @@ fn untold_unit(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
     )
 }
 
-/// The database's column has another type of time than the table's.
+/// The database column and the table column have different temporal types.
 fn other_type(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
     let text = value(scanner.number()?);
     let theirs = match column.wire {

@@ -1,24 +1,24 @@
-//! Finds the records of JSON files. Most have one on each line, and [`LineFramer`] cuts those; this looks at a file's start, and where it is an array,
-//! or has objects over several lines or many on one, cuts by brackets. Of a file of any size no more than one record is held.
+//! Finds the records of JSON files. Most have one on each line, and [`LineFramer`] splits those. If the start of a file shows an
+//! array, multi-line objects or several objects per line, this module splits by brackets instead. At most one record is buffered.
 
 use crate::error::{Code, Result};
 use crate::format::columns::Flaw;
 use crate::format::lines::{LineDecoder, LineFramer};
 use crate::format::{Decoded, Decoder};
 
-/// How much of a file is looked at before it counts as one of lines.
+/// How much of a file is inspected before it is assumed to be JSON lines.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Deeper than any record may be nested.
 const OPEN_MAX: usize = 1024;
 
-/// How the records of a file stand.
+/// The layout of a file's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// Too little is known of it yet.
+    /// Not detected yet.
     Unknown,
-    /// One a line.
+    /// One per line.
     Lines,
-    /// Wherever brackets open and close.
+    /// Delimited by brackets.
     Values,
 }
 
@@ -125,7 +125,7 @@ fn has_keys(head: &[u8]) -> bool {
     line.starts_with(b"{") && memchr::memmem::find(line, b"}\t{").is_some()
 }
 
-/// What the start of a file says of its form.
+/// Detects the layout from the start of a file.
 fn form_of(head: &[u8]) -> Form {
     let next = |from: usize| head[from..].iter().copied().find(|byte| !byte.is_ascii_whitespace());
     let Some(start) = head.iter().position(|byte| !byte.is_ascii_whitespace()) else { return Form::Unknown };
@@ -141,7 +141,7 @@ fn form_of(head: &[u8]) -> Form {
         match byte {
             b'"' => match end_of_text(&head[at..]) {
                 Some((end, b'"')) => at += end + 1,
-                // No record goes on behind a line that ends inside a text.
+                // A record can't continue after a line that ends inside a string.
                 Some(_) => return Form::Lines,
                 None => return Form::Unknown,
             },
@@ -161,7 +161,7 @@ fn form_of(head: &[u8]) -> Form {
                 return match (last, next(at)) {
                     (_, None) => Form::Unknown,
                     (b'{' | b',', Some(b'"' | b'}')) | (b'[', _) => Form::Values,
-                    // A line that was cut off, and the next record.
+                    // A truncated line, followed by the next record.
                     (b'{' | b',', _) | (_, Some(b'{')) => Form::Lines,
                     (b':', _) | (_, Some(b',' | b'}' | b']' | b':')) => Form::Values,
                     _ => Form::Lines,
@@ -176,7 +176,7 @@ fn form_of(head: &[u8]) -> Form {
     Form::Unknown
 }
 
-/// Where a text ends, and by what: its quote, or the end of the line.
+/// The end of a string and its terminator: a quote or a line end.
 fn end_of_text(text: &[u8]) -> Option<(usize, u8)> {
     let mut at = 0;
     loop {
@@ -188,7 +188,7 @@ fn end_of_text(text: &[u8]) -> Option<(usize, u8)> {
     }
 }
 
-/// Cuts records out of an array, or out of values that follow each other.
+/// Splits an array, or concatenated values, into records.
 #[derive(Default)]
 struct Cutter {
     record_bytes_max: usize,
@@ -201,9 +201,9 @@ struct Cutter {
     open: Vec<u8>,
     is_in_text: bool,
     is_escaped: bool,
-    /// The last byte of the record outside of texts that is no white space.
+    /// The record's last non-whitespace byte outside strings.
     last: u8,
-    /// The record as far as it stood in earlier blocks; at most one byte more than allowed.
+    /// The part of the record from earlier blocks; at most one byte more than allowed.
     carry: Vec<u8>,
 }
 
@@ -235,7 +235,7 @@ impl Cutter {
                     self.is_in_text = byte == b'"';
                 }
                 b'"' => self.is_in_text = true,
-                // The record before was not closed, or there are too many brackets to be one.
+                // The previous record wasn't closed, or the nesting is too deep.
                 b'{' | b'[' if (self.open.last() == Some(&b'{') && self.last != b':') || self.open.len() > OPEN_MAX => {
                     self.emit(&block[start..at], records);
                     continue;
@@ -244,7 +244,7 @@ impl Cutter {
                 b'}' | b']' => {
                     let bracket = if byte == b'}' { b'{' } else { b'[' };
                     match self.open.iter().rposition(|open| *open == bracket) {
-                        // Closes what was left open inside, too.
+                        // Also closes any unclosed inner brackets.
                         Some(0) => {
                             self.emit(&block[start..=at], records);
                             at += 1;
@@ -264,7 +264,7 @@ impl Cutter {
                 self.last = byte;
             }
             at += 1;
-            // A value without brackets ends where white space or a comma stands.
+            // A value without brackets ends at whitespace or a comma.
             if self.open.first() == Some(&b'v') && !self.is_in_text && (byte == b',' || byte.is_ascii_whitespace()) {
                 self.emit(&block[start..at - 1], records);
             }
@@ -274,7 +274,7 @@ impl Cutter {
         }
     }
 
-    /// Behind the text that is open at `at`, or at the end of the block.
+    /// The offset after the string that is open at `at`, or the end of the block.
     fn pass_text(&mut self, block: &[u8], at: usize) -> usize {
         if std::mem::take(&mut self.is_escaped) && block[at] != b'\n' {
             return at + 1;
@@ -282,7 +282,7 @@ impl Cutter {
         let Some(end) = memchr::memchr3(b'"', b'\\', b'\n', &block[at..]).map(|end| at + end) else { return block.len() };
         match block[end] {
             b'\\' => self.is_escaped = true,
-            // A text ends with its line at the latest, so that a missing quote costs one record.
+            // A string ends with its line at the latest, so that a missing quote costs one record.
             b'\n' => {
                 self.is_in_text = false;
                 return end;
@@ -357,7 +357,7 @@ mod tests {
         let around = "{\n\"count\": 1,\n\"data\": [{\"id\": 1}]}\n";
         for block_bytes in [1, 7, 1000] {
             assert_eq!(read(around.as_bytes(), block_bytes), (vec![], vec![], vec![(Code::MissingField, 1)]));
-            // Among others it is one that lacks the fields.
+            // When other records follow, it is just a record with missing fields.
             let more = read(b"{\"x\":{\"y\":1}}\n{\"id\":\"a\"}\n{\"id\":2}\n", block_bytes);
             assert_eq!(more, (vec![0, 2], vec![1, 3], vec![(Code::FieldType, 2)]));
         }

@@ -1,21 +1,20 @@
-//! What people and programs write beside the standard: read all the same, but only where a record was no JSON as it stands, so that it costs clean
-//! records nothing.
+//! Accepts common non-standard JSON. Only tried after strict parsing fails, so valid records pay nothing.
 
 use super::scan::Scanner;
 use crate::format::misfit::column_name;
 use crate::format::names::{NameTable, Place, Target};
 
-/// Numbers that are none in JSON, as Python and JavaScript write them.
+/// Non-finite numbers as Python and JavaScript write them; invalid in JSON.
 const NUMBERS: [&str; 4] = ["NaN", "Infinity", "-Infinity", "+Infinity"];
 
-/// `text` as the standard has it: without a comma behind the last item, a byte order mark, or a second field for a column that another
-/// field of the record names exactly; with [`NUMBERS`] in quotes. `None` when nothing of that is in it.
+/// Rewrites `text` as standard JSON: removes trailing commas, a byte order mark, and fields whose column another field names
+/// exactly, and quotes [`NUMBERS`]. `None` if nothing changed.
 pub fn relaxed(text: &str, names: &mut NameTable) -> Option<String> {
     let standard = standard(text);
     without_rivals(standard.as_deref().unwrap_or(text), names).or(standard)
 }
 
-/// What to do about a text that is no JSON, where its look says it.
+/// A hint for invalid JSON, if the cause is recognisable.
 pub fn advice(text: &str) -> Option<&'static str> {
     let text = text.trim();
     let mut quotes = text.match_indices(r#"\\""#);
@@ -33,7 +32,7 @@ pub fn advice(text: &str) -> Option<&'static str> {
         .then_some("it looks like Python's way to print a value: write it with json.dumps")
 }
 
-/// Why the only record of a file is no row, if it is an object around rows (`{"data": [{…}, …]}`): it names none of the table's columns.
+/// The message for a file whose only record wraps the rows (`{"data": [{…}, …]}`) and names none of the table's columns.
 pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
     let (mut scanner, mut scratch, mut inner) = (Scanner::new(text), String::new(), None);
     if scanner.peek() != Some(b'{') {
@@ -100,7 +99,7 @@ fn standard(text: &str) -> Option<String> {
     is_changed.then_some(out)
 }
 
-/// Behind the closing quote of the string that opens at `at`.
+/// The offset after the closing quote of the string that opens at `at`.
 fn end_of_string(bytes: &[u8], mut at: usize) -> usize {
     at += 1;
     while let Some(byte) = bytes.get(at) {
@@ -113,7 +112,7 @@ fn end_of_string(bytes: &[u8], mut at: usize) -> usize {
     bytes.len()
 }
 
-/// The object without those fields that mean a column only by and large while another field has its very name.
+/// Removes fields that match a column only loosely when another field matches it exactly.
 fn without_rivals(text: &str, names: &mut NameTable) -> Option<String> {
     let (mut scanner, mut scratch) = (Scanner::new(text), String::new());
     let mut members: Vec<(Target, bool, &str)> = Vec::new();
@@ -162,7 +161,7 @@ mod tests {
         ] {
             assert_eq!(relaxed(written, &mut names()).as_deref(), Some(read));
         }
-        // Two that both mean the column only by and large: nobody can tell.
+        // Two loose matches are ambiguous.
         for clean in [r#"{"id":-1,"a":"NaN,}"}"#, r#"{"User Name":"x","USER-NAME":"y"}"#, "[1, 2]", ""] {
             assert_eq!(relaxed(clean, &mut names()), None, "{clean}");
         }

@@ -1,4 +1,4 @@
-//! The `json` format: JSON objects, one a line or as they come.
+//! The `json` format: JSON objects, one per line or in any layout.
 
 mod decode;
 mod encode;
@@ -19,9 +19,9 @@ use crate::error::Result;
 /// How JSON is read and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct JsonOptions {
-    /// A field that the table has not makes the record bad.
+    /// Reject records with a field that the table lacks.
     pub fail_on_unknown_field: bool,
-    /// A missing field makes the record bad, also where the column is nullable.
+    /// Reject records with a missing field, even if the column is nullable.
     pub fail_on_missing_field: bool,
     /// The only form of timestamps that is read, and the one that is written; `None`: both are read, SQL's is written.
     pub timestamps: Option<TimestampStandard>,
@@ -29,7 +29,7 @@ pub struct JsonOptions {
     pub ignore_null_fields: bool,
 }
 
-/// The words of `timestamp-format.standard`.
+/// The values of `timestamp-format.standard`.
 const STANDARDS: &[&str] = &["SQL", "ISO-8601"];
 
 /// The options of `json`.

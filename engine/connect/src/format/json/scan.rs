@@ -1,6 +1,6 @@
 //! Reads JSON text from left to right, straight into values: no tape, no tree.
 //!
-//! The whole record is checked against RFC 8259, also the parts that nobody needs: strings (escapes, surrogates, control characters),
+//! The whole record is checked against RFC 8259, including unused parts: strings (escapes, surrogates, control characters),
 //! numbers, nesting up to [`DEPTH_MAX`].
 
 use crate::error::Code;
@@ -70,13 +70,13 @@ impl<'a> Scanner<'a> {
         &self.text[from..self.at]
     }
 
-    /// "not JSON", here.
+    /// A syntax error at the current position.
     #[cold]
     pub fn bad<T>(&self, what: &str) -> Decode<T> {
         flaw(Code::BadRecord, format!("not JSON: {what} at byte {}", self.at + 1))
     }
 
-    /// The next byte that is no white space, without taking it.
+    /// The next non-whitespace byte, without consuming it.
     #[inline]
     pub fn peek(&mut self) -> Option<u8> {
         while let Some(&byte) = self.bytes.get(self.at) {
@@ -88,7 +88,7 @@ impl<'a> Scanner<'a> {
         None
     }
 
-    /// Takes `byte` if it is next.
+    /// Consumes `byte` if it is next.
     #[inline]
     pub fn take(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
@@ -111,7 +111,7 @@ impl<'a> Scanner<'a> {
         if self.take(b':') { Ok(()) } else { self.bad("':' expected") }
     }
 
-    /// `true`, `false` or `null`, which must stand here.
+    /// Consumes the expected `true`, `false` or `null`.
     pub fn word(&mut self, word: &'static str) -> Decode<()> {
         if self.bytes[self.at..].starts_with(word.as_bytes()) {
             self.at += word.len();
@@ -207,7 +207,7 @@ impl<'a> Scanner<'a> {
         Ok(code)
     }
 
-    /// A whole number of at most 18 digits, the common case; `None`, and nothing taken, when something else is next.
+    /// A whole number of at most 18 digits, the common case; `None`, and nothing consumed, when something else is next.
     #[inline]
     pub fn short_integer(&mut self) -> Option<i64> {
         let negative = self.bytes.get(self.at) == Some(&b'-');
@@ -260,7 +260,7 @@ impl<'a> Scanner<'a> {
         self.at - start
     }
 
-    /// Passes over any value and gives its text. `depth`: how deep it stands.
+    /// Skips any value and returns its text. `depth`: its nesting depth.
     pub fn skip(&mut self, depth: usize, scratch: &mut String) -> Decode<&'a str> {
         let next = self.peek();
         let start = self.at;
@@ -293,7 +293,7 @@ impl<'a> Scanner<'a> {
         Ok(self.since(start))
     }
 
-    /// Takes the bracket that opens an array or object; the answer is for [`Self::next_item`].
+    /// Consumes the bracket that opens an array or object; pass the result to [`Self::next_item`].
     #[inline]
     pub fn open(&mut self, bracket: u8, depth: usize) -> Decode<bool> {
         if depth >= DEPTH_MAX {
@@ -304,7 +304,7 @@ impl<'a> Scanner<'a> {
         Ok(true)
     }
 
-    /// Goes to the next item of an array or object; false at its end. `is_first` is what [`Self::open`] gave.
+    /// Goes to the next item of an array or object; false at its end. `is_first` is what [`Self::open`] returned.
     #[inline]
     pub fn next_item(&mut self, close: u8, is_first: &mut bool) -> Decode<bool> {
         if std::mem::take(is_first) {
@@ -322,7 +322,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Takes the name and colon of the member that `names` expects after `place`, if just these bytes are next.
+    /// Consumes the name and colon of the member that `names` expects after `place`, if exactly these bytes are next.
     #[inline]
     pub(crate) fn expected_name<'n>(&mut self, names: &'n NameTable, place: &mut Place) -> Option<(&'n str, Target)> {
         let (name, target) = names.expected_member(place, self.bytes.get(self.at..)?.first_chunk()?)?;
@@ -330,7 +330,7 @@ impl<'a> Scanner<'a> {
         Some((name, target))
     }
 
-    /// The name of an object's member and the colon behind it.
+    /// The name of an object's member and the colon after it.
     pub fn name<'s>(&mut self, scratch: &'s mut String) -> Decode<&'s str>
     where
         'a: 's,

@@ -1,4 +1,4 @@
-//! From a file's columns to the table's: whatever keeps all values that the table's type can hold.
+//! Converts a file's columns to the table's types, preserving every value that the target type can hold.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use arrow::util::display::FormatOptions;
 use super::int96;
 use crate::format::names::{NameTable, Place, Target};
 
-/// What became of a slot.
+/// The outcome of converting one value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {
-    /// It has its value.
+    /// The value was converted.
     #[default]
     Whole,
     /// A value is out of the range of its type.
     OutOfRange,
-    /// A value is NULL that may not be.
+    /// A non-nullable value is NULL.
     Missing,
 }
 
-/// A column in its new type, and what became of its slots; `None`: all are whole.
+/// A converted column and the outcome for each slot; `None`: all succeeded.
 pub type Converted = (ArrayRef, Option<Vec<Slot>>);
 
-/// The place of the one of `names` that `name` means.
+/// Finds the index in `names` that matches `name`.
 pub fn find<'a>(names: impl Iterator<Item = &'a str> + Clone, name: &str) -> Target {
     NameTable::new(names.clone(), names).find(&mut Place::default(), name)
 }
@@ -46,7 +46,7 @@ pub fn fits(from: &DataType, to: &Field) -> bool {
         (a, Decimal128(..)) if a.is_integer() => true,
         (Float16 | Float32, Float32 | Float64) => true,
         (Decimal32(_, s1) | Decimal64(_, s1) | Decimal128(_, s1) | Decimal256(_, s1), Decimal128(_, s2)) => s1 <= s2,
-        // Some programs don't say that their bytes are text.
+        // Some writers don't annotate their bytes as text.
         (Utf8 | LargeUtf8 | Utf8View | Binary | LargeBinary | BinaryView, Utf8 | LargeUtf8 | Utf8View) => true,
         (Binary | LargeBinary | BinaryView | FixedSizeBinary(_), Binary | LargeBinary | BinaryView) => true,
         (Date32 | Date64, Date32) | (Time32(_) | Time64(_), Time32(_) | Time64(_)) => true,
@@ -80,7 +80,7 @@ fn element(list: &DataType) -> Option<&FieldRef> {
     }
 }
 
-/// `given` as `to`, which it [fits].
+/// Converts `given` to `to`, which it [fits].
 pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
     let (column, inside) = match (given.data_type(), to.data_type()) {
         (from, to) if from == to => (Arc::clone(given), None),
@@ -105,7 +105,7 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
         *slot = match had_value(at) {
             true => Slot::OutOfRange,
             false if may_miss => Slot::Missing,
-            // What a NULL holds inside is nothing.
+            // The children of a NULL don't matter.
             false => Slot::Whole,
         };
     }
@@ -113,7 +113,8 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
     Ok((column, (!is_whole).then_some(slots)))
 }
 
-/// The values inside of lists, rows and maps: a NULL that may not be gives way to any value, since its row is refused, or it stands inside of a NULL.
+/// Converts the children of lists, rows and maps. A forbidden NULL is replaced by an arbitrary value, since either its row is
+/// rejected or its parent is NULL.
 fn inner(given: &ArrayRef, to: &FieldRef) -> Result<Converted, ArrowError> {
     let (column, slots) = convert(given, to)?;
     if to.is_nullable() || column.null_count() == 0 {
@@ -122,7 +123,7 @@ fn inner(given: &ArrayRef, to: &FieldRef) -> Result<Converted, ArrowError> {
     Ok((make_array(column.to_data().into_builder().nulls(None).build()?), slots))
 }
 
-/// For each of the lists that end at `offsets`, the worst of what became of its elements.
+/// For each of the lists that end at `offsets`, the worst outcome among its elements.
 fn of_lists(elements: Option<Vec<Slot>>, offsets: &[i32]) -> Option<Vec<Slot>> {
     let elements = elements?;
     let worst = |ends: &[i32]| elements[ends[0] as usize..ends[1] as usize].iter().copied().max().unwrap_or_default();
@@ -130,7 +131,7 @@ fn of_lists(elements: Option<Vec<Slot>>, offsets: &[i32]) -> Option<Vec<Slot>> {
 }
 
 fn list(given: &ArrayRef, child: &FieldRef) -> Result<Converted, ArrowError> {
-    // Lists of other layouts with the same elements first.
+    // First convert other list layouts, keeping the element type.
     let lists = match element(given.data_type()) {
         Some(element) if !matches!(given.data_type(), DataType::List(_)) => cast(given, &DataType::List(Arc::clone(element)))?,
         _ => Arc::clone(given),

@@ -1,5 +1,5 @@
-//! Timestamps of type INT96, which Spark and Flink write by default. In nanoseconds only the years 1677 to 2262 have room in 64 bits, and
-//! others would silently become other times: they are read in microseconds.
+//! Timestamps of type INT96, which Spark and Flink write by default. In nanoseconds only the years 1677 to 2262 fit in 64 bits,
+//! and others would silently overflow, so these timestamps are read in microseconds.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use ::parquet::basic::Type as PhysicalType;
 use ::parquet::errors::Result;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, TimeUnit};
 
-/// The zone by which such columns are known: they are instants for Spark, and clock times for Flink, so that the table says which.
+/// The zone that marks INT96 columns. They are instants in Spark and local times in Flink, so the table's type decides.
 const ZONE: &str = "+00:00";
 
-/// Whether a column with this zone is one of them.
+/// Whether this zone marks an INT96 column.
 pub fn is_marked(zone: Option<&str>) -> bool {
     zone == Some(ZONE)
 }
 
-/// A file's metadata, with such columns in microseconds.
+/// A file's metadata, with INT96 columns in microseconds.
 pub fn load(file: &File) -> Result<ArrowReaderMetadata> {
     let found = ArrowReaderMetadata::load(file, ArrowReaderOptions::new())?;
     let physical: Vec<PhysicalType> = found.parquet_schema().columns().iter().map(|leaf| leaf.physical_type()).collect();
@@ -30,7 +30,7 @@ pub fn load(file: &File) -> Result<ArrowReaderMetadata> {
     ArrowReaderMetadata::try_new(Arc::clone(found.metadata()), ArrowReaderOptions::new().with_schema(schema))
 }
 
-/// `leaves`: the types of the columns that are stored, of which each value without parts has one.
+/// `leaves`: the physical types of the stored columns, one per primitive field.
 fn in_micros(field: &FieldRef, leaves: &mut impl Iterator<Item = PhysicalType>) -> FieldRef {
     let kind = match field.data_type() {
         DataType::List(child) => DataType::List(in_micros(child, leaves)),

@@ -1,5 +1,5 @@
-//! Parquet files: a row group is a split. Columns are found by name and converted where nothing is lost; a row that does not fit is bad, its
-//! neighbours are not.
+//! Parquet files: a row group is a split. Columns are found by name and converted where nothing is lost; a row that does not fit
+//! is rejected on its own.
 
 mod convert;
 mod int96;
@@ -66,7 +66,7 @@ fn corrupt(error: &dyn std::fmt::Display) -> Failure {
 /// Reads one row group.
 pub struct GroupReader {
     reader: ParquetRecordBatchReader,
-    /// For each column of the schema: its place in the batches that the reader gives.
+    /// For each column of the schema: its index in the reader's batches.
     places: Vec<Option<usize>>,
     schema: SchemaRef,
     origin: String,
@@ -190,7 +190,7 @@ impl GroupReader {
     }
 }
 
-/// The error about a column of another type.
+/// The error for a column type mismatch.
 fn misfit(origin: &str, found: &Field, field: &Field) -> Diagnostic {
     let (wanted, given, name) = (sql_type(field), sql_type(found), field.name());
     let message = format!("file '{origin}': column '{name}' is {given}, and the table says {wanted}");
@@ -202,7 +202,7 @@ fn misfit(origin: &str, found: &Field, field: &Field) -> Diagnostic {
     })
 }
 
-/// What is wrong with a row whose column has this slot.
+/// The reason to reject a row with this outcome, if any.
 fn why(field: &Field, slot: Slot) -> Option<(Code, String)> {
     let name = field.name();
     match slot {
