@@ -1,4 +1,4 @@
-//! A consumer with the thread that serves its events, and what its errors mean.
+//! A consumer with its event thread, and error classification.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,19 +18,19 @@ use crate::{internal, lock};
 
 /// How long one request may take. Below the time that an aborted job waits for its threads.
 pub const REQUEST: Duration = Duration::from_secs(4);
-/// How long a job that starts waits for a broker. One that runs waits for ever.
+/// How long a starting job waits for a broker. A running job waits indefinitely.
 pub const START_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a topic may be unknown before it counts as missing: brokers learn of a new one one by one.
+/// How long a topic may be unknown before it counts as missing: a new topic takes time to reach all brokers.
 pub const TOPIC_PATIENCE: Duration = Duration::from_secs(5);
 /// The pause before another attempt.
 pub const RETRY: Duration = Duration::from_millis(200);
 /// How long a client gets to commit its last offsets and close; after that it is left to its thread.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(3);
 
-/// What librdkafka keeps of a record beside its bytes.
+/// librdkafka's memory overhead per record.
 pub const RECORD_OVERHEAD_BYTES: usize = 512;
 
-/// Hears what a client says beside its answers.
+/// Receives a client's callbacks.
 pub struct Context {
     login: Arc<Login>,
     /// The last error of a connection.
@@ -107,7 +107,7 @@ impl Context {
     }
 }
 
-/// Why no client was made. The error's own text may have the value of a setting.
+/// The error for a failed client creation. The error's own text may contain the value of a setting.
 pub fn not_created(error: KafkaError) -> Diagnostic {
     let because = match error {
         KafkaError::ClientConfig(_, _, name, _) => format!("{name} is not valid"),
@@ -120,7 +120,7 @@ pub fn unknown_topic(topic: &str, login: &Login) -> Diagnostic {
     Diagnostic::new(Code::UnknownTopic, format!("Kafka at {} has no topic '{topic}'", login.servers())).hint("create it first")
 }
 
-/// Tries `attempt` until it succeeds, fails for good, or a job that starts has waited long enough.
+/// Tries `attempt` until it succeeds, fails permanently, or the startup timeout expires.
 pub fn at_start<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let since = Instant::now();
     loop {
@@ -165,7 +165,7 @@ impl Client {
         Self::start(login, &config)
     }
 
-    /// One that can only ask.
+    /// A client for queries only.
     pub fn without_group(login: &Arc<Login>) -> Result<Arc<Self>> {
         Self::start(login, &login.consumer(&[]))
     }
@@ -175,13 +175,13 @@ impl Client {
             Arc::new(config.create_with_context(Context::new(login)).map_err(not_created)?);
         let (has_stray, (closing, closed)) = (Arc::new(AtomicBool::new(false)), channel());
         let (own, stray) = (consumer.clone(), has_stray.clone());
-        // Tokens are only asked for while somebody polls, from the first request on.
+        // Token callbacks only run during a poll, and the first request already needs a token.
         let serve = move || {
             while Arc::strong_count(&own) > 1 {
                 match own.poll(Duration::ZERO) {
                     Some(Ok(_)) => stray.store(true, Ordering::Relaxed),
                     Some(Err(_)) => {}
-                    // A poll that waits spins through its last millisecond.
+                    // A blocking poll spins through its last millisecond.
                     None => std::thread::sleep(Duration::from_millis(10)),
                 }
             }
@@ -199,7 +199,7 @@ impl Client {
         self.consumer.context()
     }
 
-    /// Whether a record has gone past the queues of the cores.
+    /// Whether a record has bypassed the per-core queues.
     pub fn has_stray(&self) -> bool {
         self.has_stray.load(Ordering::Relaxed)
     }

@@ -35,7 +35,7 @@ impl Queue {
         &self.client
     }
 
-    /// Leads a partition's records here. Comes before the partition is assigned, so that none goes elsewhere.
+    /// Forwards a partition's records to this queue. Call before assigning the partition, so that none goes elsewhere.
     pub fn attach(&mut self, topic: &str, partition: i32) -> KafkaResult<()> {
         let topic = CString::new(topic)?;
         // SAFETY: client, name and both queues are alive; the partition's handle is ours until `drop`.
@@ -53,7 +53,7 @@ impl Queue {
     /// Takes up to `count` messages, at most [`BATCH`], and waits for that many.
     pub fn take(&self, count: usize, wait: Duration) -> Vec<Message<'_>> {
         let mut messages = [ptr::null_mut(); BATCH];
-        // SAFETY: the array has room for as many as are asked for.
+        // SAFETY: the array has room for the requested number of messages.
         let taken = unsafe { c::rd_kafka_consume_batch_queue(self.queue, millis(wait), messages.as_mut_ptr(), count.min(BATCH)) };
         messages[..taken.max(0) as usize].iter().map(|raw| Message { raw: *raw, _queue: self }).collect()
     }
@@ -76,7 +76,7 @@ fn millis(time: Duration) -> i32 {
     i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
 }
 
-/// A record, or news of a partition. It keeps the whole answer of the broker in memory.
+/// A record or a partition event. Keeps the broker's whole response in memory.
 pub struct Message<'a> {
     raw: *mut c::rd_kafka_message_t,
     _queue: &'a Queue,
@@ -91,7 +91,7 @@ impl Message<'_> {
     /// # Safety
     /// `start` is null, or `length` bytes from it belong to this message.
     unsafe fn bytes(&self, start: *const c_void, length: usize) -> Option<&[u8]> {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), length) })
     }
 
@@ -109,7 +109,7 @@ impl Message<'_> {
         if topic.is_null() {
             return "";
         }
-        // SAFETY: the message holds a reference to its topic, whose name ends with a zero.
+        // SAFETY: the message holds a reference to its topic, whose name is NUL-terminated.
         unsafe { CStr::from_ptr(c::rd_kafka_topic_name(topic)) }.to_str().unwrap_or_default()
     }
 
@@ -122,16 +122,16 @@ impl Message<'_> {
     }
 
     pub fn key(&self) -> Option<&[u8]> {
-        // SAFETY: they are the message's.
+        // SAFETY: pointer and length belong to this message.
         unsafe { self.bytes(self.fields().key, self.fields().key_len) }
     }
 
     pub fn value(&self) -> Option<&[u8]> {
-        // SAFETY: they are the message's.
+        // SAFETY: pointer and length belong to this message.
         unsafe { self.bytes(self.fields().payload, self.fields().len) }
     }
 
-    /// Milliseconds since 1970, −1 without one; and whether the broker has set it.
+    /// Milliseconds since 1970, −1 if absent; and whether the broker has set it.
     pub fn timestamp(&self) -> (i64, bool) {
         let mut kind = c::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
         // SAFETY: the message is alive.
@@ -139,7 +139,7 @@ impl Message<'_> {
         (time, kind == c::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_LOG_APPEND_TIME)
     }
 
-    /// −1 without one.
+    /// −1 if unknown.
     pub fn leader_epoch(&self) -> i32 {
         // SAFETY: the message is alive.
         unsafe { c::rd_kafka_message_leader_epoch(self.raw) }
@@ -149,7 +149,7 @@ impl Message<'_> {
     pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) {
         const FINE: c::rd_kafka_resp_err_t = c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR;
         let (mut headers, mut at, mut name, mut value, mut length) = (ptr::null_mut(), 0, ptr::null(), ptr::null(), 0);
-        // SAFETY: the headers belong to the message, and are only read after librdkafka has said that they are there.
+        // SAFETY: the headers belong to the message, and are only read after librdkafka has reported that they exist.
         unsafe {
             if c::rd_kafka_message_headers(self.raw, &mut headers) != FINE {
                 return;
@@ -164,7 +164,7 @@ impl Message<'_> {
 
 impl Drop for Message<'_> {
     fn drop(&mut self) {
-        // SAFETY: it is ours, and nothing that was borrowed from it is left.
+        // SAFETY: we own the message, and no borrows of it remain.
         unsafe { c::rd_kafka_message_destroy(self.raw) }
     }
 }
@@ -173,12 +173,12 @@ impl Drop for Message<'_> {
 #[derive(Clone, Debug)]
 pub struct Topic {
     pub name: String,
-    /// Differs when a topic of that name is created anew. Empty from brokers older than 2.8.
+    /// Changes when the topic is recreated. Empty from brokers older than 2.8.
     pub id: String,
     pub partitions: i32,
 }
 
-/// Those of the topics that exist.
+/// Describes the named topics, omitting missing ones.
 pub fn describe(client: &Arc<Client>, names: &[String], timeout: Duration) -> KafkaResult<Vec<Topic>> {
     if names.is_empty() {
         return Ok(Vec::new());
@@ -205,9 +205,9 @@ pub fn describe(client: &Arc<Client>, names: &[String], timeout: Duration) -> Ka
 }
 
 /// # Safety
-/// `event` is a living answer to `DescribeTopics`.
+/// `event` is a live response to `DescribeTopics`.
 unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKafkaErrorCode> {
-    // SAFETY: all that is read belongs to the event; `rd_kafka_error_code` takes null.
+    // SAFETY: all that is read belongs to the event; `rd_kafka_error_code` accepts null.
     unsafe {
         match RDKafkaErrorCode::from(c::rd_kafka_event_error(event)) {
             RDKafkaErrorCode::NoError => {}
@@ -234,7 +234,7 @@ unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKaf
     }
 }
 
-/// A topic's settings; none if the broker doesn't tell them.
+/// A topic's settings; none if the broker doesn't return them.
 pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> KafkaResult<HashMap<String, String>> {
     let (topic, answers, mut message) = (CString::new(topic)?, Queue::new(client), [0; 128]);
     // SAFETY: the request copies resource and options. All that is read belongs to the event, and is copied before that is destroyed.
@@ -266,7 +266,7 @@ pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> K
     }
 }
 
-/// Where Java's client puts a key.
+/// The partition that the Java client chooses for a key.
 pub fn partition_of_key(key: &[u8], partitions: i32) -> i32 {
     let (none, partitions) = (ptr::null_mut(), partitions.max(1));
     // SAFETY: this partitioner reads nothing but the key.

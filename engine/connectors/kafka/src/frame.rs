@@ -1,4 +1,4 @@
-//! Byte strings that may be absent, one after the other: a length of four bytes, little endian, all ones for none; then the bytes.
+//! A sequence of optional byte strings, each prefixed by a four-byte little-endian length (all ones if absent).
 
 pub fn push(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend_from_slice(&bytes.map_or(u32::MAX, |bytes| bytes.len() as u32).to_le_bytes());
@@ -17,7 +17,7 @@ pub fn take_array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     rest.split_off(..N)?.try_into().ok()
 }
 
-/// Headers: names and values in turn.
+/// Headers: alternating names and values.
 pub fn headers(mut rest: &[u8]) -> impl Iterator<Item = (std::borrow::Cow<'_, str>, Option<&[u8]>)> {
     std::iter::from_fn(move || Some((String::from_utf8_lossy(take(&mut rest)?.unwrap_or_default()), take(&mut rest)?)))
 }

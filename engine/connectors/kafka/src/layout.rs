@@ -1,4 +1,4 @@
-//! Which columns of a table stand in a record's key and in its value, and in which formats.
+//! Which columns of a table are stored in a record's key and in its value, and in which formats.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::options::{FIELDS_INCLUDE, Kind};
 /// The key or the value.
 pub struct Part {
     pub format: RecordFormat,
-    /// What the format's options begin with.
+    /// The prefix of the format's options.
     pub options_prefix: &'static str,
     /// As the table declares them, in the order of the record.
     pub columns: Vec<FieldRef>,
-    /// What their names begin with in the table, and not in the record.
+    /// The prefix that column names have in the table but not in the record.
     names_prefix: String,
 }
 
@@ -118,7 +118,8 @@ fn format(options: &Options, prefix: &str, needs_rows: bool) -> Result<&'static 
     }
 }
 
-/// The type of one header, if a column of this type can hold headers: a MAP, or an ARRAY of ROWs, of a text and bytes or a text.
+/// The type of one header, if a column of this type can hold headers: a MAP, or an ARRAY of ROWs, with a text name and a bytes or
+/// text value.
 pub fn header_entry(column: &DataType) -> Option<&FieldRef> {
     let (DataType::Map(entry, _) | DataType::List(entry)) = column else { return None };
     let DataType::Struct(fields) = entry.data_type() else { return None };
@@ -127,7 +128,7 @@ pub fn header_entry(column: &DataType) -> Option<&FieldRef> {
     (name.data_type().is_string() && takes_bytes && value.is_nullable()).then_some(entry)
 }
 
-/// The error about a metadata column of another type than its key has.
+/// The error for a metadata column declared with the wrong type.
 pub fn wrong_metadata(column: &FieldRef, key: &str) -> Diagnostic {
     let listed = crate::options::KAFKA.metadata.iter().find(|(name, _)| *name == key).map_or("", |(_, sql_type)| sql_type);
     Diagnostic::new(Code::UnsupportedSchema, format!("column `{}` can't take the metadata '{key}'", column.name()))

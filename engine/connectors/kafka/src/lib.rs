@@ -1,11 +1,11 @@
 //! Kafka as a source and a sink: the connectors `kafka` and `upsert-kafka`.
 //!
 //! ```text
-//! broker ─▶ one client ─▶ a queue a core ─▶ reader ─▶ rows          dealer: lists partitions, checks that nothing is gone
+//! broker ─▶ one client ─▶ queue per core ─▶ reader ─▶ rows          dealer: lists partitions, checks that nothing is lost
 //! rows ─▶ writer ─┬─ at least once ─────────────────────────────▶ producer ─▶ broker
-//!                 └─ exactly once ─▶ outbox ─ checkpoint counts ─▶ one transaction with the checkpoint's number
+//!                 └─ exactly once ─▶ outbox ─ checkpoint done ─▶ one transaction with the checkpoint's number
 //! ```
-//! A program hands `tiderace_kafka::register(Connectors::default())` to `PipelineBuilder::connectors`.
+//! Pass `tiderace_kafka::register(Connectors::default())` to `PipelineBuilder::connectors`.
 
 mod client;
 mod ffi;
@@ -31,7 +31,7 @@ pub fn register(connectors: Connectors) -> Connectors {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic under a lock ends the job, whose last threads only clean up.
+    // Poisoning is ignored: a panic ends the job, and the remaining threads only clean up.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -18,7 +18,7 @@ pub fn for_columns(format: &RecordFormat, columns: &[FieldRef]) -> RecordFormat 
     if format.spec.name == "raw" && width(columns) > 0 { RecordFormat { decoders, encoders, ..*format } } else { *format }
 }
 
-/// The bytes of the only column's numbers; else 0.
+/// The byte width of the only column if it is numeric, else 0.
 fn width(columns: &[FieldRef]) -> usize {
     let is_number = |kind: &DataType| kind.is_integer() || kind.is_floating();
     match columns {

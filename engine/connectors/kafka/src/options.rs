@@ -13,7 +13,7 @@ pub const ON_UNKNOWN_COMMIT: &[&str] = &["fail", "send-again", "was-sent"];
 pub const ON_TOO_LARGE: &[&str] = &["reject", "skip"];
 pub const FIELDS_INCLUDE: &[&str] = &["ALL", "EXCEPT_KEY"];
 
-/// A job goes on from its checkpoint when these change.
+/// A job resumes from its checkpoint when these change.
 pub const OF_RUNNING: &[&str] = &[
     "properties.*",
     "scan.on-data-loss",
@@ -72,7 +72,7 @@ const METADATA: &[(&str, &str)] = &[
     ("value.source.table", "STRING"),
     ("value.source.properties", "MAP<STRING, STRING>"),
 ];
-/// So many of [`METADATA`] are the record's own; the rest is Debezium's.
+/// The number of [`METADATA`] entries that belong to the record; the rest are Debezium's.
 const METADATA_OF_RECORD: usize = 8;
 
 pub static KAFKA: ConnectorSpec = ConnectorSpec {
@@ -135,7 +135,7 @@ pub enum Kind {
     Upsert,
 }
 
-/// Refuses Flink's options that would have no effect, and passes over those that begin with `other_side`.
+/// Refuses Flink's options that would have no effect, and skips those that begin with `other_side`.
 pub fn check(options: &Options, kind: Kind, other_side: &str) -> Result<()> {
     let mut refused = vec![
         ("scan.parallelism", "every core of the job reads"),

@@ -1,6 +1,6 @@
 //! Amazon MSK with IAM: the token is a URL signed by Signature Version 4.
 //!
-//! Credentials come from the table's options, the environment, or a web identity file. No instance metadata is asked.
+//! Credentials come from the table's options, the environment, or a web identity file. Instance metadata is never queried.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +22,7 @@ struct Credentials {
     session: Option<String>,
 }
 
-/// Has what the options say; the environment gives the rest.
+/// Holds the configured values; the rest comes from the environment.
 #[derive(Default)]
 pub struct Signer {
     region: Option<String>,
@@ -52,7 +52,7 @@ impl Signer {
             self.credentials.clone().map_or_else(|| credentials(&region, environment), Ok)?;
         let (host, time) = (format!("kafka.{region}.amazonaws.com"), now.format("%Y%m%dT%H%M%SZ"));
         let scope = format!("{}/{region}/{SERVICE}/aws4_request", now.format("%Y%m%d"));
-        // In the order of the names, as it is signed.
+        // Sorted by name, as signing requires.
         let query = format!(
             "Action=kafka-cluster%3AConnect&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={}&X-Amz-Date={time}&X-Amz-Expires={}{}&X-Amz-SignedHeaders=host",
             escaped(&format!("{id}/{scope}")),
@@ -90,7 +90,7 @@ fn credentials(region: &str, environment: Environment<'_>) -> Result<Credentials
         ("WebIdentityToken", identity.as_str()),
     ];
     let answer = post(&url, &form, None)?;
-    // The three values are base64, which XML writes as it is.
+    // The three values are base64, which needs no XML escaping.
     let element = |name: &str| {
         let text = answer.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split_once('<'));
         text.map(|(text, _)| text.trim().to_owned()).ok_or_else(|| format!("the answer of AWS STS has no {name}"))

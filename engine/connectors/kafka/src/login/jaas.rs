@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-/// The fields of the entry. The module's name says nothing that the mechanism doesn't.
+/// The fields of the entry. The module's name is implied by the mechanism.
 #[derive(Default)]
 pub struct Jaas(BTreeMap<String, String>);
 
 impl Jaas {
     pub fn parse(text: &str) -> Option<Self> {
-        // Flink's pages write \" inside of SQL's quotes.
+        // Flink's docs write \" inside of SQL's quotes.
         let is_escaped = text.split_once('=').is_some_and(|(_, value)| value.starts_with("\\\""));
         let text = if is_escaped { text.replace("\\\"", "\"") } else { text.to_owned() };
         let (_module, rest) = word(text.trim().trim_end_matches(';'));
@@ -28,7 +28,7 @@ impl Jaas {
         self.0.remove(field)
     }
 
-    /// A field that nobody has taken.
+    /// A field that was never read.
     pub fn unused(&self) -> Option<&str> {
         self.0.keys().next().map(String::as_str)
     }

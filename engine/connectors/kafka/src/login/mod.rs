@@ -56,7 +56,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("ssl.keystore.certificate.chain", "ssl.certificate.pem"),
     ("ssl.keystore.key", "ssl.key.pem"),
 ];
-/// Settings that are ours, with the values that say the same, and why.
+/// Settings that the connector controls, with the compatible values and the reason.
 const FIXED: &[(&str, &[&str], &str)] = &[
     ("enable.auto.commit", &["false"], "offsets are committed after each checkpoint"),
     ("auto.commit.interval.ms", &[], "offsets are committed after each checkpoint"),
@@ -131,7 +131,7 @@ impl Login {
         self.config(defaults, &self.consumers)
     }
 
-    /// The same for a producer.
+    /// Like `consumer`, for a producer.
     pub fn producer(&self, defaults: &[(&str, &str)]) -> ClientConfig {
         self.config(defaults, &self.producers)
     }
@@ -146,7 +146,7 @@ impl Login {
     }
 
     fn config(&self, defaults: &[(&str, &str)], own: &Settings) -> ClientConfig {
-        // Some clouds drop a connection after four silent minutes.
+        // Some clouds drop a connection after four idle minutes.
         let common = [
             ("client.id", "tiderace"),
             ("socket.keepalive.enable", "true"),
@@ -299,7 +299,7 @@ enum Store {
     Java,
 }
 
-/// The file of a key store or trust store. Without a type its name tells.
+/// The file of a key store or trust store. The type defaults to what the file name suggests.
 fn store<'a>(given: &mut Given<'a>, name: &str) -> Option<(&'a str, Store)> {
     let kind = given.take(&format!("{name}.type"));
     let path = given.take(&format!("{name}.location"))?;

@@ -13,13 +13,13 @@ use super::jaas::Jaas;
 use super::{Given, missing};
 use crate::error::Result;
 
-/// The longest file or answer with a token.
+/// The maximum size of a token file or response.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a token is used that doesn't say when it expires.
+/// The assumed lifetime of a token without an expiry.
 const UNKNOWN_LIFETIME_S: i64 = 300;
 
-/// Where they come from.
+/// The source of tokens.
 pub enum Tokens {
     /// OAuth's client credentials grant.
     Endpoint {
@@ -28,7 +28,7 @@ pub enum Tokens {
         secret: String,
         scope: Option<String>,
     },
-    /// A file that somebody else renews.
+    /// A file that is renewed externally.
     File(String),
     Aws(Signer),
 }

@@ -1,12 +1,13 @@
-//! Sends the outbox exactly once. Each transaction also writes a [`Marker`] as a group's offset, which says after any failure what was sent.
+//! Sends the outbox exactly once. Each transaction also writes a [`Marker`] as a group's offset, which tells recovery what was
+//! sent.
 //!
-//! There is one way back from every failure, in this process or the next: a new producer, whose `init_transactions` ends what its
-//! predecessor left open; then the marker is read. The broker gives the same error to a producer that was fenced and to one whose transaction
-//! timed out, so it is the marker's owner that tells whether another process has taken over.
+//! Recovery is the same after every failure, in this process or the next: a new producer's `init_transactions` ends what its
+//! predecessor left open; then the marker is read. The broker gives the same error to a producer that was fenced and to one whose
+//! transaction timed out, so the marker's owner shows whether another process has taken over.
 //!
-//! A broker may end a transaction on only some of its partitions (KAFKA-20734). On the others the records stay open and share the fate of the
-//! producer's next transaction there. So no transaction begins before the last is seen to have ended everywhere. What stays open is aborted,
-//! and its [`Intent`] tells which records to send again.
+//! A broker may end a transaction on only some of its partitions (KAFKA-20734). On the others the records stay open and share the
+//! fate of the producer's next transaction there. So no transaction begins before the last is seen to have ended everywhere.
+//! Anything left open is aborted, and its [`Intent`] tells which records to send again.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -38,9 +39,9 @@ use crate::internal;
 const RENEWAL: Duration = Duration::from_secs(3600);
 /// How long an attempt waits for other producers' transactions: the brokers' default of `transaction.max.timeout.ms`.
 const OTHERS_PATIENCE: Duration = Duration::from_secs(900);
-/// After so many bytes a transaction waits for the broker and looks at the clock.
+/// After this many bytes a transaction waits for the broker and checks the clock.
 const LOOK_BYTES: usize = 8 << 20;
-/// So many records without a key go to one partition in a row, to fill batches.
+/// This many consecutive keyless records go to one partition, to fill batches.
 const STICKY_RECORDS: u64 = 512;
 
 /// `sink.on-unknown-commit`
@@ -51,7 +52,7 @@ pub enum OnUnknown {
     WasSent,
 }
 
-/// Where an outbox goes. It stands among the pieces of the manifest, for a later revision of the job with other options.
+/// An outbox's destination. Stored among the pieces of the manifest, for a later revision of the job with other options.
 #[derive(Clone)]
 pub struct Address {
     pub topic: String,
@@ -70,12 +71,12 @@ impl Address {
     }
 }
 
-/// What is to be sent.
+/// The output to send.
 struct Load<'a> {
-    /// The outbox knows that the broker has everything up to this checkpoint.
+    /// According to the outbox, the broker has everything up to this checkpoint.
     sent: u64,
     files: &'a [String],
-    /// The marker before their first record.
+    /// The marker before the first record of these pieces.
     fresh: Marker,
 }
 
@@ -84,7 +85,7 @@ struct Transaction {
     intent: Intent,
     receipts: Arc<Receipts>,
     begun: Instant,
-    /// It sends again what some partitions lack of an earlier one.
+    /// Resends the records of an earlier transaction that some partitions lack.
     is_repair: bool,
     too_large: u64,
 }
@@ -248,7 +249,7 @@ impl Committer {
             Ok(found) => (found, false),
             Err(_) => (self.witness.marker(Isolation::Uncommitted)?, true),
         };
-        // A process that has no say must abort nothing.
+        // Check for fencing first: a superseded process must not abort anything.
         self.start(found, load)?;
         // Pieces leave the outbox only when their transactions have ended.
         let ends = match load.files {
@@ -294,7 +295,7 @@ impl Committer {
         self.call(&sender, |producer| producer.abort_transaction(REQUEST))
     }
 
-    /// Pauses before the next look at partitions with open transactions.
+    /// Pauses before rechecking partitions with open transactions.
     fn wait_for(&self, open: &Ends, since: Instant) -> Result<()> {
         if let Some((at, offset)) = open.first_key_value().filter(|_| since.elapsed() >= TOLD_AFTER) {
             let what = format!("a transaction that is open on partition {}/{at} from offset {offset}", self.address.topic);
@@ -314,7 +315,7 @@ impl Committer {
         Ok(Intent::read(&self.folder)?.filter(|intent| intent.after.is_of_same_pieces(&load.fresh) && is_last(intent)))
     }
 
-    /// Completes a transaction that may have ended differently on different partitions. The answer is the broker's marker.
+    /// Completes a transaction that may have ended differently on different partitions. Returns the broker's marker.
     fn repair(&self, sender: &Sender, load: &Load<'_>, found: Option<Marker>) -> Result<Option<Marker>> {
         let Some(torn) = self.intent(load, found)?.filter(|intent| !intent.doubted.is_empty()) else { return Ok(found) };
         let doubted = torn.spans.iter().filter(|(at, _)| torn.doubted.contains(at));
@@ -360,7 +361,7 @@ impl Committer {
             (None, None) => (after.pieces.wrapping_add(after.records / STICKY_RECORDS) % *partitions as u64) as i32,
         };
         after.records += 1;
-        // The limits may have been others when it was written.
+        // The limits may have changed since the record was written.
         match self.limits.excess(bytes) {
             Some(_) if self.session.skips_too_large => open.too_large += 1,
             Some(excess) => return Err(Diagnostic::new(Code::RecordTooLong, excess).hint(TOO_LARGE_HINT)),
@@ -380,7 +381,7 @@ impl Committer {
         self.call(sender, move |producer| producer.send_offsets_to_transaction(&offsets, &group, REQUEST))
     }
 
-    /// Commits, and sees the transaction end everywhere. The answer is its marker.
+    /// Commits, waits for the transaction to end on all partitions, and returns its marker.
     fn end(&self, sender: &Sender, open: &mut Transaction) -> Result<Marker> {
         let intent = &mut open.intent;
         sender.flush(&open.receipts)?;
@@ -388,7 +389,7 @@ impl Committer {
         let untold = || Diagnostic::new(Code::SinkUnavailable, "the broker has not told the offset of a record");
         intent.spans = open.receipts.spans().ok_or_else(untold)?;
         if open.is_repair {
-            // Its marker may be there already, and so says nothing.
+            // The marker may already be committed, so it proves nothing about this transaction.
             intent.doubted.extend(intent.spans.keys());
         }
         self.mark(sender, intent.after)?;
@@ -407,7 +408,7 @@ impl Committer {
         Ok(intent.after)
     }
 
-    /// Waits until readers can pass these records. Only another producer's older transaction is a reason to wait long.
+    /// Waits until readers can read past these records. Only another producer's older transaction is a reason to wait long.
     fn confirm(&self, spans: &Spans) -> Result<()> {
         let (since, mut ends) = (Instant::now(), Ends::from_iter(spans.iter().map(|(at, (_, last))| (*at, last + 1))));
         loop {
@@ -427,8 +428,8 @@ impl Committer {
         }
     }
 
-    /// Makes a call of the transactional API, again while it says that it may be. On a thread of its own, as `send_offsets_to_transaction`
-    /// doesn't keep to its timeout while the broker is away; a call that is left behind is fenced by the next producer.
+    /// Calls the transactional API, retrying on retriable errors. Uses a separate thread, as `send_offsets_to_transaction`
+    /// ignores its timeout while the broker is down; an abandoned call is fenced by the next producer.
     fn call(&self, sender: &Sender, call: impl Fn(&ThreadedProducer<Context>) -> KafkaResult<()> + Send + 'static) -> Result<()> {
         let (since, producer, run, (answer, answers)) =
             (Instant::now(), sender.producer.clone(), self.session.run.clone(), channel());

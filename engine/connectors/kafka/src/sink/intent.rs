@@ -12,7 +12,7 @@ use twox_hash::XxHash3_64;
 use super::marker::Marker;
 use crate::error::{Code, Diagnostic, Result};
 
-/// With the version of its layout.
+/// The name includes the layout version.
 const FILE: &str = "intent-1";
 const UNFINISHED: &str = "intent.new";
 /// Enough for a million partitions.
@@ -28,10 +28,10 @@ pub struct Intent {
     pub after: Marker,
     /// Its records are those from this one up to `after.records`.
     pub first: u64,
-    /// Over how many partitions they were spread.
+    /// The number of partitions that the records were spread over.
     pub partitions: i32,
     pub spans: Spans,
-    /// The partitions for which the marker doesn't speak.
+    /// The partitions whose outcome can't be inferred from the marker.
     pub doubted: BTreeSet<i32>,
 }
 
@@ -61,7 +61,7 @@ impl Intent {
         write().map_err(|error| failed(folder, &error))
     }
 
-    /// Not durable: a file that comes back is still true.
+    /// Not durable: a file that reappears after a crash is still correct.
     pub fn remove(folder: &Path) -> Result<()> {
         match fs::remove_file(folder.join(FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(folder, &error)),

@@ -7,7 +7,7 @@ const LAYOUT: u8 = 1;
 
 #[derive(Clone, Copy)]
 pub struct Letter<'a> {
-    /// Modulo their number it is the partition; `None`: by the key.
+    /// The partition, modulo the partition count; `None`: partition by key.
     pub slot: Option<i32>,
     pub time_ms: Option<i64>,
     pub key: Option<&'a [u8]>,

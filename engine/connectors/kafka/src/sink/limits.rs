@@ -1,4 +1,4 @@
-//! Which records a topic takes. Known before they are written, as a record in the outbox can't go to `on_error` any more.
+//! Which records a topic accepts. Checked before records are written, as a record in the outbox can't go to `on_error` any more.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::login::Login;
 const REQUEST_BYTES: u64 = 1 << 20;
 /// librdkafka's default of `batch.size`.
 const BATCH_BYTES: u64 = 1_000_000;
-/// What a batch of one record needs beside the record.
+/// The overhead of a single-record batch.
 const BATCH_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Clone, Copy)]
@@ -26,11 +26,11 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Without the right to read the topic's settings only the client's count.
+    /// Without permission to read the topic's settings, only the client's limits apply.
     pub fn ask(login: &Arc<Login>, topic: &str) -> Result<Self> {
         let client = Client::without_group(login)?;
         let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
-        // Tells a broker that is away from one that keeps its settings to itself.
+        // Distinguishes an unreachable broker from one that withholds its settings.
         client.consumer.fetch_metadata(Some(topic), REQUEST).map_err(failed)?;
         let settings = ffi::topic_settings(&client, topic, REQUEST).map_err(failed)?;
         let of_topic = settings.get("max.message.bytes").and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX);
@@ -42,7 +42,7 @@ impl Limits {
         })
     }
 
-    /// Why a record is too large, given as [`super::letter::Letter::write`] made it.
+    /// Why a record is too large, in the encoding of [`super::letter::Letter::write`].
     pub fn excess(&self, letter: &[u8]) -> Option<String> {
         let needed = letter.len() + BATCH_OVERHEAD_BYTES;
         let limits = [(self.request_bytes, "'properties.max.request.size'"), (self.topic_bytes, "the topic's max.message.bytes")];

@@ -1,4 +1,4 @@
-//! What each transaction writes as the offset of a group without members, to say what was sent.
+//! The marker that each transaction writes as the offset of a group without members, to record what was sent.
 
 use rdkafka::Offset;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ pub struct Marker {
     pub version: u64,
     /// The process that wrote it.
     pub owner: u64,
-    /// The hash of that checkpoint's pieces: a copy of the directory makes others under the same version.
+    /// The hash of that checkpoint's pieces: a copy of the directory produces different pieces under the same version.
     pub pieces: u64,
     /// How many of their records were sent.
     pub records: u64,

@@ -1,4 +1,4 @@
-//! The sink: a [`Writer`] a core, and one [`Sender`] or one [`Committer`] a table.
+//! The sink: one [`Writer`] per core, and one [`Sender`] or one [`Committer`] per table.
 
 mod committer;
 mod intent;
@@ -71,14 +71,14 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     }))
 }
 
-/// What all parts of a sink share in one run.
+/// State shared by all parts of a sink in one run.
 pub struct Session {
     run: JobRun,
     login: Arc<Login>,
     limits: Limits,
     skips_too_large: bool,
     too_large: AtomicU64,
-    /// Records that writers have taken and the broker has not.
+    /// Records accepted by writers but not yet by the broker.
     unsent: AtomicU64,
     waits_for: Mutex<Option<String>>,
 }
@@ -115,14 +115,14 @@ struct KafkaSink {
     properties: Properties,
     plan: Arc<WritePlan>,
     takes: ChangelogMode,
-    /// Of the transactional id; `None`: at least once.
+    /// The prefix of the transactional id; `None`: at least once.
     prefix: Option<String>,
     on_unknown: OnUnknown,
     skips_too_large: bool,
     notes: Vec<String>,
-    /// Of the last run.
+    /// The session of the latest run.
     session: Mutex<Option<Arc<Session>>>,
-    /// While a job runs.
+    /// Set while a job runs.
     delivery: Mutex<Option<Delivery>>,
 }
 

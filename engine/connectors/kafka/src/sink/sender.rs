@@ -1,4 +1,4 @@
-//! A producer for one topic. It waits while the broker is away.
+//! A producer for one topic. It waits while the broker is unreachable.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,12 +17,13 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::frame;
 use crate::login::Login;
 
-/// What may wait in the producer is the table's share of memory, between these bounds: half for bytes, half for the records' overhead.
+/// The producer's queue size is the table's share of memory, between these bounds: half for bytes, half for the records'
+/// overhead.
 const QUEUE_BYTES: (usize, usize) = (4 << 20, 64 << 20);
 /// librdkafka's default of `transaction.timeout.ms`.
 const TRANSACTION_TIMEOUT_MS: u64 = 60_000;
 pub const TOO_LARGE_HINT: &str = "raise the topic's max.message.bytes and 'properties.max.request.size', and start the job again; `tiderace error TR-3102` has other ways";
-/// A wait that lasts longer is told in the status.
+/// Longer waits are reported in the status.
 pub const TOLD_AFTER: Duration = Duration::from_secs(2);
 
 pub fn transaction_timeout(login: &Login) -> Duration {
@@ -34,17 +35,17 @@ pub fn transaction_timeout(login: &Login) -> Duration {
 pub enum Purpose<'a> {
     AtLeastOnce,
     Transactions(&'a str),
-    /// It holds its records back for as long as it may.
+    /// Delays sending its records for as long as possible.
     Sweep(&'a str),
 }
 
-/// What became of the records of one writer, or of one transaction.
+/// Delivery results of one writer or one transaction.
 #[derive(Default)]
 pub struct Receipts {
     sent: AtomicU64,
     pub delivered: AtomicU64,
     failure: OnceLock<KafkaError>,
-    /// The least and the greatest offset, by partition.
+    /// The lowest and highest offset, by partition.
     spans: Vec<(AtomicI64, AtomicI64)>,
 }
 
@@ -53,7 +54,7 @@ impl Receipts {
         Self { spans: (0..partitions).map(|_| (i64::MAX.into(), i64::MIN.into())).collect(), ..Self::default() }
     }
 
-    /// Where the records are, after a flush; `None` if the broker hasn't told it of all.
+    /// The records' offsets after a flush; `None` if the broker didn't report them all.
     pub fn spans(&self) -> Option<Spans> {
         let all = self.spans.iter().map(|(first, last)| (first.load(Ordering::Relaxed), last.load(Ordering::Relaxed)));
         (0..).zip(all).filter(|(_, (first, last))| first <= last).map(|(at, span)| (span.0 >= 0).then_some((at, span))).collect()
@@ -83,7 +84,7 @@ pub struct Sender {
     pub producer: ThreadedProducer<Context>,
     session: Arc<Session>,
     topic: String,
-    /// As of the last count; only for records with a slot.
+    /// The last known partition count; only for records with a slot.
     pub partitions: i32,
 }
 
@@ -141,7 +142,7 @@ impl Sender {
         }
     }
 
-    /// Queues a record; waits for room.
+    /// Queues a record; blocks while the queue is full.
     pub fn send(&self, letter: Letter<'_>, receipts: &Arc<Receipts>) -> Result<()> {
         let headers = || {
             frame::headers(letter.headers)
@@ -161,7 +162,7 @@ impl Sender {
                 Ok(()) => Ok(true),
                 Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Ok(false),
                 Err((error, _)) => {
-                    // In a transaction this only follows from an earlier record's failure, whose report says more.
+                    // In a transaction this only follows from an earlier record's failure, whose report is more informative.
                     self.flush(receipts)?;
                     Err(self.failed(&error))
                 }
@@ -176,7 +177,7 @@ impl Sender {
         self.until(receipts, || Ok(receipts.delivered.load(Ordering::Acquire) >= receipts.sent.load(Ordering::Relaxed)))
     }
 
-    /// Fails if one of them was refused.
+    /// Fails if any record was rejected.
     pub fn check(&self, receipts: &Receipts) -> Result<()> {
         receipts.failure.get().map_or(Ok(()), |error| Err(self.failed(error)))
     }

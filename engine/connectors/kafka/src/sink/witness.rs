@@ -1,4 +1,4 @@
-//! Looks at an exactly-once sink's topic and marker as readers see them.
+//! Inspects an exactly-once sink's topic and marker as readers see them.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub enum Isolation {
     Uncommitted,
 }
 
-/// What became of a record whose transaction has ended.
+/// The outcome of a record whose transaction has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Committed,
@@ -39,7 +39,7 @@ pub enum Fate {
 pub struct Witness {
     session: Arc<Session>,
     address: Address,
-    /// By isolation; made when they are needed.
+    /// One per isolation level, created lazily.
     clients: [OnceCell<Arc<Client>>; 2],
 }
 
@@ -55,7 +55,7 @@ impl Witness {
             ("queued.min.messages", "1"),
             ("fetch.max.bytes", "1048576"),
             ("fetch.queue.backoff.ms", "5"),
-            // The marker is asked for right after a commit, which the broker completes within milliseconds.
+            // The marker is read right after a commit, which the broker completes within milliseconds.
             ("retry.backoff.ms", "10"),
         ]);
         config.set("isolation.level", ["read_committed", "read_uncommitted"][isolation as usize]);
@@ -104,7 +104,7 @@ impl Witness {
 
     /// Reads the records at these offsets, below which no transaction is open.
     pub fn fates(&self, records: &Ends) -> Result<BTreeMap<i32, Fate>> {
-        // In this order, so that a record that is compacted meanwhile isn't taken for aborted.
+        // In this order, so that a record that is compacted meanwhile isn't mistaken for aborted.
         let committed = self.first_offsets(Isolation::Committed, records)?;
         let stored = self.first_offsets(Isolation::Uncommitted, records)?;
         let fate = |at, offset| match (committed.get(at), stored.get(at)) {

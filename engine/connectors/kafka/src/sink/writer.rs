@@ -1,4 +1,4 @@
-//! One core's writer: makes records of changes, for the broker or for the outbox.
+//! One core's writer: encodes changes as records, for the broker or for the outbox.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::layout::{Layout, Part, header_entry, wrong_metadata};
 use crate::options::{self, Kind};
 use crate::{frame, internal};
 
-/// `sink.buffer-flush.*` holds back no more than this a core.
+/// The per-core memory limit of `sink.buffer-flush.*`.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy)]
@@ -51,7 +51,7 @@ pub struct WritePlan {
     time: Option<usize>,
     headers: Option<usize>,
     partitioner: Partitioner,
-    /// How many keys are held back, and how long.
+    /// How many keys are buffered, and for how long.
     buffer: Option<(usize, Duration)>,
 }
 
@@ -172,7 +172,7 @@ fn encode_headers(column: &ArrayRef, out: &mut Records) -> Result<()> {
 }
 
 pub enum Target {
-    /// `counted`: the deliveries that were taken off the session's unsent records.
+    /// `counted`: the deliveries already subtracted from the session's unsent records.
     Broker {
         sender: Arc<Sender>,
         receipts: Arc<Receipts>,
@@ -248,7 +248,7 @@ impl Writer {
             Err(error) if error.code == Code::NotOfSchema && rows.num_rows() > 0 => error,
             Err(error) => return Err(error),
         };
-        // Formats don't say which row it is, so the rows are halved. The two rows of an update stay together.
+        // Formats don't report which row failed, so bisect the batch. The two rows of an update stay together.
         let (count, half) = (rows.num_rows(), rows.num_rows().div_ceil(2));
         let may_cut = |at: &usize| (1..count).contains(at) && kinds.is_none_or(|kinds| kinds[at - 1] != RowKind::UpdateBefore);
         let Some(cut) = [half, half - 1].into_iter().find(may_cut) else {
@@ -259,7 +259,7 @@ impl Writer {
         self.write_rows(&rows.slice(cut, count - cut), kinds.map(|kinds| &kinds[cut..]))
     }
 
-    /// Writes what the formats have made of these rows.
+    /// Writes the encoded records of these rows.
     fn write_records(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
         self.plan.headers.map_or(Ok(()), |at| encode_headers(rows.column(at), &mut self.headers))?;
         let times = self.plan.time.map(|at| rows.column(at).as_primitive::<TimestampMicrosecondType>());
@@ -282,7 +282,7 @@ impl Writer {
                 headers: self.headers.get(row).unwrap_or_default(),
             };
             letter.write(&mut self.letter);
-            // Refused here, where no checkpoint counts on the record yet.
+            // Reject here, before a checkpoint depends on the record.
             if let Some((code, message)) = flaw(&letter, &self.letter, &self.session.limits) {
                 if code == Code::RecordTooLong && self.session.skips_too_large {
                     self.session.count_too_large(&self.plan.topic, 1);
@@ -306,7 +306,7 @@ impl Writer {
     }
 }
 
-/// Why the topic wouldn't take a record.
+/// Why the topic would reject a record.
 fn flaw(letter: &Letter<'_>, bytes: &[u8], limits: &Limits) -> Option<(Code, String)> {
     if letter.time_ms.is_some_and(|time| time < 0) {
         Some((Code::FieldRange, "a record's timestamp is before 1970, which Kafka can't store".to_owned()))

@@ -1,4 +1,4 @@
-//! Lists partitions for all cores, deals them out, and checks that no unread record is gone. Has a thread of its own.
+//! Discovers partitions, assigns them to cores, and checks that no unread record was lost. Runs on its own thread.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -22,23 +22,23 @@ use crate::{internal, lock};
 
 /// How often topic ids and the ends of partitions are looked up.
 const LOOK: Duration = Duration::from_secs(2);
-/// The most partitions of one source.
+/// The maximum number of partitions per source.
 const PARTITIONS_MAX: usize = 100_000;
 /// A core's queue takes half of the core's share of the table's memory, and its parked records a quarter, between these bounds.
 const QUEUE_BYTES: (usize, usize) = (2 << 20, 32 << 20);
 const PARKED_BYTES: (usize, usize) = (1 << 20, 8 << 20);
 
-/// A partition as it was dealt out. After a loss another one takes its place.
+/// An assigned partition. Replaced by a new split after data loss.
 pub struct Split {
     /// Where its reader begins.
     pub start: Place,
-    /// It had no record then, so nobody waits for it.
+    /// The partition was empty when assigned, so it doesn't hold the watermark back.
     pub was_empty: bool,
     /// The reader's next offset.
     pub offset: AtomicI64,
     /// The broker doesn't have that offset.
     pub is_out_of_range: AtomicBool,
-    /// The partition's end at the last look.
+    /// The partition's end offset at the last check.
     high: AtomicI64,
 }
 
@@ -58,7 +58,7 @@ impl Split {
     }
 }
 
-/// What the dealer has decided.
+/// The current assignment.
 #[derive(Clone, Default)]
 pub struct Deal {
     /// `None` when the run has ended.
@@ -68,16 +68,16 @@ pub struct Deal {
     pub failure: Option<Diagnostic>,
 }
 
-/// What the dealer and the readers share.
+/// State shared by the dealer and the readers.
 #[derive(Default)]
 pub struct Board {
     pub cores: usize,
-    /// Records of held and waiting partitions that a core keeps; beyond that these are paused.
+    /// A core's buffer limit for held and waiting partitions; beyond it they are paused.
     pub parked_bytes_max: usize,
     pub deal: Mutex<Deal>,
-    /// Grows when `deal` has changed.
+    /// Incremented when `deal` changes.
     pub deals: AtomicU64,
-    /// Why the brokers can't be asked.
+    /// Why the brokers can't be reached.
     pub outage: Mutex<Option<String>>,
     /// What the reader of each core waits for.
     pub waits: Mutex<Vec<Option<String>>>,
@@ -136,7 +136,7 @@ pub struct Dealer {
     unlisted: HashMap<usize, Instant>,
 }
 
-/// When the dealer looks.
+/// The occasion for a check.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Look {
     FirstStart,
@@ -145,7 +145,7 @@ enum Look {
     Check,
 }
 
-/// What the brokers have.
+/// The topics and partitions that the brokers report.
 struct Listing {
     topics: HashMap<String, Topic>,
     partitions: Vec<(String, i32)>,
@@ -158,7 +158,7 @@ fn group(scan: &Scan, run: &JobRun) -> String {
 }
 
 fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
-    // The limits count for each core's queue, however many partitions lead into it: half for bytes, half for the records' overhead.
+    // The limits apply to each core's queue, however many partitions feed it: half for bytes, half for the records' overhead.
     let half = (run.buffer_bytes / run.cores.max(1) / 2).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
     let config = login.consumer(&[
         ("queued.max.messages.kbytes", &(half >> 10).to_string()),
@@ -174,7 +174,7 @@ fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>>
 }
 
 impl Dealer {
-    /// Deals out the partitions that there are, and starts the thread.
+    /// Assigns the existing partitions and starts the thread.
     pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun) -> Result<Arc<Board>> {
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
         let places = restored.map_or(Ok(Vec::new()), |checkpoints| place::all(&checkpoints.positions))?;
@@ -281,7 +281,7 @@ impl Dealer {
         })
     }
 
-    /// Whether the split has to go on at another offset.
+    /// Whether the split has to resume at another offset.
     fn check(&mut self, at: usize, listing: &Listing, look: Look) -> Result<bool> {
         let split = self.splits[at].clone();
         if split.is_finished() {
@@ -322,7 +322,7 @@ impl Dealer {
         Ok(true)
     }
 
-    /// Where to go on from an offset that the broker doesn't have.
+    /// Where to resume in place of an offset that the broker doesn't have.
     fn within(&self, place: &Place, low: i64, high: i64) -> Result<i64> {
         let gone = low - place.offset;
         let what = if gone > 0 {
@@ -386,7 +386,7 @@ impl Dealer {
         Ok(splits)
     }
 
-    /// The offsets that a start or an end means now.
+    /// Resolves a start or end bound to current offsets.
     fn offsets(&self, bound: &Bound, listing: &Listing) -> Result<Offsets> {
         let ask = |which, what: &str| self.client.offsets(&listing.partitions, which).map_err(|error| self.failed(&error, what));
         let of_group = || ask(Offset::Stored, &format!("group '{}'", group(&self.scan, &self.run)));
@@ -403,7 +403,7 @@ impl Dealer {
                         format!("the specific offsets name partition {partition}, which '{topic}' has not"),
                     ));
                 }
-                // As in Flink, the others go by the group.
+                // As in Flink, the other partitions use the group's offsets.
                 let others = if given.len() < listing.partitions.len() { of_group()? } else { Offsets::new() };
                 others
                     .into_iter()

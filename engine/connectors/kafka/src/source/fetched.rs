@@ -3,7 +3,7 @@
 use crate::ffi::Message;
 use crate::frame;
 
-/// What is kept of a record beside its key and value.
+/// The parts of a record to keep besides its key and value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
     /// Its timestamp and leader epoch.
@@ -17,7 +17,7 @@ pub struct Head {
     pub time_ms: i64,
     pub is_append_time: bool,
     pub leader_epoch: i32,
-    /// Of its key, value and headers.
+    /// The size of its key, value and headers.
     bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Metadata columns: what a record has beside its key and value.
+//! Metadata columns: a record's fields other than its key and value.
 
 use std::sync::Arc;
 
@@ -24,12 +24,12 @@ pub enum Metadata {
     LeaderEpoch,
     Timestamp,
     TimestampType,
-    /// With the type of one.
+    /// Holds the type of one header.
     Headers(FieldRef),
 }
 
 impl Metadata {
-    /// Adds to `wanted` what it needs.
+    /// Adds the column's requirements to `wanted`.
     pub fn new(key: &str, field: &FieldRef, wanted: &mut Wanted) -> Result<Self> {
         use DataType::{Int32, Int64, List, Map, Timestamp, Utf8, Utf8View};
         let metadata = match (key, field.data_type(), header_entry(field.data_type())) {
@@ -53,7 +53,7 @@ impl Metadata {
         rows: impl Iterator<Item = (&'a Place, Record<'a>)>,
     ) -> Result<ArrayRef, ArrowError> {
         let kind = field.data_type();
-        // Kafka's −1 for none stays in a column that is NOT NULL.
+        // A NOT NULL column keeps Kafka's −1 for a missing value.
         let known = |number: i64| (number != -1 || !field.is_nullable()).then_some(number);
         match self {
             Self::Topic => cast(&StringViewArray::from_iter_values(rows.map(|(place, _)| place.topic.as_str())), kind),
@@ -85,7 +85,7 @@ fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a
     for row in rows {
         own.extend(frame::headers(row));
         if matches!(kind, DataType::Map(..)) {
-            // Of a name that comes twice the last value counts.
+            // For a duplicate name, the last value wins.
             own.reverse();
             own.sort_by(|one, other| one.0.cmp(&other.0));
             own.dedup_by(|one, other| one.0 == other.0);
@@ -96,7 +96,7 @@ fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a
         }
         offsets.push(names.len() as i32);
     }
-    // By way of Utf8, which makes NULL of bytes that are no text.
+    // Cast through Utf8, which turns invalid UTF-8 into NULL.
     let values = cast(&values.finish(), if fields[1].data_type().is_string() { &DataType::Utf8 } else { &DataType::Binary })?;
     let columns = vec![cast(&names.finish(), fields[0].data_type())?, cast(&values, fields[1].data_type())?];
     let (entries, offsets) = (StructArray::try_new(fields.clone(), columns, None)?, OffsetBuffer::new(offsets.into()));

@@ -1,4 +1,4 @@
-//! The source: one client and one [`Dealer`] a table, a [`Reader`] a core.
+//! The source: one client and one [`Dealer`] per table, one [`Reader`] per core.
 
 mod dealer;
 mod fetched;
@@ -43,7 +43,7 @@ struct KafkaSource {
     rows: Arc<RowPlan>,
     is_append_only: bool,
     notes: Vec<String>,
-    /// Of the last run.
+    /// The shared state of the latest run.
     board: Mutex<Option<Arc<Board>>>,
 }
 
@@ -114,7 +114,7 @@ impl Source for KafkaSource {
     }
 
     fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {
-        // The dealer has had the positions of all cores.
+        // The dealer already received the positions of all cores.
         self.open(init)
     }
 }

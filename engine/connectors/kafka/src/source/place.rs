@@ -1,4 +1,4 @@
-//! Where a partition is read: one entry of a position in a checkpoint.
+//! A partition's read position: one entry of a position in a checkpoint.
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -7,7 +7,7 @@ use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Result};
 
 pub const LAYOUT: u32 = 1;
-/// In place of the topic id: the partition is gone, and the job has gone on. It is read from its start if it comes back.
+/// In place of the topic id: the partition was deleted and the job continued. It is read from its start if it comes back.
 pub const DELETED: &str = "deleted";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -16,9 +16,9 @@ pub struct Place {
     pub topic: String,
     pub topic_id: String,
     pub partition: i32,
-    /// The next one to read.
+    /// The next offset to read.
     pub offset: i64,
-    /// The first one not to read.
+    /// The exclusive end offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<i64>,
 }

@@ -1,4 +1,4 @@
-//! One core's partitions: takes their records from the core's queue and hands them on as rows.
+//! One core's partitions: takes their records from the core's queue and emits them as rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,16 +25,16 @@ use crate::{internal, lock};
 const POLL_BYTES: usize = 1 << 20;
 /// How long a poll waits for a record.
 const WAIT: Duration = Duration::from_millis(20);
-/// A partition that is not at its end and hasn't been heard for so long is behind, which must not be taken for silence.
+/// A partition that is not at its end and has delivered nothing for this long is lagging, and must not be treated as idle.
 const BEHIND_AFTER: Duration = Duration::from_millis(250);
-/// An idle split of a core without any other, as a source without splits would hold the watermark.
+/// An idle placeholder for a core without partitions, as a source without splits would hold the watermark.
 const NO_PARTITION: SplitId = SplitId(u32::MAX);
 
 struct Partition {
     id: SplitId,
     split: Arc<Split>,
     records: Fetched,
-    /// The offset behind `records`, and behind the markers of transactions at the end.
+    /// The offset after `records` and any trailing transaction markers.
     fetched: i64,
     is_assigned: bool,
     is_announced: bool,
@@ -69,7 +69,7 @@ impl Partition {
         self.split.start.ends_at(self.offset()) || self.split.start.topic_id == DELETED
     }
 
-    /// Takes a message; the answer is an error that the client goes on after.
+    /// Handles a message; returns its error if the client can recover from it.
     fn take(&mut self, message: &Message<'_>, wanted: Wanted) -> Result<Option<RDKafkaErrorCode>> {
         use RDKafkaErrorCode as E;
         let (offset, end) = (message.offset(), self.split.start.end.unwrap_or(i64::MAX));
@@ -106,17 +106,17 @@ pub struct Reader {
     deals: u64,
     /// By [`place::number`], like the two sets.
     partitions: BTreeMap<u64, Partition>,
-    /// Those with records or news.
+    /// Partitions with new records or events.
     touched: BTreeSet<u64>,
-    /// Those whose place is to be reported.
+    /// Partitions whose position must be reported.
     moved: BTreeSet<u64>,
     held: Vec<SplitId>,
     announced: usize,
     has_no_partition: bool,
     told: Vec<(SplitId, EventTime)>,
-    /// An empty buffer for the next partition that gets records, so that a thousand don't keep one each.
+    /// An empty buffer for the next partition that gets records, so that idle partitions don't keep one each.
     spare: Fetched,
-    /// The last error of a fetch, and of which partition.
+    /// The last fetch error and its partition.
     trouble: Option<(u64, String)>,
     has_delivered: bool,
     bytes: u64,
@@ -182,7 +182,7 @@ impl Reader {
         list(assigned).and_then(|list| client.consumer.incremental_assign(&list)).map_err(internal)
     }
 
-    /// Moves records from the queue to their partitions; whether it is empty then.
+    /// Moves records from the queue to their partitions; returns whether the queue is drained.
     fn fetch(&mut self, rows_max: usize, mut may_wait: bool) -> Result<bool> {
         let Some(queue) = &self.queue else { return Ok(true) };
         if queue.client().has_stray() {
@@ -193,7 +193,7 @@ impl Reader {
             let messages = if std::mem::take(&mut may_wait) {
                 queue.take(1, WAIT)
             } else {
-                // Large records come in smaller batches, judged by those before.
+                // Use smaller batches for large records, based on the sizes so far.
                 let fitting = ((POLL_BYTES - bytes) * rows / bytes.max(1)).max(1);
                 queue.take(BATCH.min(rows_max - rows).min(fitting), Duration::ZERO)
             };
@@ -225,7 +225,7 @@ impl Reader {
         Ok(false)
     }
 
-    /// Makes rows of the records of all partitions that aren't held; the answer is what a format waits for.
+    /// Decodes the records of all partitions that aren't held; returns what a format waits for.
     fn deliver(&mut self, out: &mut Vec<SourceEvent>) -> Result<Option<String>> {
         for number in &self.touched {
             let Some(partition) = self.partitions.get_mut(number) else { continue };
@@ -256,7 +256,7 @@ impl Reader {
         self.held.binary_search_by_key(&partition.id.0, |split| split.0).is_ok()
     }
 
-    /// Notes how far partitions have come, ends them, and pauses those that nobody takes records from.
+    /// Records partition progress, finishes completed partitions, and pauses those that aren't being consumed.
     fn settle(&mut self, out: &mut Vec<SourceEvent>) -> Result<()> {
         let is_full = self.touched.iter().map(|number| self.partitions[number].records.bytes()).sum::<usize>()
             > self.board.parked_bytes_max;
@@ -286,7 +286,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether all has been read that there is.
+    /// Whether all available records have been read.
     fn has_caught_up(&self) -> bool {
         let now = Instant::now();
         let is_current = |one: &Partition| one.is_at_end || one.heard.is_some_and(|heard| now - heard < BEHIND_AFTER);

@@ -1,4 +1,4 @@
-//! Makes rows of records: joins what the formats make of key and value with the metadata.
+//! Builds rows from records by joining the decoded key and value with the metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ use crate::internal;
 use crate::layout::{Layout, Part};
 use crate::options::Kind;
 
-/// How the formats' advice begins that is of no use for a topic.
+/// Prefixes of format hints that apply to files but not to topics.
 const ADVICE_ON_FILES: [&str; 2] = [": if it is a title", ": if the whole file is so"];
-/// How much of a bad record's key its message has.
+/// How much of a bad record's key its message includes.
 const TOLD_KEY_BYTES_MAX: usize = 256;
 
 /// Where a column comes from.
 enum Column {
     Key(usize),
     Value(usize),
-    /// Metadata of the value's format, behind its columns.
+    /// Metadata of the value's format, after its columns.
     OfFormat(usize),
     Metadata(Metadata),
 }
@@ -54,7 +54,7 @@ impl RowPlan {
         let (mut columns, mut wanted) = (Vec::new(), Wanted::default());
         for (at, field) in table.schema.fields().iter().enumerate() {
             let metadata = table.metadata.iter().find(|(column, _)| *column == at).map(|(_, key)| key.as_str());
-            // Of a column that stands in both, Flink reads the value's; but a delete has only the key.
+            // For a column in both key and value, Flink reads the value; but a delete has only the key.
             let in_value = layout.value.column(field.name()).filter(|_| kind == Kind::Plain || !table.primary_key.contains(&at));
             columns.push(if let Some(key) = metadata.and_then(|key| key.strip_prefix("value.")) {
                 if !layout.value.format.metadata.contains(&key) {
@@ -106,13 +106,13 @@ pub struct Run<'a> {
 
 #[derive(Default)]
 pub struct Made {
-    /// How many records of each run are done with.
+    /// How many records of each run were consumed.
     pub taken: Vec<usize>,
     pub tombstones: u64,
     pub waits_for: Option<String>,
 }
 
-/// Of each row: its record, its row among the keys and among the values, and its weight.
+/// For each row: its record, its row among the keys and among the values, and its weight.
 #[derive(Default)]
 struct Joined {
     records: Vec<i64>,
@@ -217,7 +217,7 @@ impl RowMaker {
     }
 }
 
-/// Pairs keys and values by their records. A record is bad if either is; it is in `values.rejected` once then.
+/// Pairs keys and values by their records. A record is bad if either is; it then appears once in `values.rejected`.
 fn join(records: &[(&Place, Record<'_>)], keys: &Decoded, values: &mut Decoded, needs_key: bool) -> Joined {
     let mut rejected: BTreeMap<_, _> = values.rejected.drain(..).map(|bad| (bad.position, bad)).collect();
     let mut bad_keys = keys.rejected.iter().peekable();

@@ -24,7 +24,7 @@ impl Topics {
     }
 }
 
-/// A start or an end, before it is an offset.
+/// A start or end bound, not yet resolved to offsets.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Bound {
     Earliest,
@@ -42,10 +42,10 @@ pub struct Scan {
     pub topics: Topics,
     pub group: Option<String>,
     pub start: Bound,
-    /// `auto.offset.reset`: only about the first start.
+    /// `auto.offset.reset`: applies only to the first start.
     pub reset: Option<&'static str>,
     pub end: Option<Bound>,
-    /// `None`: only at a start.
+    /// The partition discovery interval; `None`: only at startup.
     pub discovery: Option<Duration>,
     pub goes_on_after_loss: bool,
     pub kind: Kind,

@@ -1,4 +1,4 @@
-//! A broker of the tests' own, and plain clients that know nothing of the connector.
+//! A test broker, and plain clients that know nothing of the connector.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -26,7 +26,7 @@ pub static SHARED: LazyLock<Broker> = LazyLock::new(Broker::start);
 
 pub struct Broker {
     pub home: PathBuf,
-    /// The home of node 1; empty if this is it.
+    /// The home of node 1; empty on node 1 itself.
     cluster: PathBuf,
     /// Plain; SASL, TLS and the controller have the next three.
     pub port: u16,
@@ -77,7 +77,7 @@ impl Broker {
     }
 
     fn start_in(cluster: PathBuf) -> Self {
-        // Below the ports that the system gives to connections.
+        // Below the ephemeral port range.
         let are_free = |first: &u16| (*first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
         let port = std::iter::repeat_with(|| 11_000 + 4 * random(2000) as u16).find(are_free).unwrap();
         let home = tempfile::tempdir().unwrap().keep();

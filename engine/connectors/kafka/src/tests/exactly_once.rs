@@ -1,4 +1,4 @@
-//! Every row once, whatever is killed.
+//! Exactly-once delivery when processes are killed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::error::Code;
 pub const ONCE: &str = "'sink.delivery-guarantee' = 'exactly-once'";
 pub const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
 
-/// Makes the topics NAME and NAME-out, and a job that copies by two statements.
+/// Creates the topics NAME and NAME-out, and a job that copies with two statements.
 fn copying(broker: &Broker, name: &str, sink: &[&str]) -> String {
     broker.topic(name, 5);
     broker.topic(&format!("{name}-out"), 2);
@@ -25,7 +25,7 @@ fn copying(broker: &Broker, name: &str, sink: &[&str]) -> String {
         + "INSERT INTO o SELECT n FROM t WHERE n % 3 = 0; INSERT INTO o SELECT n FROM t WHERE n % 3 <> 0;"
 }
 
-/// Runs a job until it has read what there is.
+/// Runs a job until it has read all available input.
 pub fn catch_up(sql: &str, directory: &Path, cores: usize) {
     let pipeline = revision(sql, directory, cores);
     until(|| status(&pipeline, "t").behind == Some(0));
@@ -42,7 +42,7 @@ fn killed_again_and_again(cores: usize) {
         + "INSERT INTO s SELECT n % 10, sum(n) FROM t GROUP BY n % 10;";
     let (producer, mut count) = (broker.producer(), 0);
     for round in 0..std::env::var("TIDERACE_KILL_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap()) {
-        // Some rounds wait for a checkpoint, so that a slow machine doesn't kill all before their first.
+        // Some rounds wait for a checkpoint, so that a slow machine doesn't kill every process before its first.
         let mut process = Process::at(if round % 3 == 0 { "shown" } else { "started" }, &sql, directory.path(), cores);
         for _ in 0..10 + random(300) {
             producer
@@ -101,7 +101,7 @@ fn of_two_processes_one_is_fenced_and_an_old_copy_is_refused() {
     until(|| broker.values("fenced-out", 2).len() >= 20);
     let error = ended(&revision(&sql, &first, 1)).unwrap_err();
     assert!(error.code == Code::SinkFenced && error.message.contains("old copy"), "{error}");
-    // The refused start has cost the running one its producer, and no more.
+    // The refused start only cost the running job its producer.
     broker.send_numbers("fenced", 5, 20..30);
     until(|| broker.values("fenced-out", 2).len() >= 30);
     new.stop().unwrap();
@@ -198,7 +198,7 @@ fn another_producers_transaction_is_waited_for_and_left_alone() {
     pipeline.abort();
     ended(&pipeline).unwrap();
     drop(pipeline);
-    // The next start can't tell that transaction from one of its own: it writes an abort behind two records and a commit.
+    // The next start can't tell that transaction from one of its own: it writes an abort after two records and a commit.
     let reader: BaseConsumer = broker.config().set("isolation.level", "read_uncommitted").create().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| catch_up(&sql, directory.path(), 1));

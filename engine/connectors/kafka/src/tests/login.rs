@@ -30,7 +30,7 @@ fn mock(answer: fn() -> String) -> (String, Receiver<String>) {
     (url, requests)
 }
 
-/// A table on the listener that is so many ports behind the plain one.
+/// A table on the listener at this offset from the plaintext port.
 fn table(topic: &str, listener: u16, options: &[&str]) -> String {
     SHARED.table("t (n BIGINT)", topic, options).replace(&format!(":{}'", SHARED.port), &format!(":{}'", SHARED.port + listener))
 }

@@ -41,7 +41,7 @@ pub fn is_step(name: &str) -> bool {
     STEP.as_deref() == Some(name)
 }
 
-/// The thread stands still at the step that the parent has named.
+/// The thread blocks at the step that the parent has named.
 pub fn step(name: &str) {
     static GOES_ON: AtomicBool = AtomicBool::new(false);
     if is_step(name) && !GOES_ON.load(Relaxed) {
@@ -78,7 +78,7 @@ fn child() {
 pub struct Process(Child);
 
 impl Process {
-    /// Runs a job until it has come to `step`.
+    /// Runs a job until it reaches `step`.
     pub fn at(step: &str, sql: &str, directory: &Path, cores: usize) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let signal = folder.path().join("signal");

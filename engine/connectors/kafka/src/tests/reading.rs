@@ -1,4 +1,4 @@
-//! The source, on topics as people have them.
+//! Source tests on realistic topics.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ enum End {
     CommitAndCrashes,
 }
 
-/// A job that stands before the commit of records for a partition on each node.
+/// A job paused before the commit of records for a partition on each node.
 struct Case {
     end: End,
     topic: String,

@@ -1,4 +1,4 @@
-//! The sink: what stands in the records.
+//! Sink tests: the content of records.
 
 use rdkafka::Message;
 use rdkafka::message::{Headers, OwnedMessage};
