@@ -1,4 +1,4 @@
-//! What the server says of a table's columns.
+//! Reads a table's columns from the server's catalog.
 
 use arrow::datatypes::Schema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub struct Attribute {
     /// What follows `::` to make a text compare as the column does: type and collation. Without a length, which would cut or round.
     pub cast: String,
     pub is_generated: bool,
-    /// Its place in the primary key.
+    /// Its position in the primary key.
     pub key_place: Option<usize>,
     /// Its `attnum`, which no other column of the table ever gets. Older checkpoints have none.
     #[serde(default)]
@@ -55,7 +55,7 @@ pub fn describe(connection: &mut Connection, name: &str, columns: &Schema) -> Ta
     Ok((name, found))
 }
 
-/// The attribute that a declared column means: by its exact name, else without case.
+/// The attribute that a declared column refers to: by its exact name, else ignoring case.
 pub fn find<'a>(all: &'a [Attribute], column: &str, table: &str) -> Result<&'a Attribute> {
     let mut like = all.iter().filter(|attribute| attribute.name.eq_ignore_ascii_case(column));
     let only = like.next().filter(|_| like.next().is_none());

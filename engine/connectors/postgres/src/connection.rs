@@ -1,4 +1,4 @@
-//! One blocking connection, for statements, `COPY` and replication alike. Messages and logins are `postgres-protocol`'s.
+//! One blocking connection, for statements, `COPY` and replication alike. Messages and logins use `postgres-protocol`.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -21,7 +21,7 @@ use crate::tls::Mode;
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 128 << 10;
-/// A server that says nothing for so long, though it was asked, counts as away.
+/// A server that doesn't respond for this long counts as unreachable.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// Values must be printed in the same way by every session: a row from the log retracts one from the snapshot.
 const SESSION: &str = "SET DateStyle = ISO; SET IntervalStyle = iso_8601; SET TimeZone = UTC; SET extra_float_digits = 3; \
@@ -33,15 +33,15 @@ pub type Row<'a> = SmallVec<[Cell<'a>; 32]>;
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
-/// After a [`Fault`] it is of no use, except after a statement's error whose `ReadyForQuery` was awaited.
+/// Unusable after a [`Fault`], except after a statement's error whose `ReadyForQuery` was awaited.
 pub struct Connection {
     stream: Box<dyn Stream>,
     input: Vec<u8>,
-    /// The places in `input` of what wasn't looked at yet, and of the last message.
+    /// The ranges in `input` of the unparsed bytes, and of the last message.
     unread: Range<usize>,
     body: Range<usize>,
     output: BytesMut,
-    /// How long it has waited since bytes last came.
+    /// Time spent waiting since bytes last arrived.
     silence: Duration,
     silence_max: Duration,
     stop: Stop,
@@ -78,7 +78,7 @@ impl Connection {
         Self::start(server, stop, None)
     }
 
-    /// One that takes replication commands besides SQL.
+    /// Opens a connection that accepts replication commands besides SQL.
     pub fn open_replication(server: &Server, stop: &Stop) -> Talk<Self> {
         Self::start(server, stop, Some(("replication", "database")))
     }
@@ -135,7 +135,7 @@ impl Connection {
         }
     }
 
-    /// Goes on after a socket's timeout, as long as that makes sense.
+    /// Handles a socket error; returns `Ok` if it is a timeout and waiting should continue.
     fn waited(&mut self, error: io::Error) -> Talk<()> {
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) {
             return Err(error.into());
@@ -195,24 +195,24 @@ impl Connection {
         }
     }
 
-    /// Of the message whose tag came last.
+    /// The body of the last message.
     pub fn body(&self) -> Body<'_> {
         Body(&self.input[self.body.clone()])
     }
 
-    /// Passes over all messages up to one with this tag.
+    /// Skips all messages up to one with this tag.
     pub fn until(&mut self, tag: u8) -> Talk<()> {
         while self.poll()? != Some(tag) {}
         Ok(())
     }
 
-    /// Sends statements without waiting for their answer.
+    /// Sends statements without waiting for a response.
     pub fn ask(&mut self, sql: &str) -> Talk<()> {
         frontend::query(sql, &mut self.output)?;
         self.send()
     }
 
-    /// The next row of what was [asked](Self::ask); `None` after the last.
+    /// The next row of the pending [query](Self::ask); `None` after the last.
     pub fn row(&mut self) -> Talk<Option<Row<'_>>> {
         loop {
             match self.poll()? {
@@ -224,7 +224,7 @@ impl Connection {
         self.cells().map(Some)
     }
 
-    /// Of the `DataRow` that came last.
+    /// The cells of the last `DataRow`.
     pub fn cells(&self) -> Talk<Row<'_>> {
         let mut body = self.body();
         (0..body.u16()?).map(|_| body.cell()).collect()
@@ -235,7 +235,7 @@ impl Connection {
         self.until(b'Z')
     }
 
-    /// A short answer, with empty texts for NULL.
+    /// Runs a query with a small result; NULL becomes an empty string.
     pub fn rows<const N: usize>(&mut self, sql: &str) -> Talk<Vec<[String; N]>> {
         self.ask(sql)?;
         let mut rows = Vec::new();
@@ -246,13 +246,13 @@ impl Connection {
         Ok(rows)
     }
 
-    /// An answer of one value.
+    /// Runs a query that returns one value.
     pub fn value<T: std::str::FromStr>(&mut self, sql: &str) -> Talk<T> {
         let [text] = self.rows(sql)?.pop().ok_or_else(Fault::garbled)?;
         parsed(&text)
     }
 
-    /// A `CopyData` message.
+    /// Sends a `CopyData` message.
     pub fn send_data(&mut self, data: &[u8]) -> Talk<()> {
         frontend::CopyData::new(data)?.write(&mut self.output);
         self.send()
@@ -271,7 +271,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        // Only spares the server's log a line; not in the middle of another message.
+        // This only avoids a line in the server's log, so skip it in the middle of another message.
         if self.output.is_empty() {
             frontend::terminate(&mut self.output);
             let _may_be_gone = self.stream.write(&self.output);
@@ -279,12 +279,12 @@ impl Drop for Connection {
     }
 }
 
-/// A value whose form the statement has fixed.
+/// Parses a value whose format the statement guarantees.
 pub fn parsed<T: std::str::FromStr>(text: &str) -> Talk<T> {
     text.parse().map_err(|_| Fault::garbled())
 }
 
-/// Parts of a statement with commas between them.
+/// Joins parts of a statement with commas.
 pub fn list(parts: impl IntoIterator<Item = String>) -> String {
     parts.into_iter().collect::<Vec<_>>().join(", ")
 }

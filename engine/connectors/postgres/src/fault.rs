@@ -1,4 +1,4 @@
-//! Why talking to a server has failed, sorted by whether trying again may help.
+//! Server communication errors, classified by whether a retry may help.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,12 +8,12 @@ use tiderace_connect::connect::ConnectorStatus;
 
 use crate::server::Server;
 
-/// The first and the longest pause before a server is tried again.
+/// The initial and maximum retry backoff.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// How often a thread that waits looks whether it is still wanted.
+/// How often a waiting thread checks for cancellation.
 pub const TICK: Duration = Duration::from_millis(20);
 
-/// Says whether the job has ended, so that nobody waits for an answer any more.
+/// Returns whether the job has ended, which cancels all waits.
 pub type Stop = Arc<dyn Fn() -> bool + Send + Sync>;
 
 pub type Talk<T> = Result<T, Fault>;
@@ -22,9 +22,9 @@ pub type Talk<T> = Result<T, Fault>;
 pub enum Fault {
     /// The network or the server is down.
     Away(String),
-    /// The server answered with an error, or is none that can be used. `state` is the SQLSTATE, or empty.
+    /// The server answered with an error, or is unusable. `state` is the SQLSTATE, or empty.
     Refused { state: String, message: String },
-    /// The job can't go on.
+    /// The job can't continue.
     Job(Diagnostic),
     /// See [`Stop`].
     Stopped,
@@ -53,7 +53,7 @@ impl Fault {
         Self::refused("its answer doesn't follow PostgreSQL's protocol")
     }
 
-    /// Of the body of an `ErrorResponse`.
+    /// Parses the body of an `ErrorResponse`.
     pub fn of_server(body: &[u8]) -> Self {
         let field = |tag: u8| {
             let found = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[tag]));
@@ -76,7 +76,7 @@ impl Fault {
         matches!(self, Self::Refused { state, .. } if state == wanted)
     }
 
-    /// For the user; `away` is the code of a server that can't be reached.
+    /// Converts to a diagnostic; `away` is the code of a server that can't be reached.
     pub fn told(self, server: &Server, away: Code) -> Diagnostic {
         match self {
             Self::Away(why) => Diagnostic::new(away, format!("{server} can't be reached: {why}")),

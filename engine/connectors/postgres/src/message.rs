@@ -2,7 +2,7 @@
 
 use crate::fault::{Fault, Talk};
 
-/// What is left of a message.
+/// The unread part of a message.
 #[derive(Clone, Copy, Debug)]
 pub struct Body<'a>(pub &'a [u8]);
 
@@ -38,14 +38,14 @@ impl<'a> Body<'a> {
         std::str::from_utf8(first).map_err(|_| Fault::garbled())
     }
 
-    /// A text that ends with a zero.
+    /// A NUL-terminated string.
     pub fn name(&mut self) -> Talk<&'a str> {
         let name = self.text(self.0.iter().position(|byte| *byte == 0).ok_or_else(Fault::garbled)?)?;
         self.u8()?;
         Ok(name)
     }
 
-    /// A text behind its length.
+    /// A length-prefixed string.
     pub fn cell(&mut self) -> Talk<Cell<'a>> {
         match self.u32()? {
             u32::MAX => Ok(None),

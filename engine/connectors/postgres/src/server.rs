@@ -1,4 +1,4 @@
-//! Which server, and as whom.
+//! Server address and credentials.
 
 use std::fmt;
 use std::time::Duration;

@@ -83,7 +83,7 @@ impl Tls {
 
 #[derive(Debug)]
 struct Verifier {
-    /// `None`: the connection is encrypted, whoever is at its other end.
+    /// `None`: the connection is encrypted, but the peer is not verified.
     roots: Option<RootCertStore>,
     mode: Mode,
     algorithms: WebPkiSupportedAlgorithms,

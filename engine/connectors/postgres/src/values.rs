@@ -29,7 +29,7 @@ pub fn check(schema: &Schema) -> Result<()> {
     Ok(())
 }
 
-/// Adds one slot, also when it fails.
+/// Adds one slot, even on failure.
 pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
     let Some(text) = cell else {
         column.append_filler();
@@ -49,7 +49,7 @@ pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
         }
         Kind::Bytes(_) => column.append_text(text, TextRules { raw_bytes: !text.starts_with(r"\x"), ..rules }),
         Kind::List { .. } => {
-            // Bounds stand first where they don't begin at 1.
+            // The array is prefixed with its bounds if they don't start at 1.
             let mut rest = text.strip_prefix('[').and_then(|rest| rest.split_once('=')).map_or(text, |(_, rest)| rest);
             array(column, &mut rest).unwrap_or_else(|| column.misfit(Misfit::Type, text))
         }
@@ -57,7 +57,7 @@ pub fn append(column: &mut Column, cell: Cell<'_>) -> Decode<()> {
     }
 }
 
-/// Takes `{…}` from the start of `rest`; `None`: it is no array of the column's dimensions.
+/// Parses `{…}` from the start of `rest`; `None`: it is not an array of the column's dimensions.
 fn array(column: &mut Column, rest: &mut &str) -> Option<Decode<()>> {
     let Kind::List { child, offsets, validity } = &mut column.kind else { return None };
     let answer = elements(child, rest);
@@ -169,7 +169,7 @@ impl Printer {
     }
 }
 
-/// From `start` on, writes the first letter of each pair as a backslash and the second.
+/// From `start` on, writes the first character of each pair as a backslash and the second.
 fn escape(out: &mut String, start: usize, pairs: &[(char, char)]) {
     let escaped = |letter: char| pairs.iter().find(|(plain, _)| *plain == letter).map(|(_, escaped)| *escaped);
     let Some(first) = out[start..].bytes().position(|byte| escaped(char::from(byte)).is_some()) else { return };

@@ -15,15 +15,15 @@ use super::place::Table;
 use crate::message::Cell;
 use crate::values::append;
 
-/// A batch ends at so many rows where no transaction is cut by that.
+/// A batch ends at this many rows, unless that would split a transaction.
 pub const BATCH_ROWS: usize = 4096;
-/// A batch ends at so many bytes of input in any case.
+/// The hard limit on a batch's input bytes.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 pub struct Batch {
     settings: Arc<Settings>,
     fields: FieldSet,
-    /// Of the good rows.
+    /// The weights of the valid rows.
     weights: Vec<i64>,
     rejected: Vec<Rejected>,
 }
@@ -38,8 +38,8 @@ impl Batch {
         })
     }
 
-    /// Adds a row whose cells begin with [`Settings::read`]. Old and new rows are judged each for itself, so one that was bad when it
-    /// came is never retracted.
+    /// Adds a row whose cells begin with [`Settings::read`]. Old and new rows are validated separately, so a row that was
+    /// rejected on insert is never retracted.
     pub fn push(&mut self, table: &Table, cells: &[Cell<'_>], weight: i64, committed_us: i64) {
         let (settings, rows) = (&self.settings, self.fields.rows());
         let only_key = settings.upsert_key.as_ref().filter(|_| weight < 0);

@@ -1,4 +1,4 @@
-//! The thread that talks to the server for a source, and connects again where it had come to.
+//! The thread that talks to the server for a source, and reconnects at its last position.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,10 +15,11 @@ use super::{Shared, log, pgoutput, setup, snapshot};
 use crate::connection::{Connection, parsed};
 use crate::fault::{Fault, Stop, TICK, Talk, pause};
 
-/// How long a slot may be another connection's. The server needs `wal_sender_timeout`, a minute, to give up a process that vanished.
+/// How long to wait for a slot held by another connection. The server needs `wal_sender_timeout`, a minute, to give up on a
+/// process that vanished.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// Rows, and the position behind them.
+/// Rows, and the position after them.
 pub struct Delivery {
     pub rows: Option<SourceBatch>,
     pub entries: Vec<(u64, Value)>,
@@ -29,9 +30,9 @@ pub struct Capture {
     pub settings: Arc<Settings>,
     /// The slot that is read.
     pub slot: String,
-    /// Nobody could go on from a job without checkpoints, so its slot ends with its connection.
+    /// A job without checkpoints can't resume, so its slot ends with its connection.
     is_temporary: bool,
-    /// Behind the last delivery.
+    /// The position after the last delivery.
     place: Option<Place>,
     out: SyncSender<Delivery>,
     shared: Arc<Shared>,
@@ -39,7 +40,7 @@ pub struct Capture {
     reported: (u64, Instant),
     stop: Stop,
     has_connected: bool,
-    /// Since the last delivery.
+    /// Failures since the last delivery.
     failures: u32,
 }
 
@@ -66,7 +67,7 @@ impl Capture {
         }
     }
 
-    /// What the thread does that measures the slot.
+    /// The body of the thread that measures the slot.
     pub fn watcher(&self) -> impl FnOnce() + Send + use<> {
         let (settings, shared, stop) = (self.settings.clone(), self.shared.clone(), self.stop.clone());
         move || shared.retained.watch(&settings, &stop)
@@ -139,7 +140,7 @@ impl Capture {
         let settings = self.settings.clone();
         let tables = setup::tables(sql, &settings)?;
         setup::publish(sql, &settings, &tables)?;
-        // What was written before the publication was there can't be decoded.
+        // Changes written before the publication existed can't be decoded.
         setup::await_writers(sql, &self.stop)?;
         let mut lsn = 0;
         if self.is_temporary {
@@ -154,7 +155,8 @@ impl Capture {
         }
         let mut phase = Phase::Log;
         if settings.start.has_snapshot() {
-            // A commit is in the log before others see it, much earlier with synchronous standbys. It would be in neither part.
+            // A commit is in the log before it is visible, much earlier with synchronous standbys. Both the snapshot and the
+            // stream would miss it.
             setup::await_writers(sql, &self.stop)?;
             phase = Phase::Snapshot;
         }
@@ -163,7 +165,7 @@ impl Capture {
         Ok(place)
     }
 
-    /// Hands rows to the reader. While that has no room, `stream` is kept alive.
+    /// Hands rows to the reader. While its queue is full, `stream` is kept alive.
     pub fn deliver(&mut self, rows: Option<SourceBatch>, place: &Place, mut stream: Option<&mut Connection>) -> Talk<()> {
         let phase = place.log.phase;
         let with_tables = phase == Phase::Snapshot || self.place.as_ref().is_none_or(|last| last.log.phase != phase);
@@ -188,13 +190,14 @@ impl Capture {
         Ok(())
     }
 
-    /// Tells the server how far the slot may move, if there is news or it is time.
+    /// Tells the server how far the slot may advance, if that has changed or a report is due.
     pub fn report(&mut self, stream: &mut Connection, received: u64, now: Instant, is_asked: bool) -> Talk<()> {
         let is_time = now - self.reported.1 >= self.settings.heartbeat;
         let safe = if self.is_temporary && is_time { received } else { self.shared.checkpointed.load(Ordering::Acquire) };
         let is_news = safe > self.reported.0;
         if is_news || is_time || is_asked {
-            // Told nothing of what is flushed, a server that shuts down is content with what was received, and waits for no checkpoint.
+            // Without a flush position, a server that is shutting down uses the received position, and doesn't wait for our
+            // checkpoint.
             stream.send_data(&pgoutput::status(received, if is_news { safe } else { 0 }, is_time))?;
             self.reported = (safe.max(self.reported.0), now);
         }

@@ -1,4 +1,4 @@
-//! The changes after the snapshot, and the hand-over: a change counts unless the transaction that read its key had seen it.
+//! The changes after the snapshot, and the hand-over: a change is emitted unless the transaction that read its key had seen it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::fault::{Fault, Talk};
 
 /// How long changes are gathered into a batch.
 const LINGER: Duration = Duration::from_millis(10);
-/// How often the catalog is asked for what the log doesn't tell, such as a dropped table.
+/// How often the catalog is checked for changes that the log omits, such as a dropped table.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Reads until something fails. `sql` is for questions meanwhile.
+/// Reads until something fails. `sql` is used for queries meanwhile.
 pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connection, place: Place) -> Talk<()> {
     let settings = capture.settings.clone();
     let check = |sql: &mut Connection, slot: &str, place: &Place| {
@@ -37,7 +37,7 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
         identifier(&settings.publication).replace('\'', "''"),
     ))?;
     stream.until(b'W')?;
-    // Only now nobody else can move the slot.
+    // Only now is it certain that no other connection can advance the slot.
     check(sql, &capture.slot, &place)?;
     let batch = Batch::new(&settings)?;
     let mut log = Log {
@@ -113,15 +113,16 @@ struct Log {
     settings: Arc<Settings>,
     place: Place,
     batch: Batch,
-    /// By a table's OID: its index, and where [`Settings::cells`] stand in its tuples.
+    /// By a table's OID: its index, and where [`Settings::cells`] are in its tuples.
     layouts: BTreeMap<u32, (usize, Vec<usize>)>,
-    /// Whether one came since the last delivery.
+    /// Whether a new layout arrived since the last delivery.
     has_new_layouts: bool,
     /// A partitioned table that was described just now: the partition of the next change follows.
     described: Option<u32>,
-    /// By table and partition, how many values its old rows have, if not all. The server pads them with NULL and calls them whole.
+    /// By table and partition, how many values its old rows have, if not all. The server pads them with NULL and reports them as
+    /// complete.
     sparse: BTreeMap<(u32, u32), usize>,
-    /// The transaction that is being read, and how many of its changes came.
+    /// The transaction that is being read, and how many of its changes have arrived.
     open: Option<(Transaction, u64)>,
     /// During the hand-over, rows wait here until their batch ends.
     held: Vec<Held>,
@@ -203,7 +204,7 @@ impl Log {
             return Err(partial(table, "its old row"));
         }
         let cells = |tuple: &Tuple<'a>| -> Talk<Row<'a>> {
-            // A value that wasn't sent is never NULL; that stands for the columns which an old key doesn't have.
+            // A value that wasn't sent is never NULL; NULL here marks the columns that an old key omits.
             let of_old = |at: usize| change.old.as_ref()?.get(at).copied()?.filter(Option::is_some);
             let cell = |at: &usize| {
                 let sent = tuple.get(*at).ok_or_else(Fault::garbled)?;
@@ -228,7 +229,7 @@ impl Log {
         Ok(())
     }
 
-    /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when its time has come.
+    /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when it is complete.
     fn hand_over(&mut self, sql: &mut Connection) -> Talk<()> {
         let Phase::HandOver(end) = self.place.log.phase else { return Ok(()) };
         let (held, tables) = (std::mem::take(&mut self.held), &self.place.tables);

@@ -1,4 +1,4 @@
-//! The connector `postgres-cdc`: a table's rows, then its changes. A log has one order, so one core reads it.
+//! The connector `postgres-cdc`: a table's rows, then its changes. A log is totally ordered, so one core reads it.
 
 mod batch;
 mod capture;
@@ -42,12 +42,12 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
 
 /// The split of all rows.
 const ROWS: SplitId = SplitId(0);
-/// A split without rows. It holds the watermark until the hand-over ends, since the snapshot isn't in the order of time.
+/// A split without rows. It holds the watermark until the hand-over ends, since the snapshot isn't ordered by time.
 const SNAPSHOT: SplitId = SplitId(1);
 /// Batches between the capture's thread and the reader.
 const DELIVERIES_MAX: usize = 2;
 
-/// Between the job and the capture's thread.
+/// State shared by the job and the capture's thread.
 #[derive(Debug, Default)]
 struct Shared {
     has_checkpoints: AtomicBool,
@@ -140,7 +140,7 @@ impl Source for CdcSource {
 }
 
 struct Reader {
-    /// Until the first poll: a thread that a pinned core began would share that core.
+    /// Held until the first poll: a thread spawned from a pinned core would inherit its affinity.
     capture: Option<Capture>,
     thread: Option<JoinHandle<Result<()>>>,
     /// Measures the slot.
@@ -148,7 +148,7 @@ struct Reader {
     deliveries: Receiver<Delivery>,
     is_dropped: Arc<AtomicBool>,
     holds_watermark: bool,
-    /// What the last poll has changed of the position.
+    /// The position entries changed by the last poll.
     entries: Vec<(u64, Value)>,
 }
 

@@ -85,7 +85,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("connection.pool.size", "Refused: a source keeps two connections."),
 ];
 
-/// Another address is the same job: the checkpoint knows the cluster.
+/// The address may change: the checkpoint identifies the cluster.
 pub const OF_RUNNING: &[&str] =
     &["hostname", "port", "username", "password", "connect.timeout", "debezium.database.*", CHUNK, HEARTBEAT];
 
@@ -152,7 +152,7 @@ fn server(options: &Options) -> Result<Server> {
         password: options.text("password").unwrap_or_default().to_owned(),
         tls: Tls { mode, roots: pem("sslrootcert"), certificate: pem("sslcert"), key: pem("sslkey") },
         connect_timeout: options.duration("connect.timeout")?.unwrap_or(CONNECT_TIMEOUT),
-        // A query of the snapshot lasts as long as the job holds it up.
+        // Back-pressure can prolong a snapshot query indefinitely.
         settings: vec![("statement_timeout", "0".to_owned())],
         is_secret: options.secret_name("hostname").is_some(),
     })
@@ -224,7 +224,7 @@ impl Settings {
         })
     }
 
-    /// The cells that are taken of each row: the columns that the plan needs, then the database's key.
+    /// The cells read from each row: the columns that the plan needs, then the database's key.
     pub fn cells<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a Attribute> {
         self.read.iter().map(|at| &table.columns[*at]).chain(&table.key)
     }

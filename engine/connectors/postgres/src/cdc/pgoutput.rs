@@ -22,7 +22,7 @@ pub struct Change<'a> {
     pub table: u32,
     pub old: Option<Tuple<'a>>,
     pub new: Option<Tuple<'a>>,
-    /// There was an old row, of which no more than the key is told.
+    /// There was an old row, but at most its key was sent.
     pub lacks_old: bool,
 }
 
@@ -50,7 +50,7 @@ pub enum Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Of a `CopyData` message.
+    /// Parses a `CopyData` message.
     pub fn read(mut body: Body<'a>) -> Talk<Self> {
         let (tag, lsn, _) = (body.u8()?, body.u64()?, body.u64()?);
         if tag == b'k' {

@@ -1,4 +1,4 @@
-//! How far a capture has come: what checkpoints store.
+//! A capture's position, as stored in checkpoints.
 
 use std::str::FromStr;
 
@@ -10,9 +10,9 @@ use tiderace_connect::connect::Position;
 use crate::catalog::Attribute;
 use crate::connection::identifier;
 
-/// The version of what is stored.
+/// The storage format version.
 const LAYOUT: u64 = 1;
-/// The entries of a position. The tables stand apart, as they change only until the hand-over ends.
+/// The entries of a position. The tables are stored separately, as they change only until the hand-over ends.
 const VERSION: u64 = 0;
 const LOG: u64 = 1;
 const TABLES: u64 = 2;
@@ -53,11 +53,11 @@ pub struct Table {
     pub columns: Vec<Attribute>,
     /// The database's primary key.
     pub key: Vec<Attribute>,
-    /// What was read of it, in the order of the key; empty in [`Phase::Log`].
+    /// The ranges read so far, in key order; empty in [`Phase::Log`].
     pub ranges: Vec<KeyRange>,
 }
 
-/// The keys behind the range before, all read in one transaction.
+/// The keys after the previous range, all read in one transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The last key; `None`: up to the end.
@@ -95,12 +95,12 @@ impl Table {
         format!("{}.{}", identifier(&self.schema), identifier(&self.name))
     }
 
-    /// Without tables that inherit from it, whose changes the log has under their own names.
+    /// Excludes inheriting tables, whose changes are logged under their own names.
     pub fn alone(&self) -> String {
         format!("{}{}", if self.is_partitioned { "" } else { "ONLY " }, self.full_name())
     }
 
-    /// Whether the snapshot has what this transaction did; `None`: that depends on the key.
+    /// Whether the snapshot includes this transaction's changes; `None`: that depends on the key.
     pub fn has_seen(&self, xid: u32) -> Option<bool> {
         let seeing = self.ranges.iter().filter(|range| range.seen.sees(xid)).count();
         (seeing == 0 || seeing == self.ranges.len()).then_some(seeing > 0)

@@ -9,7 +9,7 @@ use crate::catalog::{attributes, find};
 use crate::connection::{Connection, identifier, list, literal, parsed};
 use crate::fault::{Fault, Stop, Talk, pause};
 
-/// The most tables that the names of one source may match.
+/// The maximum number of tables that the names of one source may match.
 const TABLES_MAX: usize = 1024;
 /// A slot that keeps more WAL than this is reported in the log.
 const RETAINED_BYTES_WARNED: u64 = 1 << 30;
@@ -91,7 +91,7 @@ fn check_table(connection: &mut Connection, settings: &Settings, table: &Table) 
     Err(unfit(format!("table {name} doesn't log its old rows"), format!("run ALTER TABLE {name} REPLICA IDENTITY FULL{or}")))
 }
 
-/// A table of which the publication doesn't have all changes.
+/// Finds a table whose changes are not all published.
 pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> Talk<Option<&'t Table>> {
     // Row filters came with version 15.
     let published = connection.rows(&format!(
@@ -105,7 +105,7 @@ pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables:
     Ok(tables.iter().find(|table| !published.contains(&[table.oid.to_string()])))
 }
 
-/// A column that is read, and whose name has gone to another one. The log has only names, and no changes for the new values.
+/// Finds a column in use whose name now belongs to a different column. The log has only names, and no changes for the new values.
 pub fn replaced<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> Talk<Option<(&'t Table, String)>> {
     let known = list(tables.iter().flat_map(|table| {
         settings.cells(table).filter_map(move |of| Some(format!("({}, {}, {})", table.oid, literal(&of.name), of.number?)))
@@ -120,7 +120,7 @@ pub fn replaced<'t>(connection: &mut Connection, settings: &Settings, tables: &'
     Ok(found.pop().and_then(|[oid, name]| Some((tables.iter().find(|table| table.oid.to_string() == oid)?, name))))
 }
 
-/// Creates the publication unless it is there.
+/// Creates the publication unless it exists.
 pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table]) -> Talk<()> {
     let level: String = connection.value("SHOW wal_level")?;
     if level != "logical" {
@@ -145,7 +145,7 @@ pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table
         if !settings.creates_publication {
             return Err(missing());
         }
-        // One of another name may serve several slots.
+        // A publication with another name may serve several slots.
         let comment = if settings.publication == settings.slot { CREATED_HERE } else { "" };
         connection
             .execute(&format!("{create}; COMMENT ON PUBLICATION {name} IS '{comment}'"))
@@ -159,7 +159,7 @@ pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table
     ))
 }
 
-/// Waits until all transactions that have written so far have ended for everybody.
+/// Waits until all transactions that have written so far are seen as finished by all sessions.
 pub fn await_writers(connection: &mut Connection, stop: &Stop) -> Talk<()> {
     let newest: u64 = connection.value("SELECT txid_current()")?;
     for round in 0.. {
@@ -177,7 +177,7 @@ pub fn await_writers(connection: &mut Connection, stop: &Stop) -> Talk<()> {
 
 /// A replication slot as the server shows it.
 pub struct Slot {
-    /// It gives no transaction that was committed before.
+    /// The slot sends no transaction committed before this LSN.
     pub confirmed: u64,
     pub is_active: bool,
 }
@@ -203,7 +203,7 @@ pub fn slot(connection: &mut Connection, name: &str) -> Talk<Option<Slot>> {
     Ok(Some(Slot { confirmed: parsed(&confirmed)?, is_active: active == "t" }))
 }
 
-/// Creates the job's lasting slot unless it is there; returns where it stands.
+/// Creates the job's persistent slot unless it exists; returns its LSN.
 pub fn take_slot(connection: &mut Connection, settings: &Settings) -> Talk<u64> {
     let name = &settings.slot;
     if connection.value::<String>("SHOW max_slot_wal_keep_size")? == "-1" {
@@ -225,7 +225,7 @@ pub fn take_slot(connection: &mut Connection, settings: &Settings) -> Talk<u64> 
     }
 }
 
-/// Fails unless the slot has all changes from `lsn` on. The server itself would begin later without a word.
+/// Fails unless the slot has all changes from `lsn` on. The server itself would silently start later.
 pub fn check_slot(connection: &mut Connection, name: &str, lsn: u64) -> Talk<()> {
     let needed = lsn_text(lsn);
     match slot(connection, name)? {

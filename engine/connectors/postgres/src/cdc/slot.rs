@@ -1,4 +1,4 @@
-//! A lasting replication slot: how much WAL it retains, and its end.
+//! Measures the WAL that a persistent replication slot retains, and drops the slot.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ impl Retained {
                 return;
             }
             if self.slot(settings).is_some() {
-                // The capture reports a server that is away; the last figure stays.
+                // The capture reports outages; the last figure stays.
                 let _away = Connection::open(&settings.server, stop).and_then(|mut sql| self.measure(&mut sql, settings));
             }
         }

@@ -1,4 +1,4 @@
-//! The rows that are there at the start, read in the order of the key, by transactions that stay short.
+//! The initial snapshot, read in key order by short transactions.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::catalog::Attribute;
 use crate::connection::{Connection, identifier, list, literal, parsed};
 use crate::fault::{Fault, Talk};
 
-/// An open transaction keeps VACUUM from its work, so after this time the next chunk is read by a new one.
+/// An open transaction holds VACUUM back, so after this time the next chunk is read by a new one.
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
 
 /// Reads what is left of all tables.
@@ -23,7 +23,7 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, place: &mut Plac
     place.log.phase = match capture.settings.start {
         Start::Snapshot => Phase::Log,
         _ => {
-            // The commit behind it makes sure that the log reaches this LSN on a quiet server, too.
+            // The following commit ensures that the log reaches this LSN on a quiet server, too.
             Phase::HandOver(connection.value("SELECT pg_current_wal_insert_lsn() - '0/0' FROM txid_current()")?)
         }
     };
@@ -71,7 +71,7 @@ fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Pl
             deliver(&mut batch, None)?;
             break;
         }
-        // Without a log nothing would make several transactions agree.
+        // Without the log, reads from several transactions couldn't be made consistent.
         if began.elapsed() >= TRANSACTION_MAX && settings.start != Start::Snapshot {
             break;
         }

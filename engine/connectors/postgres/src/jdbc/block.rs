@@ -14,7 +14,7 @@ use crate::values::Printer;
 
 /// A block ends with the row that passes this size.
 pub const BLOCK_BYTES: usize = 4 << 20;
-/// The version of what is stored.
+/// The storage format version.
 const LAYOUT: u32 = 1;
 
 /// Names are quoted.
@@ -74,7 +74,7 @@ impl Block {
         self.rows += 1;
     }
 
-    /// Its bytes; it is empty afterwards.
+    /// Takes the block's bytes, leaving it empty.
     pub fn take(&mut self) -> Vec<u8> {
         let bytes = format!("{}\n{}", serde_json::json!(self.head), self.lines).into_bytes();
         self.lines.clear();
@@ -111,7 +111,7 @@ pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &H
     connection.copy(&format!("{create}; COPY {stage} FROM STDIN"), lines)?;
     let last = format!("(SELECT DISTINCT ON ({key}) * FROM {stage} ORDER BY {key}, tiderace_number DESC) s");
     if *has_deletions {
-        // The stage has no statistics: without the settings the planner may scan the whole table for a few keys.
+        // The staging table has no statistics: without the settings the planner may scan the whole table for a few keys.
         connection.execute(&format!(
             "SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \
              DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM {last} WHERE tiderace_deletes)"

@@ -54,7 +54,7 @@ fn mismatch(message: String) -> Fault {
 }
 
 impl Ledger {
-    /// Fences all earlier processes of the job. The row's lock makes this wait for a commit that one of them has under way.
+    /// Fences all earlier processes of the job. The row's lock makes this wait for their in-flight commits.
     pub fn claim(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> Talk<Self> {
         let id = format!("{}, {}", literal(&checkpoints.job), literal(sink));
         let mut this = Self { outbox: Outbox::open(&checkpoints.folder)?, table: table.to_owned(), id: id.clone(), owner: 0 };

@@ -11,7 +11,7 @@ use crate::connection::{Connection, identifier, list, literal};
 use crate::fault::Talk;
 use crate::values::Printer;
 
-/// The SQLSTATEs of a text that is no value of a type.
+/// The SQLSTATEs of text that is invalid for its type.
 const NO_VALUE: [&str; 4] = ["22P02", "22003", "22007", "22008"];
 
 #[derive(Debug)]
@@ -42,8 +42,8 @@ impl Client {
             return Ok(());
         }
         self.connection.ask(&format!("{} (VALUES {})", self.select, keys.join(", ")))?;
-        // An error before the columns are described is one of the literals. No row has a key that its type can't have, such as a
-        // malformed UUID: halving finds it.
+        // An error before the columns are described comes from a literal. No row has a key that is invalid for its type, such as
+        // a malformed UUID: bisection finds it.
         match self.connection.until(b'T') {
             Err(fault) if NO_VALUE.iter().any(|state| fault.has_state(state)) => {
                 self.connection.until(b'Z')?;
@@ -81,7 +81,7 @@ impl LookupClient for Client {
             });
             format!("({})", list(values))
         });
-        // No text in PostgreSQL has a NUL.
+        // PostgreSQL text can't contain NUL.
         let tuples: Vec<String> = tuples.filter(|tuple| !tuple.contains('\0')).collect();
         let mut fields = FieldSet::new(&self.source.schema)?;
         self.fetch(&tuples, &mut fields, &mut 0).map_err(|fault| self.source.told(fault))?;

@@ -1,4 +1,4 @@
-//! The connector `jdbc` with a URL of PostgreSQL: Flink's DDL, without Java.
+//! The connector `jdbc` with a PostgreSQL URL: Flink's DDL, without Java.
 
 mod block;
 mod ledger;
@@ -66,11 +66,11 @@ const OPTIONS: &[OptionSpec] = &[
     refused("scan.auto-commit", "Refused: rows are streamed."),
 ];
 
-/// Another address is the same job: the commit table tells whether it is the same database.
+/// The address may change: the commit table identifies the database.
 pub const OF_RUNNING: &[&str] =
     &["url", "username", "password", "driver", "connection.max-retry-timeout", "sink.max-retries", refusals::DEAD_LETTER_TABLE];
 
-/// What source and sink have in common: the server, and the table's name there.
+/// Settings shared by source and sink: the server, and the table's name there.
 fn address(table: &TableSpec<'_>) -> Result<(Server, String)> {
     let server = url::server(table.options)?;
     check_refused(table.options, OPTIONS)?;

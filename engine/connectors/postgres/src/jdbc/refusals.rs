@@ -1,4 +1,4 @@
-//! Rows that the database refuses. It names no row, so a block is halved under savepoints until one is left.
+//! Rows that the database refuses. Its errors don't identify the row, so a block is bisected under savepoints until one is left.
 
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Options;
@@ -10,7 +10,7 @@ use crate::fault::{Fault, Talk};
 
 pub const DEAD_LETTER_TABLE: &str = "sink.dead-letter-table";
 
-/// What becomes of them.
+/// The policy for refused rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusals {
     Fail,
@@ -24,7 +24,7 @@ fn is_of_row(state: &str) -> bool {
     state.starts_with("22") || state.starts_with("23")
 }
 
-/// Adds the way out to an error that a row has caused.
+/// Adds a hint to an error caused by a row.
 pub fn advised(fault: Fault, tell: impl FnOnce(Fault) -> Diagnostic) -> Diagnostic {
     if !matches!(&fault, Fault::Refused { state, .. } if is_of_row(state)) {
         return tell(fault);
@@ -45,7 +45,7 @@ impl Refusals {
         }
     }
 
-    /// The same with its table's name quoted; creates that table if it is missing, and tries the right to write it.
+    /// Returns the policy with its table's name quoted; creates that table if it is missing, and checks write permission.
     pub fn open(&self, connection: &mut Connection) -> Talk<Self> {
         let Self::Keep(name) = self else { return Ok(self.clone()) };
         let table: String = connection
@@ -66,7 +66,7 @@ impl Refusals {
         if *self == Self::Fail {
             return block::apply(connection, &head, lines).map(|()| 0);
         }
-        // At the commit no row could be taken back.
+        // A deferred constraint would fail at commit, too late to roll back a single row.
         connection.execute("SET CONSTRAINTS ALL IMMEDIATE")?;
         self.sift(connection, &head, lines)
     }

@@ -32,7 +32,7 @@ struct Settings {
     table: String,
     schema: SchemaRef,
     key: Vec<usize>,
-    /// `None`: if the job has checkpoints.
+    /// `None`: exactly once if the job has checkpoints.
     is_exactly_once: Option<bool>,
     commit_table: Option<String>,
     flush_rows: u64,
@@ -47,7 +47,7 @@ struct Settings {
 
 impl Settings {
     fn note_sent(&self, rows: u64, refused: u64) {
-        // Those of an earlier process were never counted.
+        // Rows from an earlier process were never counted.
         self.unsent.fetch_sub(rows.min(self.unsent.load(Ordering::Relaxed)), Ordering::Relaxed);
         if refused > 0 && self.refused.fetch_add(refused, Ordering::Relaxed) == 0 {
             tracing::warn!(sink = self.name, "PostgreSQL refuses rows, and the job goes on: the server's log says why");
@@ -85,7 +85,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
     Ok(Arc::new(JdbcSink { settings: Arc::new(settings), run: Mutex::default() }))
 }
 
-/// A connection that is made anew when it breaks.
+/// A connection that is reopened when it breaks.
 struct Link {
     settings: Arc<Settings>,
     stop: Stop,
@@ -93,7 +93,7 @@ struct Link {
 }
 
 impl Link {
-    /// Runs a transaction until the server has confirmed it.
+    /// Retries a transaction until the server has confirmed it.
     fn persist<T>(&mut self, transaction: impl Fn(&mut Connection) -> Talk<T>) -> Result<T> {
         let Settings { server, waiting, retries_max, .. } = &*self.settings;
         let mut failures = 0;
@@ -117,7 +117,7 @@ impl Link {
     }
 }
 
-/// What is known from the start of a run.
+/// State set up at the start of a run.
 struct Run {
     target: Target,
     refusals: Refusals,
@@ -155,7 +155,7 @@ impl JdbcSink {
         let (table, attributes) = describe(&mut connection, &settings.table, &settings.schema)?;
         let columns: Vec<String> = attributes.iter().map(|attribute| identifier(&attribute.name)).collect();
         let target = Target { table, key: settings.key.iter().map(|at| columns[*at].clone()).collect(), columns };
-        // A missing right or unique index shows now, not when a checkpoint has rows that can't be sent.
+        // Detect a missing privilege or unique index now, not when a checkpoint has rows that can't be sent.
         connection.execute("BEGIN")?;
         Refusals::Fail.apply(&mut connection, &Block::new(target.clone()).take())?;
         connection.execute("ROLLBACK")?;
@@ -266,7 +266,7 @@ impl Writer {
         let (rows, bytes) = (self.block.rows, self.block.take());
         self.flushed = Instant::now();
         match &mut self.outlet {
-            // An empty record for each further row: the outbox's count is what users are told of unsent rows.
+            // An empty record for each further row: the outbox's record count is reported as the number of unsent rows.
             Outlet::Outbox(outbox) => outbox.append(&[&bytes]).and_then(|()| (1..rows).try_for_each(|_| outbox.append(&[]))),
             Outlet::Server(link) => {
                 let refused = link.persist(|connection| {

@@ -22,7 +22,7 @@ use crate::message::Cell;
 use crate::server::Server;
 use crate::values::append;
 
-/// A batch ends at so many bytes of input.
+/// A batch ends at this many bytes of input.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 const ROWS: SplitId = SplitId(0);
 /// A split without rows, which holds the watermark to the end: a table has no order.
@@ -44,12 +44,12 @@ pub struct JdbcSource {
 }
 
 impl JdbcSource {
-    /// A connection, the query for all rows, and the columns of that.
+    /// A connection, the query for all rows, and its columns.
     pub fn connect(&self) -> Talk<(Connection, String, Vec<Attribute>)> {
         let never: Stop = Arc::new(|| false);
         let mut connection = Connection::open(&self.server, &never)?;
         let (table, attributes) = describe(&mut connection, &self.table, &self.schema)?;
-        // With its blanks a key wouldn't equal the one that it was found by.
+        // With its padding, a key wouldn't equal the lookup key.
         let column = |of: &Attribute| identifier(&of.name) + if of.kind.0 == PADDED_TEXT { "::text" } else { "" };
         Ok((connection, format!("SELECT {} FROM {table}", list(attributes.iter().map(column))), attributes))
     }
@@ -58,7 +58,7 @@ impl JdbcSource {
         fault.told(&self.server, Code::SourceUnavailable)
     }
 
-    /// Adds a row, or says why it is bad.
+    /// Adds a row, or returns its rejection.
     pub fn push(&self, fields: &mut FieldSet, cells: &[Cell<'_>]) -> Option<Rejected> {
         let mut columns = fields.columns.iter_mut().enumerate();
         let Err(flaw) = columns.try_for_each(|(at, column)| append(column, cells.get(at).copied().flatten())) else {

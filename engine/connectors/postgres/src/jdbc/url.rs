@@ -1,4 +1,4 @@
-//! URLs as PostgreSQL's JDBC driver takes them. Messages quote no value of them, which may be a password.
+//! Parses PostgreSQL JDBC URLs. Errors never quote a value, since it may be a password.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ fn read(url: &str, server: &mut Server) -> Result<(), String> {
                 server.connect_timeout =
                     Duration::from_secs(seconds.parse().ok().filter(|seconds| *seconds > 0).ok_or_else(wrong)?);
             }
-            // They ask for what is done anyway.
+            // These match our behaviour anyway.
             ("ssl", "false") | ("reWriteBatchedInserts", "true") | ("stringtype", "unspecified") | ("prepareThreshold", "0") => {}
             _ if server.is_secret => return Err("has a parameter that has no effect here".to_owned()),
             _ => return Err(format!("has the parameter '{name}', which has no effect here")),

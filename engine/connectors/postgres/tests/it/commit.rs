@@ -1,4 +1,4 @@
-//! The sink's protocol, with a crash at each step. The table has no key, so a row that is sent twice shows.
+//! The sink's protocol, with a crash at each step. The table has no key, so duplicates are visible.
 
 use std::process::Command;
 use std::sync::Arc;

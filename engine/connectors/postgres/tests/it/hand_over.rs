@@ -1,5 +1,5 @@
-//! A reader that is dropped at chosen places while its table changes: no row is ever there twice or retracted in vain, and the sum of
-//! its changes is the table.
+//! A reader that is dropped at chosen points while its table changes: no row is ever duplicated or retracted without an insert,
+//! and the sum of its changes is the table.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -60,7 +60,7 @@ impl Replica {
 #[test]
 fn each_change_counts_once() {
     let server = Server::start();
-    // Neither column is in the order of its text's bytes.
+    // Neither column sorts in the byte order of its text.
     server.sql(
         r#"CREATE TABLE t (name text COLLATE "und-x-icu", n int, v int, long text, PRIMARY KEY (name, n));
         ALTER TABLE t REPLICA IDENTITY FULL; CREATE SEQUENCE s START 1000;

@@ -1,4 +1,4 @@
-//! Runs `tests/scenarios`: jobs in SQL, judged by PostgreSQL itself. A step begins at the start of a line.
+//! Runs `tests/scenarios`: jobs in SQL, checked by PostgreSQL itself. A step begins at the start of a line.
 //!
 //! | step | |
 //! |---|---|
@@ -6,10 +6,10 @@
 //! | `postgres SQL`, `meanwhile SQL`, `join` | runs it; begins it; waits for that |
 //! | `is CONDITION`, `until CONDITION` | holds in the database: now; soon |
 //! | `job SQL`, `plain SQL` | starts a job with new checkpoints; without any |
-//! | `checkpoint`, `kill`, `again` | waits for one; aborts the job; goes on from its checkpoint |
-//! | `kills N` | the job goes on in N processes, one after the other, and each gets SIGKILL |
-//! | `changed SQL` | goes on from the checkpoint with other statements |
-//! | `told text`, `drop-slot text` | the status of connectors and slots soon has the text; dropping the slot answers it |
+//! | `checkpoint`, `kill`, `again` | waits for one; aborts the job; resumes from its checkpoint |
+//! | `kills N` | the job resumes in N processes, one after the other, and each gets SIGKILL |
+//! | `changed SQL` | resumes from the checkpoint with other statements |
+//! | `told text`, `drop-slot text` | the status of connectors and slots soon has the text; dropping the slot returns it |
 //! | `ends`, `fails CODE text` | how the job ends, or is refused |
 //! | `server VERB` | of `postgres.sh` |
 
@@ -26,7 +26,7 @@ use tiderace_engine::error::Diagnostics;
 
 use crate::server::{Server, connectors, until};
 
-/// The variable with the job of a child process, and the line by which it says that it may be killed.
+/// The variable with the job of a child process, and the line by which it signals that it may be killed.
 const CHILD: &str = "TIDERACE_CHILD_JOB";
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Job {
         }
     }
 
-    /// Runs it in a process of its own, which gets SIGKILL some time after so many checkpoints.
+    /// Runs the job in a process of its own, which gets SIGKILL some time after this many checkpoints.
     fn crash(&self, checkpoints: u64, later: Duration) {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "scenarios::child", "--ignored", "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -1,4 +1,4 @@
-//! A server of the test's own.
+//! A dedicated server for one test.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -35,7 +35,7 @@ impl Server {
         static ALONE: Mutex<()> = Mutex::new(());
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        // Below the ports that the kernel hands out, so it is still free after a kill.
+        // Below the ephemeral port range, so it is still free after a kill.
         let mut ports =
             std::iter::repeat_with(|| 14_000 + (std::process::id() * 16 + NEXT.fetch_add(1, Ordering::Relaxed)) % 2000);
         let port = ports.find(|port| TcpListener::bind(format!("127.0.0.1:{port}")).is_ok()).unwrap();
@@ -64,7 +64,7 @@ impl Server {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// By `psql`.
+    /// Runs SQL with `psql`.
     pub fn sql(&self, sql: &str) -> String {
         self.run("sql", sql)
     }
