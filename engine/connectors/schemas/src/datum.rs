@@ -15,7 +15,7 @@ pub enum Datum<'a> {
     Int(i64),
     Float(f32),
     Double(f64),
-    /// Digits and scale; also whole numbers beyond `Int`.
+    /// Unscaled value and scale; also used for whole numbers beyond `Int`.
     Decimal(i128, i8),
     /// Days since 1970.
     Date(i64),
@@ -37,7 +37,7 @@ impl<'a> Datum<'a> {
         i64::try_from(number).map_or(Self::Decimal(number.into(), 0), Self::Int)
     }
 
-    /// Of two's complement, the most significant byte first.
+    /// Decodes big-endian two's complement.
     pub fn decimal(bytes: &[u8], scale: i64) -> Decode<Self> {
         let sign = -i128::from(bytes.first().is_some_and(|byte| *byte >= 0x80));
         let digits =
@@ -48,7 +48,7 @@ impl<'a> Datum<'a> {
         }
     }
 
-    /// Adds it to a column that holds it without a change of meaning.
+    /// Appends the value to a column that can hold it without a change of meaning.
     #[inline]
     pub fn append_to(self, column: &mut Column) -> Decode<()> {
         match (self, &mut column.kind) {
@@ -77,7 +77,7 @@ impl<'a> Datum<'a> {
         Ok(())
     }
 
-    /// The rarer pairs go by way of text, with the rules of the formats of text.
+    /// Less common conversions go through text, using the rules of the text formats.
     fn convert(self, column: &mut Column) -> Decode<()> {
         let (mut text, rules) = (String::new(), TextRules { timestamps: None, raw_bytes: true });
         match (self, &column.kind) {
@@ -123,7 +123,8 @@ pub fn mismatch<T>(column: &Column, found: &str) -> Decode<T> {
     )
 }
 
-/// Which of a schema's `names` is a column's: the same, else the only one that differs in case and is no other column's.
+/// Finds `column` among a schema's `names`: an exact match, else the only case-insensitive match that isn't another column's
+/// name.
 pub fn position<'a>(names: impl Iterator<Item = &'a str> + Clone, column: &str, columns: &Fields) -> Option<usize> {
     names.clone().position(|name| name == column).or_else(|| {
         let mut like = names.enumerate().filter(|(_, name)| name.eq_ignore_ascii_case(column) && columns.find(name).is_none());

@@ -1,4 +1,4 @@
-//! What all decoders do around reading a record: find its schema, keep count of rows, set bad records apart.
+//! Logic shared by all decoders: schema lookup, row counting, and rejection of bad records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub trait RowReader: Send {
     fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()>;
 }
 
-/// Or why the schema can't be used.
+/// A reader, or why the schema can't be used.
 pub type Compiled = Result<Box<dyn RowReader>, String>;
 
 /// The id of a record's schema, and what follows it.
@@ -35,11 +35,11 @@ pub fn unframe(record: &[u8]) -> Decode<(u32, &[u8])> {
     }
 }
 
-/// All of a batch but its columns.
+/// The state of a batch, apart from its columns.
 #[derive(Clone, Default)]
 pub struct Tally {
     record_bytes_max: usize,
-    /// Of the good rows.
+    /// The weights of the valid rows.
     pub weights: Vec<i64>,
     ordinals: Vec<i64>,
     rejected: Vec<Rejected>,

@@ -1,4 +1,4 @@
-//! What all encoders do around writing a row: agree on a schema with the registry, and put its id in front.
+//! Logic shared by all encoders: agree on a schema with the registry, and prefix records with its id.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,7 +15,7 @@ pub trait RowWriter: Send + Sync {
     fn write(&self, frame: &[u8], rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()>;
 }
 
-/// Or why the table doesn't fit the schema.
+/// A writer, or why the table doesn't fit the schema.
 pub type Fitted = Result<Arc<dyn RowWriter>, String>;
 
 /// Why a value can't be written. Each level of nesting puts its field's name in front.
@@ -63,7 +63,7 @@ impl RecordEncoder for Bare {
 type Agreed = (u32, Arc<dyn RowWriter>);
 
 struct Framed {
-    /// One for all cores, so that they write the same schema.
+    /// Shared by all cores, so that they write the same schema.
     request: Arc<Mutex<Request<Agreed>>>,
     agreed: Option<Agreed>,
 }

@@ -1,15 +1,16 @@
-//! The bytes of a record, and the numbers of variable length that Avro and Protobuf share.
+//! The bytes of a record, and the varints that Avro and Protobuf share.
 
 use tiderace_base::error::Code;
 use tiderace_connect::format::columns::{Decode, flaw};
 
-/// The deepest nesting of values that are passed over.
+/// The deepest nesting of values that are skipped.
 pub const DEPTH_MAX: usize = 100;
 
-/// What is left of a record.
+/// The unread part of a record.
 pub struct Input<'a> {
     pub rest: &'a [u8],
-    /// Avro has values of no bytes, so a short record could describe endless work. This many containers and items may still come.
+    /// Avro has zero-length values, so a short record could describe endless work. This is the remaining budget of containers and
+    /// items.
     values_left: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The format `json-schema`: JSON behind the id of its schema. JSON describes itself, so only sinks ask the registry.
+//! The format `json-schema`: JSON prefixed with the id of its schema. JSON describes itself, so only sinks query the registry.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::view::entry;
 
 const NAME: &str = "json-schema";
 const JSON: Language = "JSON";
-/// The most references and alternatives that are followed to see whether a table fits.
+/// The maximum number of references and alternatives that are followed to see whether a table fits.
 const DETOURS_MAX: usize = 10_000;
 
 pub static FORMAT: RecordFormat = RecordFormat {
@@ -137,7 +137,7 @@ fn derive(column: &Field) -> Value {
         (DataType::Struct(fields), _) => {
             schema["properties"] = fields.iter().map(|field| (field.name().clone(), derive(field))).collect::<Map<_, _>>().into();
             schema["required"] = fields.iter().filter(|field| !field.is_nullable()).map(|field| field.name().clone()).collect();
-            // Only to a closed object a field can be added in a backward compatible way.
+            // Adding a field is backward compatible only for a closed object.
             schema["additionalProperties"] = false.into();
         }
         _ => {}

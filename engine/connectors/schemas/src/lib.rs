@@ -1,7 +1,7 @@
 //! Formats with a schema: Avro, Protobuf, JSON Schema, and the schema registry.
 //!
-//! The table decides names and types, the writer's schema how bytes are read. Each pair of them is compiled once, into steps that go
-//! from a record's bytes straight into columns and pass over what the plan doesn't need.
+//! The table decides names and types, the writer's schema how bytes are read. Each pair of them is compiled once, into steps that
+//! go from a record's bytes straight into columns and skip what the plan doesn't need.
 
 #[macro_use]
 mod options;

@@ -1,4 +1,4 @@
-//! The options that the formats share, each behind its format's name.
+//! The options that the formats share, each prefixed with its format's name.
 
 use tiderace_base::error::{Diagnostic, Result};
 use tiderace_connect::connect::{OptionSpec, OptionType, Options};
@@ -32,7 +32,7 @@ macro_rules! with_registry {
     }};
 }
 
-/// Those of them that change no result.
+/// The registry options that don't affect results.
 macro_rules! of_running {
     ($format:literal $(, $own:expr)*) => {
         &[
@@ -55,7 +55,7 @@ pub struct FormatOptions<'a> {
 }
 
 impl<'a> FormatOptions<'a> {
-    /// As the user has written it.
+    /// The full key, as the user writes it.
     pub fn key(self, name: &str) -> String {
         let older = format!("{}.schema-registry.{name}", self.format);
         if self.all.iter().any(|(key, _)| key == older) { older } else { format!("{}.{name}", self.format) }
@@ -77,7 +77,7 @@ impl<'a> FormatOptions<'a> {
         self.all.invalid(&self.key(name), why)
     }
 
-    /// These are for the other side of a table that is both read and written.
+    /// Skips options meant for the other side of a table that is both read and written.
     pub fn pass_over(self, names: &[&str]) {
         names.iter().for_each(|name| self.all.pass_over(&self.key(name)));
     }

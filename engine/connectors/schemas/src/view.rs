@@ -1,4 +1,4 @@
-//! Columns as encoders read them: one downcast a batch, one match a value.
+//! Columns as encoders read them: one downcast per batch, one match per value.
 
 use std::ops::Range;
 
@@ -110,7 +110,8 @@ impl View {
     }
 }
 
-/// A value of a type, of numbers the greatest. A field fits a column if this can be written to it; no field takes that of a nested type.
+/// A sample value of a type, the maximum for numbers. A field fits a column if this can be written to it; no field accepts the
+/// sample of a nested type.
 pub fn specimen(kind: &DataType) -> Datum<'static> {
     match kind {
         DataType::Boolean => Datum::Bool(true),

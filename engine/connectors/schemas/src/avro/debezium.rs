@@ -1,4 +1,4 @@
-//! Debezium's envelope in Avro: `before`, `after`, `op`. An old row that isn't whole is refused, as retracting it makes results wrong.
+//! Debezium's envelope in Avro: `before`, `after`, `op`. A partial old row is refused, as retracting it makes results wrong.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::decoder::RowReader;
 use crate::encoder::RowWriter;
 use crate::input::Input;
 
-/// What Debezium writes for a long value that an update didn't change.
+/// Debezium's placeholder for a long value that an update didn't change.
 const UNSENT: &str = "__debezium_unavailable_value";
 const WHOLE_ROWS: &str = "set REPLICA IDENTITY FULL in PostgreSQL, binlog_row_image=FULL in MySQL";
 
@@ -35,14 +35,14 @@ pub fn envelope(columns: &Fields) -> Fields {
 /// A field with its bytes.
 type Cut<'a> = (&'a Member, &'a [u8]);
 
-/// The type that a value has behind a union, and its bytes.
+/// Resolves a union to the value's actual type and bytes.
 fn unwrapped<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<(&'a Type, Input<'a>)> {
     let mut input = Input::new(bytes);
     let id = if let Type::Union(branches) = &types[id] { *pick(branches, &mut input)? } else { id };
     Ok((&types[id], input))
 }
 
-/// The fields of a record; none of anything else.
+/// The fields of a record; empty for other types.
 fn cut<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<SmallVec<[Cut<'a>; 16]>> {
     let mut cuts = SmallVec::new();
     if let (Type::Record { fields, .. }, mut input) = unwrapped(types, id, bytes)? {
@@ -79,7 +79,7 @@ pub struct ChangeReader {
     before: Root,
     after: Root,
     columns: Columns,
-    /// The user has said, or a record has shown, that the database logs whole old rows.
+    /// The user has declared, or a record has shown, that the database logs complete old rows.
     are_whole: bool,
     unsent: Finder<'static>,
 }
@@ -104,7 +104,7 @@ impl ChangeReader {
         Ok(Self { types, envelope, before, after, columns: columns.clone(), are_whole, unsent: Finder::new(UNSENT) })
     }
 
-    /// Whether a deletion shows that old rows are whole. PostgreSQL logs only the key unless told otherwise, and Debezium fills the rest
+    /// Whether a deletion shows that old rows are complete. PostgreSQL logs only the key by default, and Debezium fills the rest
     /// with null, 0 and the empty string.
     fn check_deleted(&self, before: Cut<'_>, source: Option<Cut<'_>>) -> Decode<bool> {
         let (types, Columns { built, declared }) = (&self.types, &self.columns);
@@ -123,7 +123,7 @@ impl ChangeReader {
                     || super::write::default_bytes(types, cut.0).is_ok_and(|default| default == cut.1)
             }
         };
-        // Where no key is declared, one value is taken for it.
+        // Without a declared key, a single value is assumed to be the key.
         let has_no_key = declared.iter().all(|column| column.is_nullable());
         if beside_key.iter().filter(|cut| !is_filler(cut)).count() > usize::from(has_no_key) {
             return Ok(true);
@@ -153,7 +153,7 @@ impl ChangeReader {
             let is_needed = is_unsent(bytes) && column(&self.columns.built, field).is_some();
             match named(&old, &field.name) {
                 _ if !is_needed => row.extend_from_slice(bytes),
-                // One byte is null or empty, which a long value never was.
+                // A single byte encodes null or empty, so it can't be the long value.
                 Some((of, old)) if of.kind == field.kind && old.len() > 1 && !is_unsent(old) => row.extend_from_slice(old),
                 _ => {
                     return flaw(

@@ -1,4 +1,4 @@
-//! The schema of a table, with the names and the order of branches that Flink gives it: bare records can be read by both.
+//! Derives a table's schema with Flink's names and branch order, so that each can read the other's bare records.
 
 use arrow::datatypes::{DataType, Field, Fields};
 use serde_json::{Value, json};

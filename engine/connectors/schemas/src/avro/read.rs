@@ -1,4 +1,4 @@
-//! From Avro's binary encoding into columns.
+//! Decodes Avro's binary encoding into columns.
 
 use arrow::datatypes::{DataType, Field, Fields};
 use tiderace_base::error::Code;
@@ -21,11 +21,11 @@ pub enum Step {
     Map(Box<Step>),
     Union(Vec<Step>),
     Record(Vec<Part>),
-    /// What the schema has instead. Only records that have such a value are bad.
+    /// The schema's incompatible type. Only records that have such a value are bad.
     Mismatch(&'static str),
 }
 
-/// Of a record: first a part for each field, in their order.
+/// A step of reading a record. The fields' steps come first, in order.
 pub enum Part {
     Read(usize, Step),
     Skip(TypeId),
@@ -37,7 +37,7 @@ pub enum Part {
 pub enum Root {
     Parts(Vec<Part>),
     Union(Vec<Root>),
-    /// Why such a record is no row.
+    /// Why such a record can't be read as a row.
     Bad(&'static str),
 }
 
@@ -91,7 +91,7 @@ impl Compiler<'_> {
             _ if columns.declared.len() != 1 => {
                 Root::Bad("the record is a single value, and the table has several columns for it")
             }
-            // Keys often are.
+            // A bare value rather than a record, as is common for keys.
             (_, Some(only)) => Root::Parts(vec![Part::Read(0, self.step(writer, None, only)?)]),
             (_, None) => Root::Parts(vec![Part::Skip(writer)]),
         })
@@ -111,7 +111,7 @@ impl Compiler<'_> {
         let mut parts: Vec<Part> = fields.iter().map(|field| Part::Skip(field.kind)).collect();
         for (at, column) in columns.iter().enumerate() {
             let wanted = find(wanted, column.name()).map(|at| &wanted[at]);
-            // Renamed since the record was written, or since the table was.
+            // Renamed since the record was written, or since the table was declared.
             let is_alias = |field: &Member| {
                 wanted.is_some_and(|wanted| wanted.aliases.contains(&field.name)) || field.aliases.contains(column.name())
             };
@@ -143,7 +143,7 @@ impl Compiler<'_> {
                 Step::Union(branches.iter().map(|id| self.step(*id, reader, column)).collect::<Result<_, _>>()?)
             }
             (Type::Plain(Plain::Number { is_long, meaning }), wanted) => {
-                // A bare number is read as in Flink; a column of numbers takes any as it stands.
+                // A bare number is read as in Flink; a numeric column takes any number unchanged.
                 let meaning = match (meaning, wanted) {
                     (Meaning::None, DataType::Date32) => Meaning::Date,
                     (Meaning::None, DataType::Time32(_) | DataType::Time64(_)) => Meaning::Time(Unit::Milli),

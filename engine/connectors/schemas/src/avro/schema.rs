@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::registry::Registered;
 
-/// The most steps into which a schema and a table are compiled. Named types let a short text describe a huge tree.
+/// The maximum number of steps into which a schema and a table are compiled. Named types let a short text describe a huge tree.
 pub const STEPS_MAX: usize = 100_000;
 
 pub type TypeId = usize;
@@ -41,7 +41,7 @@ pub enum Plain {
     Enum(Arc<[String]>),
 }
 
-/// What a number counts.
+/// The logical type of a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning {
     None,
@@ -81,7 +81,7 @@ fn texts(list: &Value) -> impl Iterator<Item = String> {
     list.as_array().into_iter().flatten().map(|text| text.as_str().unwrap_or_default().to_owned())
 }
 
-/// By Avro's logical types, and by the names that Debezium gives instead.
+/// Recognises Avro's logical types and Debezium's equivalents.
 fn meaning(json: &Value) -> Meaning {
     let debezium = json["connect.name"].as_str().and_then(|name| name.strip_prefix("io.debezium.time."));
     match json["logicalType"].as_str().or(debezium).unwrap_or_default().trim_start_matches("local-") {
@@ -126,7 +126,7 @@ impl Types {
         };
         let (id, mut name) = (self.0.len(), String::new());
         self.0.push(Type::Null);
-        // A bare word is a reference, also where somebody named a type `record`.
+        // A bare word is a reference, even if a type is named `record`.
         let is_complex = json.is_object();
         if is_complex && matches!(word.as_str(), "record" | "error" | "enum" | "fixed") {
             name = full(json["namespace"].as_str().unwrap_or(space), json["name"].as_str().ok_or("a named type has no name")?);
@@ -182,7 +182,7 @@ impl Types {
         }
     }
 
-    /// The fields of a record that may be null; none of anything else.
+    /// The fields of a record that may be null; empty for other types.
     pub fn members(&self, id: TypeId) -> &[Member] {
         match self.essence(id) {
             Type::Record { fields, .. } => fields,

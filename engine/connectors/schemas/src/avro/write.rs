@@ -1,4 +1,4 @@
-//! From columns into Avro's binary encoding.
+//! Encodes columns into Avro's binary encoding.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Fields};

@@ -47,7 +47,7 @@ struct Texts(Vec<(String, String)>);
 impl FileResolver for Texts {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         let (_, text) = self.0.iter().find(|(of, _)| of == name).ok_or_else(|| protox::Error::file_not_found(name))?;
-        // Some clients register a compiled file, and some registries hand it back as it came.
+        // Some clients register a compiled file, and some registries return it unchanged.
         match BASE64_STANDARD.decode(text).ok().and_then(|bytes| FileDescriptorProto::decode(&bytes[..]).ok()) {
             Some(file) => Ok(FileDescriptorProto { name: Some(name.to_owned()), ..file }.into()),
             None => File::from_source(name, text),
@@ -70,7 +70,7 @@ pub fn compile(schema: &Registered, folder: Option<&Path>) -> Result<FileDescrip
     compiler.descriptor_pool().get_file_by_name(MAIN).ok_or_else(|| "it is empty".to_owned())
 }
 
-/// The message that a name of Protobuf or of a generated Java class means; without a name, the file's first.
+/// Finds a message by its Protobuf name or generated Java class name; without a name, the file's first.
 pub fn message(file: &FileDescriptor, class: Option<&str>) -> Result<MessageDescriptor, String> {
     let Some(class) = class else { return file.messages().next().ok_or_else(|| "it has no message".to_owned()) };
     let (pool, dotted) = (file.parent_pool(), format!(".{}", class.replace('$', ".")));
@@ -97,11 +97,11 @@ pub fn field(message: &MessageDescriptor, column: &str, columns: &Fields) -> Opt
     position(fields.iter().map(FieldDescriptor::name), column, columns).map(|at| fields[at].clone())
 }
 
-/// A schema that the table brings along.
+/// A schema supplied in the table's options.
 #[derive(Clone)]
 pub enum Given {
     Text(String),
-    /// Read when the job starts: who only checks a job doesn't have its files.
+    /// Read when the job starts, since its files may be unavailable during validation.
     File(PathBuf),
 }
 

@@ -143,7 +143,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     ))
 }
 
-/// No schema is made from the table: its numbers would shift with each new column.
+/// No schema is derived from the table: its field numbers would shift with each new column.
 fn proposal(given: Option<&Given>, class: Option<&str>) -> Result<Proposal> {
     let (record, schema) = match given.map(|given| given.load(class)).transpose()? {
         Some((message, text)) => {

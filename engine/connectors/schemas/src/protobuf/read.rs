@@ -1,4 +1,5 @@
-//! From Protobuf into columns. Fields come in any order and any number of times, so a message is first scanned for where they stand.
+//! Decodes Protobuf into columns. Fields come in any order and any number of times, so a message is first scanned for their
+//! offsets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +24,7 @@ pub struct Rules {
     pub is_strict: bool,
 }
 
-/// A value in a record, without a borrow, so that lists of them are used again.
+/// A value in a record, without a borrow, so that lists of them can be reused.
 #[derive(Clone)]
 struct Found {
     wire: u8,
@@ -35,20 +36,20 @@ enum Shape {
     Scalar(Scalar),
     Message(Message),
     List(Box<Shape>),
-    /// The message of a key and a value.
+    /// The map's entry message.
     Map(Message),
     Mismatch(&'static str),
 }
 
-/// Of one column.
+/// The decoding state of one column.
 struct Slot {
     shape: Shape,
-    /// What an absent field is; `None`: NULL.
+    /// The value of an absent field; `None`: NULL.
     default: Option<Value>,
     found: Vec<Found>,
 }
 
-/// What a field of this number does.
+/// How a field number is handled.
 struct Route {
     number: u32,
     slot: Option<usize>,
@@ -57,7 +58,7 @@ struct Route {
 }
 
 pub struct Message {
-    /// By ascending numbers.
+    /// Sorted by field number.
     routes: Vec<Route>,
     slots: Vec<Slot>,
 }
@@ -210,7 +211,8 @@ impl Shape {
                 close_list(child.len(), offsets, validity, true);
             }
             (Self::Map(entry), Kind::Map { keys, values, offsets, validity, .. }, _) => {
-                // Sorted, since writers have no order and equal maps must be equal values; of one key the last entry counts.
+                // Sorted, since writers guarantee no order and equal maps must be equal values; for a duplicate key the last
+                // entry wins.
                 let mut order = SmallVec::<[_; 16]>::new();
                 for (at, one) in found.iter().enumerate() {
                     entry.scan(record, std::slice::from_ref(one))?;
@@ -242,10 +244,10 @@ impl RowReader for Message {
     }
 }
 
-/// Reads records of the registry, which begin with the place of their message in its file.
+/// Reads records of the registry, which begin with the index path of their message in its file.
 pub struct AnyMessage {
     pub file: FileDescriptor,
-    /// No other is read.
+    /// If set, the only message type accepted.
     pub only: Option<MessageDescriptor>,
     pub columns: Fields,
     pub declared: Fields,

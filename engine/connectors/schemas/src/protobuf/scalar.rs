@@ -1,4 +1,4 @@
-//! Protobuf's plain values, and the well-known messages that stand for one.
+//! Protobuf's scalars, and the well-known messages that represent one.
 
 use arrow::datatypes::DataType;
 use chrono::{Datelike, NaiveDate};
@@ -19,7 +19,7 @@ const FIXED_32: u8 = 5;
 /// From the year 1 to 1970.
 const DAYS_BEFORE_1970: i64 = 719_163;
 
-/// A value as it stands in a record: a number or bytes. The default is every type's zero.
+/// A wire value: a number or bytes. The default is every type's zero.
 #[derive(Clone, Copy, Default)]
 pub struct Raw<'a> {
     pub number: u64,
@@ -61,7 +61,7 @@ pub fn raw<'a>(wire: u8, input: &mut Input<'a>, depth: usize) -> Decode<Raw<'a>>
     Ok(value)
 }
 
-/// Writes something behind its length.
+/// Writes a length-prefixed value.
 pub fn sized<E>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<(), E> {
     let start = out.len();
     write(out)?;
@@ -75,7 +75,7 @@ pub fn sized<E>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Result<()
 pub enum Scalar {
     /// Neither a message nor an enum.
     Simple(Kind),
-    /// An enum for a STRING, by ascending numbers.
+    /// An enum read or written as STRING, sorted by number.
     Names(Vec<(i32, String)>),
     Wrapper(Box<Scalar>),
     Timestamp,

@@ -1,4 +1,5 @@
-//! From columns into Protobuf: by ascending numbers and without zeros, as generated code writes, so equal keys are equal bytes.
+//! Encodes columns into Protobuf: in field number order and without zeros, as generated code writes, so equal keys are equal
+//! bytes.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Fields};
@@ -104,7 +105,7 @@ fn shape(field: &FieldDescriptor, column: &Field) -> Result<Shape, String> {
 }
 
 pub struct Writer {
-    /// The place of the message in its file, for the registry.
+    /// The index path of the message in its file, for the registry.
     path: Vec<u8>,
     parts: Vec<Part>,
     /// For a NULL among the strings of an array or map.

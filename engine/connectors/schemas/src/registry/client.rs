@@ -15,11 +15,11 @@ use tiderace_connect::connect::Secrets;
 use super::Registered;
 use crate::options::FormatOptions;
 
-/// The longest that one call may take.
+/// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest answer, and the most text of all references of a schema.
+/// The maximum size of a response, and of all references of a schema together.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// The most schemas that one may refer to, directly or not.
+/// The maximum number of schemas that one may refer to, directly or not.
 const REFERENCES_MAX: usize = 256;
 /// The registry's codes for no such subject, version, schema.
 const NOT_FOUND: [u64; 3] = [40401, 40402, 40403];
@@ -32,7 +32,7 @@ pub struct Registry {
     token: Option<String>,
     truststore: Option<String>,
     keystore: Option<String>,
-    /// Requests under way.
+    /// Requests in flight.
     pub(super) running: AtomicUsize,
 }
 
@@ -73,7 +73,7 @@ impl Registry {
 }
 
 pub enum Failure {
-    /// The same may succeed later.
+    /// A retry may succeed.
     Away(String),
     Final(Diagnostic),
 }
@@ -86,7 +86,7 @@ impl From<Diagnostic> for Failure {
 
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
-        // The URL may hold a password; and the innermost cause says most.
+        // The URL may hold a password, and the innermost cause is the most informative.
         let error = error.without_url();
         let mut cause: &dyn Error = &error;
         while let Some(inner) = cause.source() {
@@ -104,7 +104,7 @@ pub struct Client<'a> {
     runtime: tokio::runtime::Runtime,
 }
 
-/// Of PEM, or of the file with it.
+/// Parses PEM given inline or as a file path.
 fn store<T>(what: &str, given: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Result<T> {
     let unusable =
         |why: String| Diagnostic::new(Code::Certificates, format!("the {what} for the schema registry can't be used: {why}"));
@@ -138,7 +138,7 @@ impl<'a> Client<'a> {
         Diagnostic::new(Code::RegistryRefused, format!("{} {what}", self.registry))
     }
 
-    /// A GET, or with a body a POST. `None`: the registry says that there is no such thing.
+    /// A GET, or with a body a POST. `None`: the registry reports "not found".
     pub fn call(&self, path: &[&str], query: Option<&str>, body: Option<&Value>) -> Answer<Option<Value>> {
         let mut answer = Err(Failure::Away("it has no address".into()));
         for mut url in self.registry.urls.iter().cloned() {
@@ -178,7 +178,7 @@ impl<'a> Client<'a> {
         let (status, json) = (response.status(), serde_json::from_slice::<Value>(&bytes).unwrap_or_default());
         match status.as_u16() {
             200 if json.is_object() => Ok(Some(json)),
-            // Any other 404 is a wrong URL, for which no record must be given up.
+            // Any other 404 means a wrong URL, which must not cause records to be rejected.
             404 if json["error_code"].as_u64().is_some_and(|code| NOT_FOUND.contains(&code)) => Ok(None),
             408 | 429 | 500.. => Err(Failure::Away(format!("it answers {status}"))),
             code => {
@@ -193,7 +193,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// The schema in an answer, with its references in their exact versions.
+    /// The schema in a response, with its references in their exact versions.
     pub fn complete(&self, answer: &Value) -> Answer<Registered> {
         let mut references = Vec::new();
         let text = self.gather(answer, &mut BTreeSet::new(), &mut references)?;

@@ -16,7 +16,7 @@ pub type Language = &'static str;
 pub struct Registered {
     pub language: String,
     pub text: String,
-    /// Names and texts, each behind those that it needs.
+    /// Names and texts, each after its dependencies.
     pub references: Vec<(String, String)>,
 }
 

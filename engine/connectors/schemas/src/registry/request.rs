@@ -1,4 +1,4 @@
-//! Questions to the registry that block nobody: a thread asks, and who needs the answer looks again later.
+//! Non-blocking registry requests: a thread makes the call, and the caller polls for the result.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -11,22 +11,22 @@ use tiderace_base::error::Result;
 use super::Registered;
 use super::client::{Answer, Client, Failure, Registry};
 
-/// The most schemas that a table keeps; others are fetched again.
+/// The maximum number of cached schemas per table.
 pub const SCHEMAS_MAX: usize = 1024;
-/// The most requests of a table that are under way.
+/// The maximum number of in-flight requests per table.
 const RUNNING_MAX: usize = 8;
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long it is believed that an id doesn't exist. The registry may give it out later.
+/// How long a missing id is cached. The registry may assign it later.
 const MISSING_FOR: Duration = Duration::from_secs(1);
 
 pub enum Asked<T> {
     Has(T),
-    /// The registry, with its last failure.
+    /// Still waiting; names the registry and its last failure.
     Waits(String),
 }
 
-/// Work that is tried until it succeeds or fails for good.
+/// Work that is retried until it succeeds or fails permanently.
 pub struct Request<T> {
     registry: Arc<Registry>,
     work: Arc<dyn Fn(&Client<'_>) -> Answer<T> + Send + Sync>,
@@ -93,7 +93,7 @@ impl SchemaCache {
     }
 
     pub fn get(&self, id: u32) -> Result<Asked<Option<Arc<Registered>>>> {
-        // The registry's ids are Java's.
+        // The registry's ids are Java `int`s.
         if i32::try_from(id).is_err() {
             return Ok(Asked::Has(None));
         }

@@ -9,7 +9,7 @@ use super::{Language, Registered};
 use crate::encoder::unfit;
 use crate::options::{FormatOptions, STRATEGIES};
 
-/// What a sink brings along.
+/// The schema that a sink proposes.
 #[derive(Clone)]
 pub struct Proposal {
     pub language: Language,
@@ -22,7 +22,7 @@ pub struct Proposal {
 }
 
 pub struct Subject {
-    /// The name, or what stands before the record's.
+    /// The subject name, or the prefix of the record name.
     name: String,
     ends_with_record: bool,
     may_register: bool,
@@ -43,7 +43,7 @@ impl Subject {
         Ok(Self { name, ends_with_record, may_register: options.bool("auto.register.schemas")?.unwrap_or(true) })
     }
 
-    /// The id of the schema to write, and what `fit` makes of that schema.
+    /// The id of the schema to write, and the result of `fit` for that schema.
     pub fn agree<T>(
         &self,
         client: &Client<'_>,
@@ -68,7 +68,7 @@ impl Subject {
         let text = own.schema.as_ref().map_err(|why| lacks(why))?;
         let writer = fit(&Registered::alone(own.language, text)).map_err(unfit)?;
         let body = json!({ "schemaType": own.language, "schema": text });
-        // Looking it up needs no right to write.
+        // A lookup needs no write permission.
         let mut found = client.call(&["subjects", &name], None, Some(&body));
         if self.may_register && matches!(found, Ok(None)) {
             found = client.call(&["subjects", &name, "versions"], None, Some(&body));

@@ -1,4 +1,4 @@
-//! `tests/data/cases.jsonl`; `make_cases.py` beside it says what is in there.
+//! `tests/data/cases.jsonl`; `make_cases.py` beside it describes the cases.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ impl Case {
         self.options.clone().into_iter().chain(url).map(|(key, value)| (format!("{}.{key}", self.format), value)).collect()
     }
 
-    /// `id`: of each schema in the registry.
+    /// `id` returns each schema's registry id.
     pub fn records(&self, id: impl Fn(usize) -> u32) -> Vec<Vec<u8>> {
         let frame = |schema: Option<usize>| schema.map(|at| [&[0][..], &id(at).to_be_bytes()].concat()).unwrap_or_default();
         self.records.iter().map(|(schema, data, _)| [frame(*schema), BASE64_STANDARD.decode(data).unwrap()].concat()).collect()

@@ -1,4 +1,4 @@
-//! The formats alone, with a registry that the test plays; and by SQL, with a real broker and a real registry.
+//! The formats alone, with a mock registry; and by SQL, with a real broker and a real registry.
 #![allow(clippy::unwrap_used)]
 
 mod cases;

@@ -27,7 +27,7 @@ struct Servers {
     ports: Vec<u32>,
 }
 
-/// How often each row is there.
+/// The multiplicity of each row.
 type Rows = BTreeMap<String, i64>;
 
 fn net(changes: impl IntoIterator<Item = (i64, Value)>) -> Rows {
@@ -42,7 +42,7 @@ fn net(changes: impl IntoIterator<Item = (i64, Value)>) -> Rows {
 
 impl Servers {
     fn start() -> Self {
-        // Below the ports that the kernel hands out.
+        // Below the ephemeral port range.
         let free =
             (16_000 + std::process::id() % 200 * 8..).filter(|port| TcpListener::bind(format!("127.0.0.1:{port}")).is_ok());
         let servers = Self { home: tempfile::tempdir().unwrap(), ports: free.take(PORTS.len()).collect() };
@@ -133,7 +133,7 @@ impl Servers {
         }
     }
 
-    /// Records whose schemas are fetched anew by each run.
+    /// Records whose schemas are fetched again by each run.
     fn kills(&self) {
         let table = |name: &str| {
             format!(
