@@ -1,6 +1,6 @@
 //! Scalar functions of SQL.
 //!
-//! A part of `tiderace-engine`, through which programs use it.
+//! Use this crate through `tiderace-engine`.
 
 pub mod functions;
 

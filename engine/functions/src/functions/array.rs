@@ -1,5 +1,5 @@
-//! Functions of arrays that mean another thing in DataFusion than in PostgreSQL: elements and what is compared with them may be numbers of
-//! different types, all elements count, not the first alone, and NULL equals NULL.
+//! Array functions whose semantics differ between DataFusion and PostgreSQL. Here, elements and search values may have different
+//! numeric types, all elements count rather than only the first, and NULL equals NULL.
 
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     },
 ];
 
-/// A list and values that are compared with its elements: all of a type that holds both.
+/// Coerces a list's elements, and the values compared with them, to a common type.
 fn list_and_elements(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     let (list, elements) = types.split_first()?;
     let item = match list {
@@ -82,7 +82,7 @@ fn list_and_elements(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     };
     let all: Vec<DataType> = std::iter::once(item.data_type()).chain(elements).cloned().collect();
     let common = type_union_resolution(&all)?;
-    // A column's own field is kept: it may say more than the type.
+    // Keep the column's field, which may carry more than the type.
     let field = if *item.data_type() == common && item.is_nullable() {
         item.clone()
     } else {
@@ -92,7 +92,7 @@ fn list_and_elements(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     Some((std::iter::once(list.clone()).chain(elements.iter().map(|_| common.clone())).collect(), list))
 }
 
-/// For each element of `list` the row that it is in.
+/// The row index of each element of `list`.
 fn rows_of(list: &ListArray) -> UInt32Array {
     let mut rows = vec![0u32; list.values().len()];
     for (row, ends) in list.offsets().windows(2).enumerate() {

@@ -1,4 +1,4 @@
-//! What a function of ours is made of, how DataFusion sees it, and how it reads its arguments.
+//! The definition of a built-in function, its DataFusion adapter and its argument accessors.
 
 use std::hash::{Hash, Hasher};
 
@@ -9,19 +9,19 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl,
 
 use crate::error::{Code, Diagnostic};
 
-/// The types that arguments are brought to, and the type that comes out. `None`: the function can't be called so.
+/// Returns the coerced argument types and the result type, or `None` if no signature matches.
 pub(super) type Typing = fn(&[DataType]) -> Option<(Vec<DataType>, DataType)>;
 
-/// A function of ours.
+/// A built-in function.
 #[derive(Debug)]
 pub(super) struct Function {
     /// In lower case.
     pub name: &'static str,
     /// Other names.
     pub aliases: &'static [&'static str],
-    /// What it is about.
+    /// The category.
     pub family: &'static str,
-    /// How it is called.
+    /// The call syntax.
     pub signature: &'static str,
     /// One sentence.
     pub doc: &'static str,
@@ -29,16 +29,16 @@ pub(super) struct Function {
     pub volatility: Volatility,
     /// Argument and result types.
     pub types: Typing,
-    /// Its values for a batch; as many as the call has rows.
+    /// Evaluates a batch, returning one value per row.
     pub eval: fn(&Call<'_>) -> Result<ArrayRef>,
 }
 
 /// One evaluation.
 pub(super) struct Call<'a> {
     args: &'a [ColumnarValue],
-    /// How many values are wanted.
+    /// The number of rows to evaluate.
     pub rows: usize,
-    /// Their type.
+    /// The result type.
     pub return_type: &'a DataType,
 }
 
@@ -60,7 +60,7 @@ impl Call<'_> {
         }
     }
 
-    /// Argument `index` as whole numbers.
+    /// Argument `index` as integers.
     pub fn integer(&self, index: usize) -> Result<Integer<'_>> {
         match &self.args[index] {
             ColumnarValue::Scalar(ScalarValue::Int64(value)) => Ok(Integer::Constant(*value)),
@@ -85,12 +85,12 @@ impl Call<'_> {
 pub(super) enum Text<'a> {
     /// The same for all rows.
     Constant(Option<&'a str>),
-    /// One a row.
+    /// One value per row.
     Column(&'a StringViewArray),
 }
 
 impl<'a> Text<'a> {
-    /// Of that row.
+    /// The value at `row`.
     pub fn get(self, row: usize) -> Option<&'a str> {
         match self {
             Self::Constant(value) => value,
@@ -99,17 +99,17 @@ impl<'a> Text<'a> {
     }
 }
 
-/// A whole number argument.
+/// An integer argument.
 #[derive(Clone, Copy)]
 pub(super) enum Integer<'a> {
     /// The same for all rows.
     Constant(Option<i64>),
-    /// One a row.
+    /// One value per row.
     Column(&'a Int64Array),
 }
 
 impl Integer<'_> {
-    /// Of that row.
+    /// The value at `row`.
     pub fn get(self, row: usize) -> Option<i64> {
         match self {
             Self::Constant(value) => value,
@@ -128,17 +128,17 @@ pub(super) fn error_with_hint(code: Code, message: impl Into<String>, hint: &str
     DataFusionError::External(Box::new(Diagnostic::new(code, message).hint(hint)))
 }
 
-/// A text, or NULL.
+/// Whether the type is a string or NULL.
 pub(super) fn is_text(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View | DataType::Null)
 }
 
-/// A whole number, or NULL.
+/// Whether the type is an integer or NULL.
 pub(super) fn is_integer(data_type: &DataType) -> bool {
     data_type.is_integer() || *data_type == DataType::Null
 }
 
-/// What a time argument is brought to: µs, with its zone when that is UTC. Texts and dates become times.
+/// The coerced type of a time argument: µs, keeping the zone if it is UTC. Strings and dates become timestamps.
 pub(super) fn as_time(data_type: &DataType) -> Option<DataType> {
     Some(match data_type {
         DataType::Timestamp(_, Some(zone)) if matches!(zone.as_ref(), "UTC" | "+00:00" | "Z") => {
@@ -152,7 +152,7 @@ pub(super) fn as_time(data_type: &DataType) -> Option<DataType> {
     })
 }
 
-/// A function of ours as DataFusion sees it.
+/// Adapts a built-in function to DataFusion.
 #[derive(Debug)]
 pub(super) struct Builtin {
     function: &'static Function,

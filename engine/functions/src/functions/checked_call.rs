@@ -1,8 +1,8 @@
-//! A call of a function that is not ours, made safe: its values are limited before they are made ([`super::value_limit`]), and a panic is an
-//! error of the row.
+//! Guards calls of third-party functions: result sizes are checked before allocation ([`super::value_limit`]), and a panic
+//! becomes a row error.
 //!
-//! DataFusion's functions are many, and some of them index, multiply or reserve by what a row says. A panic inside of one is caught here, so
-//! that it costs the row and not the job: the batch is cut in halves until the row is alone, as for every other error of an expression.
+//! Some DataFusion functions index, multiply or allocate based on row values. Their panics are caught here so that they fail the
+//! row rather than the job. As for any expression error, the batch is bisected to isolate the row.
 
 use std::cell::Cell;
 use std::fmt;
@@ -23,21 +23,21 @@ use super::value_limit::{self, Demand};
 use crate::error::Code;
 
 thread_local! {
-    /// Whether this thread is inside of a call whose panic is caught and told about as an error.
+    /// Whether this thread is inside a call whose panic is caught and reported as an error.
     static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A call whose panics and whose too long values are errors of its row.
+/// A call that turns panics and oversized results into row errors.
 #[derive(Debug)]
 pub struct CheckedCall {
     call: Arc<ScalarFunctionExpr>,
-    /// The call's own, which it lends only: a copy is large.
+    /// The call's options. The call only exposes a reference, and copying them is expensive.
     options: Arc<ConfigOptions>,
     is_limited: bool,
 }
 
 impl CheckedCall {
-    /// Around a call; one of a function of ours stays as it is, unless it makes long values.
+    /// Wraps a call. Our own functions are wrapped only if they can produce large values.
     pub fn around(call: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
         let call = call.downcast_ref::<ScalarFunctionExpr>()?;
         let is_limited = value_limit::is_limited(call.fun().name());
@@ -57,7 +57,7 @@ impl CheckedCall {
     }
 }
 
-/// Lets the hook that writes a panic to the terminal pass over those that are caught here. Once for the process.
+/// Makes the panic hook skip the panics caught here. Installed once per process.
 fn keep_quiet_inside() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -70,7 +70,7 @@ fn keep_quiet_inside() {
     });
 }
 
-/// What `body` gives; a panic is an error that names the function.
+/// Runs `body`, turning a panic into an error that names the function.
 fn caught<T>(function: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     // Calls don't nest: the arguments are computed before.
     IS_INSIDE.set(true);

@@ -1,4 +1,5 @@
-//! The present: functions whose value is epoch time or the watermark. The planner puts a column in place of each; they are never called.
+//! Current-time functions, which return epoch time or the watermark. The planner replaces each with a column; they are never
+//! called.
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, TimeUnit};

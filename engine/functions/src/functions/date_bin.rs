@@ -1,6 +1,6 @@
-//! `date_bin`: times cut to bins of any length. From an origin that is an instant on, as in PostgreSQL, bins of instants are lengths of time;
-//! from one that is what a clock shows on, they are counted on the clock, and a day there is a day. Without an origin it is midnight of
-//! 1970-01-01 on the session's clock.
+//! `date_bin`: truncates times to bins of any width. If the origin is an instant, bins of instants are measured in elapsed time,
+//! as in PostgreSQL. If it is a local time, they are measured in local time, with calendar days. The default origin is midnight
+//! of 1970-01-01 in the session time zone.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ fn out_of_range() -> DataFusionError {
     error(Code::Overflow, "date_bin: a bin is out of the range of a TIMESTAMP")
 }
 
-/// How long bins are.
+/// The bin width.
 #[derive(Clone, Copy)]
 enum Stride {
     Months(i64),
@@ -98,18 +98,18 @@ impl Stride {
         }
     }
 
-    /// The same of an instant, whose bins are counted on a clock from what it shows at `origin_us`.
+    /// The start of an instant's bin, counted in local time from the local time `origin_us`.
     fn cut_on(self, instant_us: i64, origin_us: i64, clock: &mut ZoneClock) -> Option<i64> {
         let shown_us = clock.clock_us(instant_us)?;
         let start_us = self.cut(shown_us, origin_us)?;
         match self {
             Self::Micros(stride_us) if stride_us <= HOUR_US => instant_us.checked_add(start_us - shown_us),
-            // The first instant: a bin begins before what is in it.
+            // Pick the earliest instant, since a bin must start before its contents.
             _ => clock.instant_us(start_us),
         }
     }
 
-    /// The same of an instant, whose bins begin with another.
+    /// The start of an instant's bin, where the origin is an instant too.
     fn cut_from(self, instant_us: i64, origin_us: i64, clock: &mut ZoneClock) -> Option<i64> {
         match self {
             Self::Micros(_) => self.cut(instant_us, origin_us),

@@ -1,5 +1,5 @@
-//! `EXTRACT(part FROM time)` and `date_part`, as in PostgreSQL: seconds have their fraction, an interval is taken apart by its months, days and
-//! time, and the difference of two times has days of 24 hours.
+//! `EXTRACT(part FROM time)` and `date_part`, as in PostgreSQL: seconds include their fraction, an interval is split into months,
+//! days and time, and the difference of two times has days of 24 hours.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(super) const NAME: &str = "date_part";
 pub(super) const SIGNATURE: &str = "date_part('part', time or interval)  or  EXTRACT(part FROM time or interval)";
 pub(super) const DOC: &str = "A part of a time: YEAR, QUARTER, MONTH, WEEK (ISO), DAY, HOUR, MINUTE, SECOND with its fraction, DOW (Sunday is 0), ISODOW (Monday is 1), DOY, EPOCH (seconds since 1970), ISOYEAR, DECADE, CENTURY, MILLENNIUM, JULIAN, MILLISECOND, MICROSECOND.";
 
-/// What can be taken out of a time.
+/// A field that can be extracted from a time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Part {
     Unit(Unit),
@@ -36,7 +36,7 @@ enum Part {
 
 impl Part {
     fn parse(text: &str) -> Option<Self> {
-        // EXTRACT('year' FROM …) brings the quotes along.
+        // EXTRACT('year' FROM …) passes the name with its quotes.
         let text = text.trim_matches(['\'', '"']);
         Some(match text.to_ascii_lowercase().as_str() {
             "isoyear" => Self::IsoYear,
@@ -58,7 +58,7 @@ impl Part {
     }
 }
 
-/// A part's value: whole, or with a fraction.
+/// A field's value, integral or fractional.
 #[derive(Clone, Copy)]
 enum Value {
     Whole(i64),
@@ -67,7 +67,7 @@ enum Value {
 
 use Value::{Fraction, Whole};
 
-/// Parts of a time of day, or of the time of an interval; `hours` may be more than a day has.
+/// Parts of a time of day, or of the time of an interval; `hours` may exceed a day.
 fn of_time(part: Part, time_us: i64) -> Option<Value> {
     Some(match part {
         Part::Unit(Unit::Hour) => Whole(time_us / HOUR_US),
@@ -80,7 +80,7 @@ fn of_time(part: Part, time_us: i64) -> Option<Value> {
     })
 }
 
-/// Parts of a time, µs since 1970 on its clock.
+/// Extracts a field from a local time, given in µs since 1970.
 fn of_timestamp(part: Part, time_us: i64) -> Option<Value> {
     if let Some(value) = of_time(part, time_us.rem_euclid(DAY_US)) {
         return Some(value);
@@ -240,7 +240,7 @@ impl ScalarUDFImpl for DatePart {
             let message = format!("{NAME}({}) can't be called so", types.join(", "));
             error_with_hint(Code::UnknownFunction, message, &format!("write {SIGNATURE}"))
         })?;
-        // The part stays as it is written: behind a cast it would be no constant any more.
+        // Leave the part's type alone: wrapped in a cast, it would no longer be a constant.
         Ok(vec![types[0].clone(), time])
     }
 

@@ -1,38 +1,38 @@
-//! Decimals as PostgreSQL counts them: digits are exact, and what is cut off is rounded, halves away from zero.
+//! Decimal arithmetic as in PostgreSQL: exact, with excess digits rounded half away from zero.
 //!
-//! A DECIMAL(p, s) is a whole number of 10⁻ˢ, in 128 bits. All that changes its digits is here: quotients, products, and the ways from and
-//! to doubles and texts.
+//! A DECIMAL(p, s) is a 128-bit integer in units of 10⁻ˢ. This module has all operations that change its digits: division,
+//! multiplication, and conversion from and to doubles and strings.
 
 use std::fmt::Write as _;
 
 use arrow::datatypes::i256;
 
-/// The most digits of a DECIMAL.
+/// The maximum precision of a DECIMAL.
 pub const DIGITS_MAX: u8 = 38;
-/// The digits of a double that PostgreSQL takes over into a DECIMAL: those that come back from a text.
+/// The digits PostgreSQL keeps when casting a double to DECIMAL: those that survive a round trip from text.
 pub const DOUBLE_DIGITS: u32 = 15;
-/// The same of a REAL.
+/// Likewise for REAL.
 pub const REAL_DIGITS: u32 = 6;
 /// The powers of ten that a double holds exactly.
 const DOUBLE_POWERS: [f64; 23] = [
     1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20, 1e21,
     1e22,
 ];
-/// The same of a REAL.
+/// Likewise for REAL.
 const REAL_POWERS: [f32; 11] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10];
-/// Whole numbers up to here are exact as doubles.
+/// Integers up to this value are exact as doubles.
 const EXACT_IN_DOUBLE: u128 = 1 << 53;
-/// The same of REAL.
+/// Likewise for REAL.
 const EXACT_IN_REAL: u128 = 1 << 24;
 
 /// Why there is no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoDecimal {
-    /// It has more digits than its type, or than any.
+    /// The result exceeds its type's precision, or the maximum precision.
     TooLong,
     /// A division by zero.
     DividedByZero,
-    /// The text is no number.
+    /// The text is not a number.
     Unreadable,
 }
 
@@ -41,7 +41,7 @@ pub fn power(digits: u32) -> Option<i128> {
     10i128.checked_pow(digits)
 }
 
-/// Whether `value` has at most so many digits.
+/// Whether `value` has at most `precision` digits.
 pub fn fits(value: i128, precision: u8) -> bool {
     power(u32::from(precision)).is_none_or(|end| value.unsigned_abs() < end.unsigned_abs())
 }
@@ -74,7 +74,7 @@ pub fn quotient(dividend: i128, divisor: i128, digits: u32) -> Result<i128, NoDe
     if let Some(dividend) = power(digits).and_then(|factor| dividend.checked_mul(factor)) {
         return Ok(rounded(dividend, divisor));
     }
-    // What 256 bits don't hold is more than 10³⁸ times any divisor.
+    // A value that overflows 256 bits is more than 10³⁸ times any divisor.
     let factor = i256::from_i128(10).checked_pow(digits).ok_or(NoDecimal::TooLong)?;
     let dividend = i256::from_i128(dividend).checked_mul(factor).ok_or(NoDecimal::TooLong)?;
     rounded_wide(dividend, i256::from_i128(divisor))
@@ -95,21 +95,21 @@ pub fn product(a: i128, b: i128, digits: u32) -> Result<i128, NoDecimal> {
     }
 }
 
-/// `value`, a number of 10^-from, as one of 10^-to.
+/// Rescales `value` from scale `from` to scale `to`.
 pub fn rescaled(value: i128, from: u32, to: u32) -> Result<i128, NoDecimal> {
     if to >= from {
         return power(to - from).and_then(|factor| value.checked_mul(factor)).ok_or(NoDecimal::TooLong);
     }
-    // More digits than there are: nothing is left.
+    // Dropping more digits than a value can have leaves zero.
     Ok(power(from - to).map_or(0, |divisor| rounded(value, divisor)))
 }
 
-/// The least whole number that isn't below `value`.
+/// Rounds `value` up to an integer.
 pub fn ceil(value: i128, scale: u32) -> i128 {
     power(scale).map_or(i128::from(value > 0), |one| value / one + i128::from(value % one > 0))
 }
 
-/// The greatest whole number that isn't above `value`.
+/// Rounds `value` down to an integer.
 pub fn floor(value: i128, scale: u32) -> i128 {
     -ceil(-value, scale)
 }
@@ -127,7 +127,7 @@ pub fn to_double(value: i128, scale: u32, buffer: &mut String) -> f64 {
     written(value, scale, buffer).parse().unwrap_or(f64::NAN)
 }
 
-/// The same as REAL.
+/// Like `to_double`, for REAL.
 pub fn to_real(value: i128, scale: u32, buffer: &mut String) -> f32 {
     match REAL_POWERS.get(scale as usize) {
         Some(power) if value.unsigned_abs() <= EXACT_IN_REAL => return value as f32 / power,
@@ -143,13 +143,13 @@ fn written(value: i128, scale: u32, buffer: &mut String) -> &str {
     buffer
 }
 
-/// `value` as a number of 10^-scale, by its first `digits` digits: 0.1 is 0.1, not the 0.1000000000000000055… that a double holds. A REAL is
-/// given as the double that it is.
+/// `value` in units of 10^-scale, using `digits` significant digits: 0.1 is 0.1, not the 0.1000000000000000055… that a double
+/// holds. A REAL is passed widened to a double.
 pub fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut String) -> Result<i128, NoDecimal> {
     if !value.is_finite() {
         return Err(NoDecimal::TooLong);
     }
-    // Where no digit beyond the first ones can turn the rounding, arithmetic will do.
+    // Fast path: arithmetic suffices when the remaining digits can't affect the rounding.
     if let (Some(power), Some(end)) = (DOUBLE_POWERS.get(scale as usize), DOUBLE_POWERS.get(digits as usize - 1)) {
         let shifted = value * power;
         let from_half = ((shifted - shifted.trunc()).abs() - 0.5).abs();
@@ -162,13 +162,13 @@ pub fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut String) -> 
     from_text(buffer, scale)
 }
 
-/// A whole number of a double, halves to the even one; `None`: it is none, or far from any type's range.
+/// Rounds a double to an integer, ties to even. `None` if it is NaN or far outside every integer type's range.
 pub fn whole(value: f64) -> Option<i128> {
     let whole = value.round_ties_even();
     (whole.abs() < 1e30).then_some(whole as i128)
 }
 
-/// A number that is written out: its digits without sign and point, and the power of ten that they are multiplied by.
+/// A parsed numeric literal: its digits without sign and point, and the power of ten that they are multiplied by.
 struct Written<'t> {
     is_negative: bool,
     before: &'t str,
@@ -194,7 +194,7 @@ impl<'t> Written<'t> {
         is_number.then_some(Self { is_negative, before, behind, exponent })
     }
 
-    /// One that no number needs is as good as the largest.
+    /// Parses an exponent, saturating at a value that no number needs.
     fn exponent(text: &str) -> Option<i64> {
         let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
         if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -209,10 +209,10 @@ impl<'t> Written<'t> {
     }
 }
 
-/// A text as a number of 10^-scale, rounded half away from zero. However many digits it has, none is lost before it is rounded.
+/// Parses `text` in units of 10^-scale, rounding half away from zero. No digit is lost before rounding, whatever the length.
 pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
     let number = Written::read(text).ok_or(NoDecimal::Unreadable)?;
-    // So many of the digits stand before the place where it is rounded.
+    // The number of digits before the rounding position.
     let kept = number.before.len() as i64 + number.exponent + i64::from(scale);
     let (mut value, mut taken, mut is_up) = (0i128, 0i64, false);
     for digit in number.digits() {
@@ -231,12 +231,11 @@ pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
     Ok(if number.is_negative { -value } else { value })
 }
 
-/// The number that a text says exactly, with its type's digits and those of them behind the point; `None`: 38 digits don't hold it, or it is
-/// no number.
+/// Parses `text` exactly into value, precision and scale. `None` if it needs more than 38 digits or is not a number.
 pub fn exact(text: &str) -> Option<(i128, u8, i8)> {
     let number = Written::read(text)?;
     let mut scale = (number.behind.len() as i64 - number.exponent).max(0);
-    // Zeros at the end may go where there is no room for them.
+    // Trailing zeros may be dropped if they don't fit.
     let mut zeros = number.digits().collect::<Vec<_>>().iter().rev().take_while(|digit| **digit == 0).count() as i64;
     while scale > i64::from(DIGITS_MAX) && zeros > 0 {
         (scale, zeros) = (scale - 1, zeros - 1);
@@ -247,7 +246,7 @@ pub fn exact(text: &str) -> Option<(i128, u8, i8)> {
     Some((value, digits.max(scale).max(1) as u8, scale as i8))
 }
 
-/// A text as a double; too large a number is an error, too small a one is 0.
+/// Parses a double. Overflow is an error; underflow gives 0.
 pub fn double_of_text(text: &str) -> Result<f64, NoDecimal> {
     let text = text.trim();
     let value: f64 = text.parse().map_err(|_| NoDecimal::Unreadable)?;
@@ -255,7 +254,7 @@ pub fn double_of_text(text: &str) -> Result<f64, NoDecimal> {
     if value.is_infinite() && is_written { Err(NoDecimal::TooLong) } else { Ok(value) }
 }
 
-/// The same as REAL.
+/// Like `double_of_text`, for REAL.
 pub fn real_of_text(text: &str) -> Result<f32, NoDecimal> {
     let text = text.trim();
     let value: f32 = text.parse().map_err(|_| NoDecimal::Unreadable)?;
@@ -263,7 +262,7 @@ pub fn real_of_text(text: &str) -> Result<f32, NoDecimal> {
     if value.is_infinite() && is_written { Err(NoDecimal::TooLong) } else { Ok(value) }
 }
 
-/// A text as a whole number.
+/// Parses an integer.
 pub fn whole_of_text(text: &str) -> Result<i128, NoDecimal> {
     let text = text.trim();
     text.parse().map_err(|error: std::num::ParseIntError| match error.kind() {
@@ -371,7 +370,7 @@ mod tests {
     }
 
     proptest! {
-        /// The parser of the standard library gives the nearest double; so do the quick ways.
+        /// The parser of the standard library gives the nearest double; so do the fast paths.
         #[test]
         fn a_decimal_is_its_nearest_double(value in any::<i64>(), wide in any::<i128>(), scale in 0u32..=38) {
             let mut buffer = String::new();
@@ -382,7 +381,7 @@ mod tests {
             }
         }
 
-        /// By arithmetic or by digits: the same.
+        /// The arithmetic path and the digit path agree.
         #[test]
         fn a_double_is_its_first_digits(digits in -999_999_999_999_999i64..=999_999_999_999_999, down in 0i32..20, scale in 0u32..12) {
             let value: f64 = format!("{digits}e-{down}").parse().unwrap();

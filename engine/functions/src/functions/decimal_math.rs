@@ -1,5 +1,6 @@
-//! What DataFusion computes otherwise over DECIMAL than PostgreSQL: quotients, products that need more than 38 digits, `ceil`, `floor`, `trunc`,
-//! `sign`; and `round` of a double. The planner puts these in place of the operators and functions, once types are known.
+//! DECIMAL operations where DataFusion differs from PostgreSQL: quotients, products that need more than 38 digits, `ceil`,
+//! `floor`, `trunc`, `sign`; and `round` of a double. The planner substitutes these for the operators and functions, once types
+//! are known.
 
 use std::sync::Arc;
 
@@ -16,27 +17,27 @@ use super::decimal::{self, DIGITS_MAX, NoDecimal};
 use super::time_text::one_argument;
 use crate::error::Code;
 
-/// What is computed.
+/// The operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DecimalMath {
     /// `a / b`.
     Quotient,
-    /// `a * b`, with fewer digits behind the point than both have together.
+    /// `a * b`, with a scale smaller than the sum of the operands' scales.
     Product,
     /// `ceil(x)`.
     Ceil,
     /// `floor(x)`.
     Floor,
-    /// `trunc(x)`, `trunc(x, digits)`: so many digits behind the point stay, or, below 0, so many before it become 0.
+    /// `trunc(x)`, `trunc(x, digits)`: keeps `digits` decimal places or, if negative, zeroes that many integer digits.
     Trunc(i8),
     /// `sign(x)`.
     Sign,
-    /// `round(x)` of a float: halves to the even number.
+    /// `round(x)` of a float: ties to even.
     RoundFloat,
 }
 
 impl DecimalMath {
-    /// The name that EXPLAIN knows it by.
+    /// The name used by EXPLAIN.
     fn name(self) -> &'static str {
         match self {
             Self::Quotient => DECIMAL_QUOTIENT,
@@ -49,7 +50,7 @@ impl DecimalMath {
         }
     }
 
-    /// The same over `args`, as a value of type `result`.
+    /// Builds a call over `args` with result type `result`.
     pub fn call(self, args: Vec<Expr>, result: DataType) -> Expr {
         let signature = Signature::any(args.len(), Volatility::Immutable);
         ScalarUDF::from(DecimalCall { math: self, result, signature }).call(args)
@@ -118,7 +119,7 @@ impl DecimalCall {
         if let DataType::Decimal128(precision, _) = self.result { precision } else { DIGITS_MAX }
     }
 
-    /// Two DECIMALs, row by row.
+    /// Evaluates a binary operation.
     fn two(&self, args: &ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [a, b] = args.args.as_slice() else { return Err(error(Code::Internal, "decimal arithmetic takes two arguments")) };
         let scales = (scale_of(&a.data_type()), scale_of(&b.data_type()), scale_of(&self.result));
@@ -133,7 +134,7 @@ impl DecimalCall {
                 continue;
             };
             let value = match self.math {
-                // The result has at least as many digits behind the point as the dividend has without the divisor's.
+                // The result's scale is at least the dividend's scale minus the divisor's.
                 DecimalMath::Quotient => decimal::quotient(a, b, (scales.2 + scales.1).saturating_sub(scales.0)),
                 _ => decimal::product(a, b, (scales.0 + scales.1).saturating_sub(scales.2)),
             };
@@ -148,7 +149,7 @@ impl DecimalCall {
         })
     }
 
-    /// One number.
+    /// Evaluates a unary operation.
     fn one(&self, values: &ArrayRef) -> Result<ArrayRef> {
         let scale = scale_of(values.data_type());
         let by = |one: &dyn Fn(i128) -> i128| -> Result<ArrayRef> {
@@ -192,7 +193,7 @@ impl ScalarUDFImpl for DecimalCall {
         self.math.name()
     }
 
-    /// As the operator that it stands for, so that a column keeps its name.
+    /// Named like the operator it replaces, so that a column keeps its name.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let named = |arg: &Expr| arg.schema_name().to_string();
         Ok(match (self.math, args) {

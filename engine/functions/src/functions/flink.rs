@@ -1,29 +1,29 @@
-//! What means PostgreSQL's here and something else in Flink: one table, which `tiderace check` tells of and the guide shows.
+//! Expressions that follow PostgreSQL here and behave differently in Flink. `tiderace check` and the guide share this table.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{ExprSchema, ScalarValue};
 use datafusion::logical_expr::{Expr, ExprSchemable};
 
-/// One of them.
+/// One difference from Flink.
 #[derive(Clone, Copy, Debug)]
 pub struct FlinkDifference {
-    /// What is written.
+    /// The SQL expression.
     pub call: &'static str,
-    /// What it gives here.
+    /// The result in Tiderace.
     pub here: &'static str,
-    /// What it gives in Flink.
+    /// The result in Flink.
     pub flink: &'static str,
-    /// What to write to get Flink's.
+    /// How to get Flink's result.
     pub instead: &'static str,
-    /// The word of the SQL at which it stands.
+    /// The SQL word that the note points at.
     #[doc(hidden)]
     pub word: &'static str,
-    /// Whether an expression is one whose value may differ.
+    /// Whether an expression's value may differ.
     #[doc(hidden)]
     pub applies: fn(&Expr, &dyn ExprSchema) -> bool,
 }
 
-/// The table.
+/// All known differences.
 pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     FlinkDifference {
         call: "CAST(x AS INT)",
@@ -154,7 +154,7 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     },
 ];
 
-/// The arguments of a call of that function; none of anything else.
+/// The arguments if `expr` is a call of `function`, otherwise empty.
 fn arguments<'e>(expr: &'e Expr, function: &str) -> &'e [Expr] {
     match expr {
         Expr::ScalarFunction(call) if call.func.name() == function => &call.args,
@@ -174,7 +174,7 @@ fn has_fraction(expr: &Expr, schema: &dyn ExprSchema) -> bool {
     }
 }
 
-/// A whole number that is written out.
+/// The value of an integer literal.
 fn number(expr: &Expr) -> Option<i64> {
     match expr {
         Expr::Literal(value, _) => match value.cast_to(&DataType::Int64) {
@@ -187,7 +187,7 @@ fn number(expr: &Expr) -> Option<i64> {
     }
 }
 
-/// Whether a number may be less than `least`: one that is written out says so itself.
+/// Whether a number may be less than `least`. Only a literal can rule that out.
 fn may_be_below(expr: Option<&Expr>, least: i64) -> bool {
     expr.is_some_and(|expr| number(expr).is_none_or(|number| number < least))
 }

@@ -1,4 +1,4 @@
-//! Hashes that never change.
+//! Stable hash functions.
 
 use std::sync::Arc;
 

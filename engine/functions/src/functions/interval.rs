@@ -1,5 +1,5 @@
-//! Intervals as PostgreSQL has them: compared by their length, in which a month has 30 days and a day 24 hours; multiplied and divided by
-//! numbers; written as `1 year 2 mons 3 days 04:05:06`.
+//! Intervals with PostgreSQL's semantics: compared by their length, in which a month has 30 days and a day 24 hours; multiplied
+//! and divided by numbers; written as `1 year 2 mons 3 days 04:05:06`.
 
 use std::sync::Arc;
 
@@ -17,16 +17,16 @@ use crate::time::interval_text::{DURATION, SPAN, texts};
 
 /// The name of the function by which intervals are compared.
 pub const INTERVAL_LENGTH: &str = "interval_length";
-/// The name of the function whose values are ordered, and equal, as their lengths are.
+/// The name of the function that normalizes intervals so that they compare by length.
 pub const JUSTIFY_INTERVAL: &str = "justify_interval";
-/// The name of the function that writes intervals.
+/// The name of the function that formats intervals.
 pub const INTERVAL_TEXT: &str = "interval_text";
-/// The name that `interval * number` is planned by.
+/// The function that implements `interval * number`.
 pub const INTERVAL_TIMES: &str = "interval_times";
-/// The name that `interval / number` is planned by.
+/// The function that implements `interval / number`.
 pub const INTERVAL_DIVIDED: &str = "interval_divided";
 
-/// What an interval is brought to; the difference of two times stays one.
+/// The coerced type of an interval. A duration (the difference of two times) stays a duration.
 fn as_interval(kind: &DataType) -> Option<DataType> {
     match kind {
         DataType::Interval(_) | DataType::Null => Some(SPAN),
@@ -115,7 +115,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
 
 fn length_us(span: IntervalMonthDayNano) -> i64 {
     let days = i64::from(span.months) * 30 + i64::from(span.days);
-    // Beyond 292 000 years all are as long.
+    // Saturates at 292 000 years.
     days.saturating_mul(DAY_US).saturating_add(span.nanoseconds / 1000)
 }
 
@@ -128,7 +128,7 @@ fn interval_length(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(lengths))
 }
 
-/// The one form of all intervals of this length: months, days below 30 and time below 24 hours, of one sign.
+/// The canonical form of all intervals of this length: months, days below 30 and time below 24 hours, all with the same sign.
 fn justify(span: IntervalMonthDayNano) -> Option<IntervalMonthDayNano> {
     const DAY_NS: i64 = DAY_US * 1000;
     let mut days = i64::from(span.months) * 30 + i64::from(span.days) + span.nanoseconds / DAY_NS;
@@ -154,11 +154,11 @@ fn justified(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-/// `value` is whole months, days or µs; what is no whole month is days, what is no whole day is time.
+/// Scales an interval. Fractional months carry into days, and fractional days into time.
 fn scale(span: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Option<IntervalMonthDayNano> {
     const ROOM: f64 = 9.2e18;
     let whole = |value: f64| (value.abs() <= f64::from(i32::MAX)).then_some(value as i32);
-    // Digits that only the division of a double has are none.
+    // Round away floating-point noise.
     let clean = |value: f64| (value * 1e6).round() / 1e6;
     let months = by(f64::from(span.months));
     let days_of_months = clean(months.fract() * 30.0);

@@ -1,4 +1,5 @@
-//! JSON in texts: the standard's JSON_VALUE, JSON_QUERY, JSON_EXISTS. The operators `->`, `->>`, `?` come from datafusion-functions-json.
+//! Functions over JSON strings: the standard's JSON_VALUE, JSON_QUERY, JSON_EXISTS. The operators `->`, `->>`, `?` come from
+//! datafusion-functions-json.
 
 use std::sync::Arc;
 
@@ -94,7 +95,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     },
 ];
 
-/// Calls `each` with what the path of each row leads to; `None` for a NULL row, `Some(None)` when it leads nowhere.
+/// Calls `each` with the value at each row's path: `None` for a NULL row, `Some(None)` if the path matches nothing.
 fn follow(call: &Call<'_>, mut each: impl FnMut(Option<Option<&Value>>) -> Result<()>) -> Result<()> {
     let (json, path_text) = (call.text(0)?, call.text(1)?);
     let mut current: Option<(&str, Path)> = None;

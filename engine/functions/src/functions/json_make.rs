@@ -1,5 +1,5 @@
-//! JSON_OBJECT and JSON_ARRAY: JSON texts out of values. The parser brings the standard's spellings (`KEY 'a' VALUE x`, `ABSENT ON NULL`)
-//! into plain calls, and puts a value that is JSON already into a structure of one field, [`EMBEDDED`].
+//! JSON_OBJECT and JSON_ARRAY: build JSON strings from values. The parser rewrites the standard syntax (`KEY 'a' VALUE x`,
+//! `ABSENT ON NULL`) into plain calls, and wraps values that are already JSON in a struct with one field, [`EMBEDDED`].
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::error::Code;
 use crate::format::cells::{Cells, check_type, write_json_string};
 use crate::format::scalar::TimestampStandard;
 
-/// The name of the field around a value that goes into the result as it is.
+/// The name of the field that wraps a value to be embedded verbatim.
 pub const EMBEDDED: &str = "$json";
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -59,7 +59,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     },
 ];
 
-/// The type that a value is brought to before it is written.
+/// The type that a value is coerced to before it is written.
 fn plain(data_type: &DataType) -> DataType {
     if is_text(data_type) { DataType::Utf8View } else { data_type.clone() }
 }
@@ -97,7 +97,7 @@ impl Value {
         Ok(Self::Cells(cells))
     }
 
-    /// Appends the value of a row; false: it is NULL, and nothing was appended.
+    /// Appends a row's value. Returns false, appending nothing, if it is NULL.
     fn write(&self, row: usize, out: &mut String) -> bool {
         match self {
             Self::Cells(cells) if cells.is_null(row) => false,

@@ -1,4 +1,4 @@
-//! The paths of `JSON_VALUE` and its like: `$.a.b[0]`, `$['a b']`, with `lax` or `strict` before.
+//! The paths of `JSON_VALUE` and related functions: `$.a.b[0]`, `$['a b']`, optionally prefixed by `lax` or `strict`.
 
 use serde_json::Value;
 
@@ -14,12 +14,12 @@ enum Step {
     Index(usize),
 }
 
-/// A path, read.
+/// A parsed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Path(Vec<Step>);
 
 impl Path {
-    /// Reads a path. Wildcards and filters are refused.
+    /// Parses a path. Wildcards and filters are refused.
     pub(super) fn parse(text: &str) -> Result<Self> {
         Self::steps(text).map(Self).ok_or_else(|| {
             error_with_hint(
@@ -61,7 +61,7 @@ impl Path {
         Some(steps)
     }
 
-    /// What it leads to.
+    /// The value at this path.
     pub(super) fn follow<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         self.0.iter().try_fold(value, |value, step| match step {
             Step::Field(name) => value.get(name),

@@ -1,8 +1,9 @@
-//! Scalar functions: all of DataFusion's, and beside them the spellings of Flink and PostgreSQL that it lacks or means otherwise.
+//! Scalar functions: all of DataFusion's, plus those of Flink and PostgreSQL that it lacks or defines differently.
 //!
-//! One file per family; each lists its [`Function`]s in a table, which is what [`register`] registers and [`list`] prints. They take
-//! whole columns: text as `Utf8View`, times in µs. A part of a text shares its buffer. An error is about one row, and is a
-//! [`Diagnostic`](crate::error::Diagnostic) inside [`DataFusionError::External`](datafusion::common::DataFusionError::External).
+//! One file per family; each lists its [`Function`]s in a table, which is what [`register`] registers and [`list`] prints. They
+//! take whole columns: text as `Utf8View`, times in µs. Substrings share their input's buffer. An error is about one row, and is
+//! a [`Diagnostic`](crate::error::Diagnostic) inside
+//! [`DataFusionError::External`](datafusion::common::DataFusionError::External).
 //!
 //! Some functions are only another way to write an expression (`IF`, `MOD`, `FLOOR(ts TO DAY)`, …): the parser rewrites those
 //! (`tiderace_engine::sql`), and they are listed in [`REWRITTEN`].
@@ -76,16 +77,16 @@ pub use value_limit::{VALUE_BYTES_MAX, longest_value};
 #[doc(hidden)]
 pub use zone::AT_TIME_ZONE;
 
-/// What `tiderace functions` tells of a function.
+/// A function's entry in `tiderace functions`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FunctionDoc {
     /// Its name, in lower case.
     pub name: String,
-    /// Other names of the same.
+    /// Alternative names.
     pub aliases: Vec<String>,
-    /// What it is about: `text`, `time`, `json`, …
+    /// The category: `text`, `time`, `json`, …
     pub family: String,
-    /// How it is called: `split_index(text, separator, index)`.
+    /// The call syntax: `split_index(text, separator, index)`.
     pub signature: String,
     /// One sentence.
     pub doc: String,
@@ -146,7 +147,7 @@ const REPLACED: &[&str] = &[
     "from_unixtime",
 ];
 
-/// What the parser turns into other expressions: name, signature, meaning.
+/// Functions that the parser rewrites into other expressions: name, signature, meaning.
 #[doc(hidden)]
 pub const REWRITTEN: &[(&str, &str, &str)] = &[
     (
@@ -164,7 +165,7 @@ pub const REWRITTEN: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Registers every scalar function, of DataFusion and ours. Ours win where a name is both's.
+/// Registers all scalar functions, DataFusion's and ours. Ours win on a name conflict.
 pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for function in datafusion::functions::all_default_functions()
         .into_iter()
@@ -190,13 +191,13 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
     Ok(())
 }
 
-/// What EXTRACT is planned by.
+/// The function that implements EXTRACT.
 #[doc(hidden)]
 pub fn date_part() -> ScalarUDF {
     ScalarUDF::new_from_impl(date_part::DatePart::new())
 }
 
-/// A function of ours, for the planner to put into an expression.
+/// Looks up a built-in function for the planner to call.
 #[doc(hidden)]
 pub fn builtin(name: &str) -> Result<ScalarUDF> {
     let function = own().find(|function| function.name == name);
@@ -205,7 +206,7 @@ pub fn builtin(name: &str) -> Result<ScalarUDF> {
     Ok(ScalarUDF::new_from_impl(Builtin::new(function)))
 }
 
-/// Whether a pattern of Java or PostgreSQL writes a time zone. One that can't be read is told about where it is used.
+/// Whether a Java or PostgreSQL pattern includes a time zone. Invalid patterns are reported where they are used.
 #[doc(hidden)]
 pub fn pattern_says_zone(text: &str) -> bool {
     time_format::Pattern::either(text).is_ok_and(|pattern| pattern.has_zone())

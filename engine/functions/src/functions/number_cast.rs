@@ -1,6 +1,6 @@
-//! Casts of numbers as PostgreSQL has them: what the planner puts in place of `CAST` between DECIMAL, floats and whole numbers, and from texts.
+//! Numeric casts with PostgreSQL's semantics. They replace `CAST` between DECIMAL, floats and integers, and from strings.
 //!
-//! Arrow's casts cut a fraction off, give a double beside the nearest one, and read no `1e3`.
+//! Arrow's casts truncate fractions, can miss the nearest double, and don't parse `1e3`.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::types::data_type_name;
 
 /// The name of the function that stands for a cast, for EXPLAIN.
 pub const NUMBER_CAST: &str = "number_cast";
-/// The same of TRY_CAST.
+/// Likewise for TRY_CAST.
 pub const NUMBER_TRY_CAST: &str = "number_try_cast";
 
 /// Whether casts from one type to the other are done here.
@@ -38,12 +38,12 @@ pub fn casts_numbers(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// `value` as a number of type `to`; NULL where there is none, if `is_try`.
+/// Casts `value` to the numeric type `to`. With `is_try`, a failed cast gives NULL.
 pub fn number_cast(value: Expr, to: &DataType, is_try: bool) -> Expr {
     ScalarUDF::from(NumberCast { to: to.clone(), is_try, signature: Signature::any(1, Volatility::Immutable) }).call(vec![value])
 }
 
-/// A constant as a number of type `to`; `None`: it has no such value, or isn't cast here.
+/// Casts a constant to the numeric type `to`. `None` if the cast fails or isn't handled here.
 pub fn cast_constant(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
     if !casts_numbers(&value.data_type(), to) {
         return None;
@@ -81,7 +81,7 @@ impl NumberCast {
     }
 }
 
-/// Why a cast has no value, in words.
+/// The error for a failed cast.
 fn refusal(because: NoDecimal, value: &str, to: &DataType) -> DataFusionError {
     let kind = data_type_name(to);
     match because {
@@ -91,12 +91,12 @@ fn refusal(because: NoDecimal, value: &str, to: &DataType) -> DataFusionError {
     }
 }
 
-/// A whole number in the type of a column.
+/// Narrows an integer to the column's type.
 fn narrowed<T: TryFrom<i128>>(value: i128) -> Result<T, NoDecimal> {
     T::try_from(value).map_err(|_| NoDecimal::TooLong)
 }
 
-/// Casts to whichever type of whole numbers is wanted, by way of 128 bits.
+/// Casts to the target integer type via 128 bits.
 macro_rules! whole_numbers {
     ($values:expr, $column:expr, $show:expr, $whole:expr) => {{
         let whole = $whole;
@@ -115,7 +115,7 @@ macro_rules! whole_numbers {
 }
 
 impl Values<'_> {
-    /// Each value by `one`; one without a result is an error, or NULL.
+    /// Converts each value with `one`. A failure becomes an error or NULL.
     fn each<V, C, O>(
         &mut self,
         column: C,
@@ -146,7 +146,7 @@ impl Values<'_> {
     fn of_decimals(&mut self, column: &PrimitiveArray<Decimal128Type>) -> Result<ArrayRef> {
         let (precision, scale) = (column.precision(), column.scale());
         let show = |value| Decimal128Type::format_decimal(value, precision, scale);
-        // Literals with a scale below 0 are given another before.
+        // Literals with a negative scale have already been rescaled.
         let scale = u32::from(scale.unsigned_abs());
         match self.cast.to {
             DataType::Float64 => {
@@ -198,7 +198,7 @@ impl ScalarUDFImpl for NumberCast {
         if self.is_try { NUMBER_TRY_CAST } else { NUMBER_CAST }
     }
 
-    /// As a cast: it adds nothing to a column's name.
+    /// Like a cast, this adds nothing to a column's name.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         Ok(args.first().map_or_else(String::new, |value| value.schema_name().to_string()))
     }

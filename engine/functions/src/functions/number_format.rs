@@ -9,7 +9,7 @@ use datafusion::common::Result;
 use super::call::{Call, error_with_hint, is_text};
 use crate::error::Code;
 
-/// The types of `to_char(number, pattern)`; `None`: it is no number.
+/// The types of `to_char(number, pattern)`, or `None` for a non-numeric argument.
 pub(super) fn number_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     let [number, pattern] = types else { return None };
     let number = match number {
@@ -22,10 +22,10 @@ pub(super) fn number_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, D
     is_text(pattern).then(|| (vec![number, DataType::Utf8View], DataType::Utf8View))
 }
 
-/// Numbers as texts; `None` when the argument is no number.
+/// Formats numbers. Returns `None` for a non-numeric argument.
 pub(super) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
     let numbers = call.column(0)?;
-    // With so many digits behind the point; more than any pattern has where it is too large.
+    // The value at the given scale. On overflow, a value too wide for any pattern.
     let unscaled: Box<dyn Fn(usize, usize) -> i128 + '_> = match numbers.data_type() {
         DataType::Int64 => {
             let numbers = numbers.as_primitive::<Int64Type>();
@@ -62,7 +62,7 @@ pub(super) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
     Ok(Some(Arc::new(out.finish())))
 }
 
-/// A number with another count of digits behind its point, rounded half away from zero.
+/// Rescales a number, rounding half away from zero.
 fn rescaled(unscaled: i128, from: usize, to: usize) -> i128 {
     if to >= from {
         return 10_i128.checked_pow((to - from) as u32).and_then(|by| unscaled.checked_mul(by)).unwrap_or(i128::MAX);
@@ -72,7 +72,7 @@ fn rescaled(unscaled: i128, from: usize, to: usize) -> i128 {
     if rest.abs() >= by - rest.abs() { whole + unscaled.signum() } else { whole }
 }
 
-/// One thing of a pattern.
+/// A pattern element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     /// `9`, or `0` where zeros are shown.
@@ -90,21 +90,21 @@ enum Part {
     Literal(char),
 }
 
-/// A pattern, read.
+/// A parsed pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NumberPattern {
     parts: Vec<Part>,
-    /// `FM`: no blanks before the number, no zeros behind its point.
+    /// `FM`: no leading blanks and no trailing zeros in the fraction.
     fill: bool,
     whole_digits: usize,
     fraction_digits: usize,
 }
 
 impl NumberPattern {
-    /// The most digits of a pattern.
+    /// The maximum number of digits in a pattern.
     const DIGITS_MAX: usize = 38;
 
-    /// Reads a pattern.
+    /// Parses a pattern.
     pub(super) fn parse(pattern: &str) -> Result<Self> {
         let refuse = |what: &str| {
             error_with_hint(
@@ -157,12 +157,12 @@ impl NumberPattern {
         Ok(read)
     }
 
-    /// How many digits stand behind the point: what numbers are rounded to before [`Self::write`].
+    /// The number of decimal places. Round numbers to this scale before calling [`Self::write`].
     pub(super) fn fraction_digits(&self) -> usize {
         self.fraction_digits
     }
 
-    /// Appends a number: `unscaled` × 10^-fraction_digits. One with more digits before the point than the pattern shows `#`.
+    /// Appends a number: `unscaled` × 10^-fraction_digits. Writes `#` if the integer part is too wide for the pattern.
     pub(super) fn write(&self, unscaled: i128, out: &mut String) {
         let negative = unscaled < 0;
         let mut digits = unscaled.unsigned_abs().to_string();
@@ -172,7 +172,7 @@ impl NumberPattern {
         let (whole, fraction) = digits.split_at(digits.len() - self.fraction_digits);
         let whole = whole.trim_start_matches('0');
         let overflows = whole.len() > self.whole_digits;
-        // Digits left of `from` are blank: nothing of the number stands there, and no 0 asks for one.
+        // Digits left of `from` are blank: the number has no digit there, and no 0 in the pattern forces one.
         let leading = self.whole_digits.saturating_sub(whole.len());
         let is_digit = |part: &&Part| matches!(part, Part::Digit { .. });
         let first_zero =
@@ -181,7 +181,7 @@ impl NumberPattern {
         if from == self.whole_digits && self.whole_digits > 0 && self.fraction_digits == 0 {
             from -= 1;
         }
-        // With FM, a 9 behind the point shows no trailing zero.
+        // With FM, a 9 after the point shows no trailing zero.
         let behind: Vec<&Part> = self.parts.iter().filter(is_digit).skip(self.whole_digits).collect();
         let forced = behind.iter().rposition(|part| **part == Part::Digit { zero: true });
         let kept = if self.fill {

@@ -1,4 +1,4 @@
-//! Regular expressions. Compiled once and kept, a few per thread.
+//! Regular expression functions, with a small per-thread cache of compiled patterns.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -28,7 +28,7 @@ const CACHED_MAX: usize = 32;
 /// The largest compiled expression.
 const COMPILED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The name that `text SIMILAR TO pattern` is planned by.
+/// The function that implements `text SIMILAR TO pattern`.
 pub const SIMILAR_TO: &str = "similar_to";
 
 pub(super) const FUNCTIONS: &[Function] = &[
@@ -76,7 +76,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     },
 ];
 
-/// What stands in the place of a match.
+/// A piece of the replacement string.
 enum Piece {
     Text(String),
     Group(usize),
@@ -112,7 +112,7 @@ fn pieces(new: &str) -> Vec<Piece> {
     out
 }
 
-/// The expression with PostgreSQL's flags in front, and whether all matches are meant.
+/// Prefixes the pattern with PostgreSQL's flags. Also returns whether matching is global.
 fn with_flags(pattern: &str, flags: &str) -> Result<(String, bool)> {
     let (mut all, mut inline, mut dot_is_all) = (false, String::new(), true);
     for flag in flags.chars() {
@@ -143,7 +143,7 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
     let (text, pattern, new) = (call.text(0)?, call.text(1)?, call.text(2)?);
     let flags = if call.arity() == 4 { call.text(3)? } else { Text::Constant(Some("")) };
     let mut out = Substrings::new(text, call.rows);
-    // What the last row was replaced by, ready for the next.
+    // The previous row's pattern and replacement, cached for the next row.
     let mut current: Option<([&str; 3], Rc<Pattern>, Captures, Vec<Piece>, bool)> = None;
     let mut buffer = String::new();
     for row in 0..call.rows {
@@ -177,7 +177,7 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
                 }
             }
             copied = matched.end();
-            // Behind an empty match goes the next character; a match can't begin inside of one.
+            // After an empty match, advance a whole character: a match can't start inside one.
             let next = text[copied..].chars().next().map_or(1, char::len_utf8);
             from = if matched.is_empty() { copied + next } else { copied };
             if !*all {
@@ -245,7 +245,7 @@ fn similar_to(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-/// After so many places where a match could begin and none did, the general search takes over, which is linear whatever the text.
+/// After this many failed candidate positions, fall back to the general search, which is always linear.
 const FAILED_STARTS_MAX: usize = 16;
 
 /// A compiled expression.
@@ -255,20 +255,21 @@ struct Pattern {
     direct: Option<Direct>,
 }
 
-/// The quick way for expressions that begin with one of a few words: a vectorised search for the words, then one pass over the match.
-/// The general search makes up to three passes, and a fourth for groups.
+/// The fast path for expressions that begin with one of a few literals: a vectorised search for the literals, then one pass over
+/// the match. The general search makes up to three passes, and a fourth for groups.
 #[derive(Debug)]
 struct Direct {
     words: Words,
     dfa: onepass::DFA,
 }
 
-/// The words with one of which each match begins.
+/// The literal prefixes. Every match starts with one of them.
 #[derive(Debug)]
 enum Words {
-    /// A word, and the same word behind one byte, as `(&|^)name=` has: looking for the one word is quicker than looking for both.
+    /// A literal with and without a leading byte, as in `(&|^)name=`. Searching for the common suffix is faster than searching
+    /// for both.
     Tail { word: memmem::Finder<'static>, before: u8 },
-    /// Any few.
+    /// Any small set of literals.
     Any(Prefilter),
 }
 
@@ -287,7 +288,7 @@ impl Words {
         Prefilter::from_hir_prefix(MatchKind::LeftmostFirst, hir).map(Self::Any)
     }
 
-    /// The first place from `from` on where one of the words begins.
+    /// The first position at or after `from` where a prefix starts.
     fn find(&self, text: &[u8], from: usize) -> Option<usize> {
         match self {
             Self::Tail { word, before } => {
@@ -302,14 +303,14 @@ impl Words {
 impl Direct {
     fn new(pattern: &str) -> Option<Self> {
         let hir = syntax::parse(pattern).ok()?;
-        // Never leaves out a place where a match begins: that is what makes the first match found the leftmost.
+        // The prefilter never skips the start of a match, so the first match found is the leftmost.
         let words = Words::new(&hir)?;
         let config = onepass::Config::new().size_limit(Some(COMPILED_BYTES_MAX));
         let dfa = onepass::Builder::new().configure(config).build(pattern).ok()?;
         Some(Self { words, dfa })
     }
 
-    /// Whether there is a match; its groups are in `slots`. `None`: too many places to try.
+    /// Whether there is a match; its groups are in `slots`. `None`: too many candidate positions.
     fn search(&self, cache: &mut onepass::Cache, text: &str, slots: &mut [Option<NonMaxUsize>]) -> Option<bool> {
         let mut from = 0;
         for _ in 0..FAILED_STARTS_MAX {
@@ -357,7 +358,7 @@ fn compiled(pattern: &str) -> Result<Rc<Pattern>> {
     })
 }
 
-/// A pattern with what its searches need, for the rows of a batch.
+/// A pattern and its scratch space, reused across a batch.
 struct Matcher {
     pattern: Rc<Pattern>,
     cache: Option<onepass::Cache>,
@@ -372,7 +373,7 @@ impl Matcher {
         Self { cache, slots: vec![None; 2 * pattern.general.captures_len()], captures, pattern }
     }
 
-    /// Groups, with the whole match as the first.
+    /// The number of groups, including the whole match.
     fn groups(&self) -> usize {
         self.pattern.general.captures_len()
     }
@@ -431,7 +432,7 @@ fn regexp_extract(call: &Call<'_>) -> Result<ArrayRef> {
 mod tests {
     use super::*;
 
-    /// Against the regex crate, over texts of the characters that the expressions are about.
+    /// Compares with the regex crate, on strings drawn from the patterns' characters.
     #[test]
     fn the_quick_way_finds_what_the_general_search_finds() {
         let random = tiderace_connect::connect::random::RandomStream::new(11, 0);

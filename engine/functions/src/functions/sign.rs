@@ -19,7 +19,7 @@ pub(super) const FUNCTIONS: &[Function] = &[Function {
     volatility: Volatility::Immutable,
     types: |types| match types {
         [DataType::Null] => Some((vec![DataType::Int64], DataType::Int64)),
-        // A 1 must have room before the point.
+        // The result needs at least one integer digit.
         [DataType::Decimal128(precision, scale)] => {
             let digits = u8::try_from(*scale).unwrap_or(0).saturating_add(1).clamp(*precision, 38);
             let own = DataType::Decimal128(digits, (*scale).min(37));
@@ -35,7 +35,7 @@ pub(super) const FUNCTIONS: &[Function] = &[Function {
 
 fn sign(call: &Call<'_>) -> Result<ArrayRef> {
     let values = call.column(0)?;
-    // Neither a zero nor what is no number has a sign.
+    // Zero and NaN have no sign.
     Ok(match values.data_type() {
         DataType::Float64 => {
             Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(|v| if v == 0.0 { 0.0 } else { v.signum() }))

@@ -1,7 +1,7 @@
-//! Text columns that are made row by row: parts of other texts share those texts' buffers, new texts go into a buffer of the column's own.
+//! A row-by-row builder of string columns. Substrings share the source's buffers; new strings go into the builder's own buffer.
 //!
-//! This module is meant for `unsafe`: Arrow's builder checks each view again (bounds, UTF-8 borders) although Rust's own slices have just done
-//! so, which costs more than finding the part. Debug builds make every check in full.
+//! This module uses `unsafe` because Arrow's builder checks each view again (bounds, UTF-8 boundaries) although Rust's own slices
+//! have just done so, which costs more than finding the substring. Debug builds run every check in full.
 #![expect(unsafe_code, reason = "see the module's text; one block, in `finish`")]
 
 use std::ops::Range;
@@ -14,10 +14,10 @@ use super::call::Text;
 
 /// Texts up to this length are kept in the view itself.
 pub(super) const INLINE_BYTES_MAX: usize = 12;
-/// A buffer of new texts is closed before it gets longer than this, unless one text alone is. Offsets have 32 bits.
+/// The size limit of a buffer of new strings, which only a single long string may exceed. Offsets are 32-bit.
 const BUFFER_BYTES_MAX: usize = 1 << 30;
 
-/// Builds a column beside the column `source`.
+/// Builds a column derived from `source`.
 pub(super) struct Substrings<'a> {
     source: Text<'a>,
     views: Vec<u128>,
@@ -29,7 +29,7 @@ pub(super) struct Substrings<'a> {
 }
 
 impl<'a> Substrings<'a> {
-    /// A column of about `rows` values.
+    /// Creates a builder for about `rows` values.
     pub(super) fn new(source: Text<'a>, rows: usize) -> Self {
         let buffers = match source {
             Text::Column(column) => column.data_buffers().to_vec(),
@@ -45,7 +45,8 @@ impl<'a> Substrings<'a> {
         }
     }
 
-    /// Adds the part `range` of the source's text of that row, which is not NULL; panics when it is out of bounds or cuts a character.
+    /// Appends `range` of the source string at `row`, which must not be NULL. Panics if the range is out of bounds or splits a
+    /// character.
     #[inline]
     pub(super) fn push(&mut self, row: usize, range: Range<usize>) {
         match self.source {
@@ -67,7 +68,7 @@ impl<'a> Substrings<'a> {
         }
     }
 
-    /// Adds a text that stands nowhere yet.
+    /// Appends a string by copying it.
     #[inline]
     pub(super) fn push_new(&mut self, text: &str) {
         if text.len() > INLINE_BYTES_MAX {
@@ -82,7 +83,7 @@ impl<'a> Substrings<'a> {
         }
     }
 
-    /// Adds the last text again; NULL when there is none, or it was NULL.
+    /// Repeats the last value, or appends NULL if there is none.
     #[inline]
     pub(super) fn push_again(&mut self) {
         match self.views.last().copied() {
@@ -106,7 +107,7 @@ impl<'a> Substrings<'a> {
         self.last_is_null = true;
     }
 
-    /// The column.
+    /// Finishes the column.
     pub(super) fn finish(mut self) -> ArrayRef {
         if !self.fresh.is_empty() {
             self.buffers.push(Buffer::from_vec(self.fresh));
@@ -116,10 +117,11 @@ impl<'a> Substrings<'a> {
             let checked = StringViewArray::try_new(views, self.buffers, nulls);
             return Arc::new(checked.expect("views lie inside their buffers and cut UTF-8 at its borders"));
         }
-        // SAFETY: every view was made above, as `make_view` does, from a `&str`, so it is UTF-8 with the right length and prefix. One of more than 12
-        // bytes points either into `fresh`, where those bytes were just copied (its block is the number of buffers before it, and a full `fresh`
-        // is pushed before the next one is begun), or into the source's buffers at the place of the row's own view plus the part's start, which
-        // is inside it because the part is a slice of that row's text. The source's buffers come first, with their own numbers.
+        // SAFETY: every view was built above, as `make_view` does, from a `&str`, so it is UTF-8 with the right length and
+        // prefix. A view of more than 12 bytes points either into `fresh`, where those bytes were just copied (its block is the
+        // number of buffers before it, and a full `fresh` is pushed before the next one is begun), or into the source's buffers
+        // at the offset of the row's own view plus the part's start, which is inside it because the part is a slice of that row's
+        // text. The source's buffers come first, so they keep their indexes.
         Arc::new(unsafe { StringViewArray::new_unchecked(views, self.buffers, nulls) })
     }
 }

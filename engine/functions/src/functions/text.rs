@@ -1,4 +1,4 @@
-//! Text.
+//! String functions.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ fn count_char(call: &Call<'_>) -> Result<ArrayRef> {
     if let (Text::Column(column), Text::Constant(Some(wanted))) = (text, wanted)
         && let [byte] = wanted.as_bytes()
     {
-        // NULL slots hold views of nothing, and their counts are masked.
+        // NULL slots hold empty views, and their counts are masked.
         let counts: Vec<i64> = column.bytes_iter().map(|text| memchr::memchr_iter(*byte, text).count() as i64).collect();
         let nulls = arrow::array::Array::nulls(column).cloned();
         return Ok(Arc::new(Int64Array::new(counts.into(), nulls)));
@@ -91,7 +91,7 @@ fn count_char(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-/// Start and end of part `index` of `text`. A separator of no bytes splits nowhere.
+/// Start and end of part `index` of `text`. An empty separator doesn't split.
 fn part(text: &str, separator: &str, index: usize) -> Option<(usize, usize)> {
     if let [byte] = separator.as_bytes() {
         let mut ends = memchr::memchr_iter(*byte, text.as_bytes());
@@ -149,14 +149,14 @@ fn split_index(call: &Call<'_>) -> Result<ArrayRef> {
 
 const LOW_BITS: u64 = 0x7f7f_7f7f_7f7f_7f7f;
 
-/// The high bit of each byte of `word` that equals `byte`, in `spread` eight times.
+/// Sets the high bit of each byte of `word` that equals the byte repeated in `spread`.
 #[inline]
 fn equal_bytes(word: u64, spread: u64) -> u64 {
     let differs = word ^ spread;
     !((differs & LOW_BITS).wrapping_add(LOW_BITS) | differs | LOW_BITS)
 }
 
-/// The bytes of a text whose separators are found at once.
+/// The number of bytes scanned for separators at once.
 const BLOCK_BYTES: usize = 48;
 
 /// A bit for each byte of `block` that equals the one in `spread`.
@@ -169,8 +169,8 @@ fn separators(block: &[u8; BLOCK_BYTES], spread: u64) -> u64 {
     })
 }
 
-/// Part `index` of `text` between bytes `separator`. Within a block no branch depends on where they stand: parts are short, and a
-/// mispredicted branch costs as much as the block.
+/// Part `index` of `text` split at the byte `separator`. Within a block no branch depends on separator positions: parts are
+/// short, and a mispredicted branch costs as much as the block.
 #[inline]
 fn part_between(text: &[u8], separator: u8, index: usize) -> Option<std::ops::Range<usize>> {
     let spread = u64::from(separator) * 0x0101_0101_0101_0101;
@@ -204,9 +204,9 @@ fn one_text(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     }
 }
 
-/// One way to change letters.
+/// A case conversion.
 struct Case {
-    /// Whether a byte below 0x80 changes, and into what by turning bit 5.
+    /// The ASCII bytes to convert, by flipping bit 5.
     from: std::ops::RangeInclusive<u8>,
     full: fn(&str) -> String,
 }
@@ -224,7 +224,7 @@ fn change_case(call: &Call<'_>, case: &Case) -> Result<ArrayRef> {
             out.push_null();
             continue;
         };
-        // Two loops over all bytes without an early end: they are vectorised.
+        // Two loops over all bytes without an early exit, so that they are vectorised.
         let ascii = text.bytes().fold(0, |all, byte| all | byte) < 0x80;
         if !ascii {
             out.push_new(&(case.full)(text));

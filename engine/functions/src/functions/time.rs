@@ -1,4 +1,4 @@
-//! Times: their parts, their texts, and numbers that stand for them.
+//! Time functions: field extraction, formatting, parsing and numeric conversions.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -47,19 +47,19 @@ fn days(time_us: i64) -> i64 {
     time_us.div_euclid(DAY_US)
 }
 
-/// Types of a function of a text and, perhaps, a pattern.
+/// The signature `(text [, pattern])`.
 fn text_and_pattern(types: &[DataType], result: DataType) -> Option<(Vec<DataType>, DataType)> {
     let fits = matches!(types.len(), 1 | 2) && types.iter().all(is_text);
     fits.then(|| (vec![DataType::Utf8View; types.len()], result))
 }
 
-/// Types of a function of a text and, perhaps, a pattern and a zone.
+/// The signature `(text [, pattern [, zone]])`.
 fn text_pattern_and_zone(types: &[DataType], result: DataType) -> Option<(Vec<DataType>, DataType)> {
     let fits = matches!(types.len(), 1..=3) && types.iter().all(is_text);
     fits.then(|| (vec![DataType::Utf8View; types.len()], result))
 }
 
-/// Types of a function of a time and a pattern.
+/// The signature `(time, pattern)`.
 fn time_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     match types {
         [time, pattern] if is_text(pattern) => Some((vec![as_time(time)?, DataType::Utf8View], DataType::Utf8View)),
@@ -248,14 +248,14 @@ impl<'z> Named<'z> {
     }
 }
 
-/// Writes times as text. Neighbours that look the same are written once.
+/// Formats times. Consecutive rows with the same output are formatted once.
 fn format(call: &Call<'_>, read: fn(&str) -> Result<Pattern>) -> Result<ArrayRef> {
     let times = call.column(0)?;
     let times: &TimestampMicrosecondArray = times.as_primitive();
     let text = call.text(1)?;
     let mut patterns = Patterns::new(read);
     let mut out = Substrings::new(Text::Constant(None), call.rows);
-    // The pattern that wrote the last text, and the times that look like it.
+    // The last pattern used, and the range of times that give the same output.
     let mut last: Option<(&str, Range<i64>)> = None;
     let mut buffer = String::new();
     for row in 0..call.rows {
@@ -303,7 +303,7 @@ fn from_unixtime(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-/// A text as time. Without a pattern: ISO 8601, a zone counts.
+/// Parses a time. The default format is ISO 8601, honouring any zone.
 fn read_time(text: &str, pattern: Option<&Pattern>) -> Option<i64> {
     match pattern {
         Some(pattern) => pattern.read(text.trim()),
@@ -316,18 +316,18 @@ fn read_time(text: &str, pattern: Option<&Pattern>) -> Option<i64> {
     }
 }
 
-/// A text as an instant. What it says of a zone counts; a text that says nothing is read on the clock of `zone`.
+/// Parses an instant. `zone` applies unless the text specifies its own.
 pub(super) fn read_time_in(text: &str, pattern: Option<&Pattern>, zone: Zone) -> Option<i64> {
     let read = read_time(text, pattern)?;
     let says_zone = match pattern {
         Some(pattern) => pattern.has_zone(),
-        // Behind `2020-01-01 00:00` only the time of day, if nothing else is said.
+        // Without a zone, only seconds can follow `2020-01-01 00:00`.
         None => text.trim().get(16..).is_some_and(|rest| !rest.bytes().all(|b| b.is_ascii_digit() || b == b':' || b == b'.')),
     };
     if says_zone { Some(read) } else { zone.last_instant_us(read) }
 }
 
-/// Reads each text; `None` in a row stays `None`; a text that does not fit is an error, or `None` with `lenient`.
+/// Parses each string, passing NULLs through. An invalid string is an error, or `None` with `lenient`.
 fn read_times(call: &Call<'_>, lenient: bool, what: &str, mut push: impl FnMut(Option<i64>)) -> Result<()> {
     let text = call.text(0)?;
     let pattern_text = if call.arity() >= 2 { Some(call.text(1)?) } else { None };
@@ -348,7 +348,7 @@ fn read_times(call: &Call<'_>, lenient: bool, what: &str, mut push: impl FnMut(O
         let pattern = match pattern_text {
             None => None,
             Some(pattern) => match pattern.get(row) {
-                // As if there were none: what the planner says when only a zone is to be said.
+                // The planner passes an empty pattern when it only needs to supply a zone.
                 Some("") => None,
                 Some(text) => Some(patterns.get(text)?),
                 None => {
@@ -374,7 +374,7 @@ fn read_times(call: &Call<'_>, lenient: bool, what: &str, mut push: impl FnMut(O
     Ok(())
 }
 
-/// µs as the wanted kind of timestamp.
+/// Wraps µs in the requested timestamp type.
 fn times(values: PrimitiveArray<TimestampMicrosecondType>, wanted: &DataType) -> ArrayRef {
     match wanted {
         DataType::Timestamp(_, zone) => Arc::new(values.with_timezone_opt(zone.clone())),
@@ -410,7 +410,7 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
         return Ok(times(out.finish(), call.return_type));
     };
     let precision = if call.arity() == 2 { call.integer(1)? } else { super::call::Integer::Constant(Some(3)) };
-    // The event time of many tables: one pass without a branch.
+    // Many tables compute event time this way, so it gets a single branchless pass.
     if let (super::call::Integer::Column(numbers), super::call::Integer::Constant(Some(digits @ (0 | 3 | 6)))) =
         (number, precision)
     {
@@ -515,7 +515,7 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()) as Arc<Int64Array>)
 }
 
-/// Whole months from one time to another; negative backwards.
+/// Whole months from one time to another; negative if `to` is earlier.
 fn months_between(from: i64, to: i64) -> i64 {
     if to < from {
         return -months_between(to, from);

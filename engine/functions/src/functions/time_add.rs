@@ -1,4 +1,5 @@
-//! `time + interval` and `time - interval` on a clock, as in PostgreSQL: months are counted on it first, then days, and what is left is time.
+//! `time + interval` and `time - interval` in a time zone, as in PostgreSQL: calendar months are applied first, then calendar
+//! days, then the rest as elapsed time.
 
 use std::sync::Arc;
 
@@ -13,9 +14,9 @@ use super::zone::Zones;
 use crate::error::Code;
 use crate::time::ZoneClock;
 
-/// The name that `time + interval` is planned by, where a clock counts.
+/// The function that implements `time + interval` when the time zone matters.
 pub const DATE_ADD: &str = "date_add";
-/// The name of `time - interval`.
+/// Likewise for `time - interval`.
 pub const DATE_SUBTRACT: &str = "date_subtract";
 
 macro_rules! moved {
@@ -58,7 +59,7 @@ fn types(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     }
 }
 
-/// `clock_us` and so many months; a day that the month lacks is its last. `None` out of range.
+/// Adds `months` to `clock_us`, clamping the day to the end of the month. `None` if out of range.
 pub(super) fn add_months(clock_us: i64, months: i64) -> Option<i64> {
     let (year, month, day) = civil(clock_us.div_euclid(DAY_US));
     let months = (year * 12 + month - 1).checked_add(months)?;
@@ -66,7 +67,7 @@ pub(super) fn add_months(clock_us: i64, months: i64) -> Option<i64> {
     days_from_civil(year, month, day.min(month_length(year, month))).checked_mul(DAY_US)?.checked_add(clock_us.rem_euclid(DAY_US))
 }
 
-/// `instant_us` moved on by `sign` times `span`, on that clock; `None` out of range.
+/// Adds `sign` times `span` to `instant_us` in the zone of `clock`. `None` if out of range.
 fn add(instant_us: i64, span: IntervalMonthDayNano, sign: i64, clock: &mut ZoneClock) -> Option<i64> {
     let mut instant_us = instant_us;
     if span.months != 0 {

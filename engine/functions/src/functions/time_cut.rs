@@ -1,4 +1,4 @@
-//! Times with fewer digits of a second than they could have: `TIMESTAMP(3)` of a column or a cast.
+//! Truncates times to a declared precision, such as `TIMESTAMP(3)` in a column or cast.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use datafusion::logical_expr::{
 use super::time_text::one_argument;
 use crate::types::{TIME_DIGITS_MAX, time_digits};
 
-/// The name of the function that cuts times, for EXPLAIN.
+/// The name of the function that truncates times, for EXPLAIN.
 pub const TIME_CUT: &str = "time_cut";
 
-/// Whether a column's type declares times with fewer digits than they could have, itself or inside.
+/// Whether a column's type, or a nested type, declares less than full time precision.
 pub fn cuts_times(field: &Field) -> bool {
     if time_digits(field).is_some_and(|digits| digits < TIME_DIGITS_MAX) {
         return true;
@@ -30,7 +30,7 @@ pub fn cuts_times(field: &Field) -> bool {
     }
 }
 
-/// The fewest digits of a second that a column's type declares, itself or inside.
+/// The lowest time precision declared by a column's type or its nested types.
 pub fn least_digits(field: &Field) -> u8 {
     let own = time_digits(field).unwrap_or(TIME_DIGITS_MAX);
     match field.data_type() {
@@ -41,7 +41,7 @@ pub fn least_digits(field: &Field) -> u8 {
     }
 }
 
-/// `value`, of the type of `field`, with its times cut to the digits that the type declares. Digits are cut off, not rounded, as in Flink.
+/// Truncates the times in `value` to the precision declared by its type, `field`. Like Flink, it doesn't round.
 pub fn time_cut(value: Expr, field: &FieldRef) -> Expr {
     ScalarUDF::from(TimeCut { field: field.clone(), signature: Signature::any(1, Volatility::Immutable) }).call(vec![value])
 }
@@ -52,7 +52,7 @@ struct TimeCut {
     signature: Signature,
 }
 
-/// The times of `array` as `field` declares them; its type stays.
+/// Truncates the times in `array` to the precision of `field`, keeping the type.
 fn cut(array: &ArrayRef, field: &Field) -> ArrayRef {
     if !cuts_times(field) {
         return array.clone();
@@ -99,7 +99,7 @@ fn primitive<T: ArrowPrimitiveType<Native = i64>>(array: &ArrayRef, field: &Fiel
     let digits = time_digits(field).unwrap_or(TIME_DIGITS_MAX);
     let unit_us = 10i64.pow(u32::from(TIME_DIGITS_MAX - digits));
     let values: &PrimitiveArray<T> = array.as_primitive();
-    // `i64::MIN` has no lower neighbour that is whole.
+    // Saturate, since `i64::MIN` can't be rounded down.
     let cut = values.unary::<_, T>(|us| us.saturating_sub(us.rem_euclid(unit_us)));
     Arc::new(cut.with_data_type(array.data_type().clone()))
 }

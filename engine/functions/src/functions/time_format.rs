@@ -1,4 +1,5 @@
-//! Patterns for times, of Java (`yyyy-MM-dd HH:mm`) and of PostgreSQL (`YYYY-MM-DD HH24:MI`): read once, then used for a whole column.
+//! Patterns for times, of Java (`yyyy-MM-dd HH:mm`) and of PostgreSQL (`YYYY-MM-DD HH24:MI`): parsed once, then used for a whole
+//! column.
 
 use std::fmt::Write as _;
 
@@ -13,7 +14,7 @@ const MONTHS: [&str; 12] =
     ["January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December"];
 const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-/// How letters are written.
+/// Letter case.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Case {
     Title,
@@ -21,7 +22,7 @@ enum Case {
     Lower,
 }
 
-/// One piece of a pattern. Widths are the least number of digits.
+/// One piece of a pattern. Widths are the minimum number of digits.
 #[derive(Clone, Debug, PartialEq)]
 enum Item {
     Literal(String),
@@ -58,7 +59,7 @@ enum Item {
 }
 
 impl Item {
-    /// Times of the same multiple of this look the same.
+    /// The item's resolution: times within one granule format identically.
     fn granule_us(&self) -> i64 {
         match self {
             Self::Hour(_) | Self::Hour12(_) | Self::Meridiem(_) => HOUR_US,
@@ -86,11 +87,11 @@ impl Item {
     }
 }
 
-/// A pattern, read.
+/// A parsed pattern.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Pattern {
     items: Vec<Item>,
-    /// Times of the same multiple of this give the same text.
+    /// The pattern's resolution: times within one granule format identically.
     pub granule_us: i64,
 }
 
@@ -123,7 +124,7 @@ pub(super) fn weekday(days: i64) -> i64 {
     (days + 4).rem_euclid(7)
 }
 
-/// From 1.
+/// 1-based.
 pub(super) fn day_of_year(days: i64) -> i64 {
     days - days_from_civil(civil(days).0, 1, 1) + 1
 }
@@ -159,14 +160,14 @@ impl Pattern {
         self.items.iter().any(|item| matches!(item, Item::Zone(_)))
     }
 
-    /// A pattern of either kind: PostgreSQL's when it has one of its words, which mean nothing sensible in Java.
+    /// Parses either syntax: PostgreSQL's if the pattern has one of its keywords, which make no sense in Java.
     pub(super) fn either(text: &str) -> Result<Self> {
         let is_postgres =
             ["HH24", "HH12", "YYYY", "MI", "DD", "Mon", "Day", "MON", "MONTH", "Month"].iter().any(|word| text.contains(word));
         if is_postgres { Self::postgres(text) } else { Self::java(text) }
     }
 
-    /// As of Java's `DateTimeFormatter`.
+    /// Parses a pattern of Java's `DateTimeFormatter`.
     pub(super) fn java(text: &str) -> Result<Self> {
         let mut items = Vec::new();
         let mut rest = text;
@@ -223,7 +224,7 @@ impl Pattern {
         Ok(Self::new(items))
     }
 
-    /// As of PostgreSQL's `to_char`.
+    /// Parses a pattern of PostgreSQL's `to_char`.
     pub(super) fn postgres(text: &str) -> Result<Self> {
         let mut items = Vec::new();
         let mut rest = text;
@@ -291,7 +292,8 @@ impl Pattern {
                     continue 'next;
                 }
             }
-            // PostgreSQL reads its words in either case, and what is no word as text; a word that it would read otherwise is refused.
+            // PostgreSQL matches keywords in either case and treats the rest as text. Reject words that it would interpret
+            // differently.
             if letter.is_ascii_alphabetic() {
                 let word: String = rest.chars().take_while(char::is_ascii_alphanumeric).collect();
                 let small = [
@@ -312,7 +314,7 @@ impl Pattern {
         Ok(Self::new(items))
     }
 
-    /// Writes a time, µs since 1970, behind `out`.
+    /// Appends a time, in µs since 1970, to `out`.
     pub(super) fn write(&self, time_us: i64, out: &mut String) {
         let days = time_us.div_euclid(DAY_US);
         let of_day = time_us.rem_euclid(DAY_US);
@@ -354,7 +356,7 @@ impl Pattern {
         }
     }
 
-    /// Reads a time, µs since 1970. `None`: the text does not fit the pattern, or is no time.
+    /// Parses a time into µs since 1970. `None` if the text doesn't match the pattern or is not a valid time.
     pub(super) fn read(&self, text: &str) -> Option<i64> {
         let mut rest = text;
         let (mut year, mut month, mut day) = (1970, 1, 1);
@@ -433,7 +435,7 @@ impl Pattern {
     }
 }
 
-/// Takes a number of at most `most` digits. Directly before another number only the pattern's own digits belong to it.
+/// Consumes up to `most` digits, or only the pattern's width if another number follows directly.
 fn digits(rest: &mut &str, is_run: bool, width: usize, most: usize) -> Option<i64> {
     let most = if is_run { width } else { most };
     let length = rest.bytes().take(most).take_while(u8::is_ascii_digit).count();
@@ -462,7 +464,7 @@ fn name(out: &mut String, full: &'static str, short: bool, case: Case, padded: b
         Case::Lower => out.push_str(&text.to_ascii_lowercase()),
     }
     if padded {
-        // PostgreSQL fills names up to the longest, "September" and "Wednesday".
+        // PostgreSQL pads names to the longest, "September" and "Wednesday".
         let missing = 9usize.saturating_sub(out.len() - start);
         out.extend(std::iter::repeat_n(' ', missing));
     }
@@ -504,7 +506,7 @@ mod tests {
             ("DDD Q SSSSSSSSS", "060 1 678901000"),
             ("yyyy-MM-dd'T'HH:mm:ssX", "2024-02-29T13:04:05Z"),
         ] {
-            // Java writes two quotes inside a quoted text for one; ours ends the text and begins the next.
+            // In Java, two quotes inside a literal are an escaped quote; here they end one literal and start the next.
             let expected = expected.replace("o'clock", "oclock");
             assert_eq!(shown(&Pattern::java(pattern).unwrap(), time), expected, "{pattern}");
         }

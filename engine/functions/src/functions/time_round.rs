@@ -1,7 +1,8 @@
-//! Times cut to a unit: `date_trunc` as in PostgreSQL, `FLOOR(time TO unit)` and `CEIL(time TO unit)` as in Flink, whose weeks begin on Sunday.
+//! Rounds times to a unit: `date_trunc` as in PostgreSQL, `FLOOR(time TO unit)` and `CEIL(time TO unit)` as in Flink, whose weeks
+//! begin on Sunday.
 //!
-//! An instant is cut on the clock of a zone, and stays an instant: what is cut off by a unit up to an hour is time, so that the hour that a
-//! clock shows twice is two hours; the start of a longer unit is looked up on the clock.
+//! An instant is truncated in local time and stays an instant. Units up to an hour subtract elapsed time, so an hour repeated by
+//! a clock change counts as two hours. The start of a longer unit is resolved in the time zone.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::time::ZoneClock;
 const SUNDAY: i64 = 0;
 const MONDAY: i64 = 1;
 
-/// Types of a function of a unit, a time and, perhaps, a zone.
+/// The signature `(unit, time [, zone])`.
 fn unit_time_and_zone(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     let (unit, time, zone) = match types {
         [unit, time] => (unit, time, None),
@@ -85,12 +86,12 @@ pub(super) const FUNCTIONS: &[Function] = &[
     },
 ];
 
-/// What boundaries are counted in.
+/// The spacing of boundaries.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    /// So many µs from a start.
+    /// A fixed number of µs from a start.
     Fixed { step_us: i64, start_us: i64 },
-    /// So many months, counted from January of year 0.
+    /// A number of months, counted from January of year 0.
     Months { step: i64, start: i64 },
 }
 
@@ -117,12 +118,12 @@ impl Step {
         }
     }
 
-    /// Whether what it cuts off is time, the same on every clock.
+    /// Whether truncation subtracts elapsed time, which is the same in every zone.
     fn is_of_time(self) -> bool {
         matches!(self, Self::Fixed { step_us, .. } if step_us <= HOUR_US)
     }
 
-    /// The last boundary that is not behind `time_us`, or the first that is not before it; `None` out of range.
+    /// The nearest boundary at or before `time_us`, or at or after it if `up`. `None` if out of range.
     fn round(self, time_us: i64, up: bool) -> Option<i64> {
         match self {
             Self::Fixed { step_us, start_us } => {
@@ -143,7 +144,7 @@ impl Step {
         }
     }
 
-    /// The same of an instant, on a zone's clock.
+    /// Like `round`, for an instant in a time zone.
     fn round_instant(self, instant_us: i64, up: bool, clock: &mut ZoneClock) -> Option<i64> {
         let shown_us = clock.clock_us(instant_us)?;
         let rounded_us = self.round(shown_us, up)?;

@@ -1,4 +1,4 @@
-//! `CAST(time AS STRING)`, and `CAST(text AS TIMESTAMP_LTZ)` in a zone: what the planner puts in place of those casts.
+//! The planner's replacements for `CAST(time AS STRING)` and for `CAST(text AS TIMESTAMP_LTZ)` in a time zone.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::error::Code;
 use crate::time::Zone;
 use crate::types::timestamp_ltz;
 
-/// The name of the function that writes times, for EXPLAIN.
+/// The name of the function that formats times, for EXPLAIN.
 pub const TIME_TEXT: &str = "time_text";
 
-/// `time`, a TIMESTAMP or TIME, as text of the type `to`: `2020-01-01 00:00:00.123` with so many digits of a second, or, when nothing says
-/// how many (`None`), as many as are not 0.
+/// `time`, a TIMESTAMP or TIME, as text of the type `to`: `2020-01-01 00:00:00.123` with `digits` fractional digits, or without
+/// trailing zeros if `digits` is `None`.
 pub fn time_text(time: Expr, digits: Option<u8>, to: DataType) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(TimeText { digits, to, signature }).call(vec![time])
@@ -34,7 +34,7 @@ struct TimeText {
     signature: Signature,
 }
 
-/// Writes the digits of a second, behind a point.
+/// Writes the decimal point and the fractional seconds.
 fn fraction(out: &mut String, micros: i64, digits: Option<u8>) {
     let (mut value, mut width) = (micros, 6);
     match digits {
@@ -71,14 +71,14 @@ fn time_of_day(out: &mut String, of_day_us: i64, digits: Option<u8>) {
     fraction(out, of_day_us % SECOND_US, digits);
 }
 
-/// Writes a time, µs since 1970, behind `out`.
+/// Appends a time, in µs since 1970, to `out`.
 fn date_and_time(out: &mut String, time_us: i64, digits: Option<u8>) {
     let (year, month, day) = civil(time_us.div_euclid(DAY_US));
     if (0..=9999).contains(&year) {
         two(out, year / 100);
         two(out, year % 100);
     } else {
-        // As ISO 8601 has it: a sign when it is not four digits.
+        // ISO 8601 requires a sign on years outside the four-digit range.
         let _infallible = write!(out, "{}{:04}", if year < 0 { '-' } else { '+' }, year.abs());
     }
     out.push('-');
@@ -134,7 +134,7 @@ impl ScalarUDFImpl for TimeText {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         one_argument(args, |times| {
-            // Of another unit only when DataFusion's own functions made it.
+            // Only DataFusion's own functions produce other units.
             let micros = match times.data_type() {
                 DataType::Timestamp(TimeUnit::Microsecond, _) | DataType::Time64(TimeUnit::Microsecond) => times,
                 DataType::Timestamp(_, zone) => cast(&times, &DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))?,
@@ -145,7 +145,7 @@ impl ScalarUDFImpl for TimeText {
     }
 }
 
-/// The times of a list as texts, those with a zone as `zone`'s clock shows them; NULLs stay.
+/// Formats the times in a list, showing instants in `zone`. NULLs are preserved.
 pub fn list_text(times: Expr, zone: Zone) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(ListText { zone, signature }).call(vec![times])
@@ -181,7 +181,7 @@ impl ScalarUDFImpl for ListText {
             let times = cast(lists.values(), &DataType::Timestamp(TimeUnit::Microsecond, None))?;
             let times = times.as_primitive::<TimestampMicrosecondType>();
             let shown: TimestampMicrosecondArray = if is_instant {
-                // Out of the range of a clock: NULL, as no text says it.
+                // A local time that is out of range can't be formatted and becomes NULL.
                 times.iter().map(|time| time.and_then(|time_us| self.zone.clock_us(time_us))).collect()
             } else {
                 times.clone()
@@ -195,8 +195,7 @@ impl ScalarUDFImpl for ListText {
     }
 }
 
-/// `text` as TIMESTAMP_LTZ: where it says no zone itself, it is read on that zone's clock. A text that is no time is an error, or NULL when
-/// `is_try`.
+/// Parses `text` as TIMESTAMP_LTZ, in `zone` unless it specifies its own. Invalid input is an error, or NULL with `is_try`.
 pub fn read_instant(text: Expr, zone: Zone, is_try: bool) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(ReadInstant { zone, is_try, signature }).call(vec![text])
@@ -249,10 +248,10 @@ impl ScalarUDFImpl for ReadInstant {
     }
 }
 
-/// The name of the function that makes texts ready for casts to times.
+/// The name of the function that normalizes strings for casts to times.
 pub const WRITTEN_TIME: &str = "written_time";
 
-/// `text` as [`as_written`] has it, for a cast to a time.
+/// Applies [`as_written`] to `text` before a cast to a time.
 pub fn written_time(text: Expr, keeps_zone: bool) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(WrittenTime { keeps_zone, signature }).call(vec![text])
@@ -297,8 +296,8 @@ impl ScalarUDFImpl for WrittenTime {
     }
 }
 
-/// A time without the blanks around it, with its seconds, and without what it says of a zone unless `keeps_zone`; `None` when that is `text`
-/// itself, or it is no such time.
+/// Trims a time string, adds missing seconds and, unless `keeps_zone`, strips the zone. `None` if nothing changes or the format
+/// isn't recognized.
 pub fn as_written(text: &str, keeps_zone: bool) -> Option<String> {
     let bare = text.trim();
     let with_seconds = with_seconds(bare);
@@ -310,7 +309,7 @@ pub fn as_written(text: &str, keeps_zone: bool) -> Option<String> {
     (made != text).then(|| made.to_owned())
 }
 
-/// `2024-01-31 10:00` with its seconds, which the reader of ISO 8601 wants; `None` when they are there, or it is no such text.
+/// Adds seconds to `2024-01-31 10:00`, as the ISO 8601 parser requires. `None` if they are present or the format differs.
 pub fn with_seconds(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let is_digit = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_digit);
@@ -321,7 +320,7 @@ pub fn with_seconds(text: &str) -> Option<String> {
     has_minutes.then(|| format!("{}:00{}", &text[..16], &text[16..]))
 }
 
-/// Calls a function of one argument on arrays; a scalar stays one.
+/// Calls a function of one argument on arrays; a scalar argument gives a scalar result.
 pub(super) fn one_argument(args: ScalarFunctionArgs, eval: impl FnOnce(ArrayRef) -> Result<ArrayRef>) -> Result<ColumnarValue> {
     let is_scalar = matches!(args.args.first(), Some(ColumnarValue::Scalar(_)));
     let rows = if is_scalar { 1 } else { args.number_rows };

@@ -1,9 +1,9 @@
-//! Names of units of time, as PostgreSQL takes them: in any case, also in the plural and short.
+//! Time unit names as PostgreSQL accepts them: case-insensitive, with plurals and abbreviations.
 
 use super::call::error_with_hint;
 use crate::error::Code;
 
-/// A unit by which a time is cut, or a part that is taken out of it.
+/// A unit to truncate a time to, or a field to extract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Nanosecond,
@@ -43,13 +43,13 @@ impl Unit {
         })
     }
 
-    /// Whether it is as long on every clock: an hour and what is shorter.
+    /// Whether the unit has the same length in every zone, i.e. is an hour or shorter.
     pub(super) fn is_of_time(self) -> bool {
         matches!(self, Self::Nanosecond | Self::Microsecond | Self::Millisecond | Self::Second | Self::Minute | Self::Hour)
     }
 }
 
-/// Whether `text` names a unit that is as long on every clock.
+/// Whether `text` names a unit with the same length in every zone.
 pub fn is_unit_of_time(text: &str) -> bool {
     Unit::parse(text).is_some_and(Unit::is_of_time)
 }

@@ -1,7 +1,7 @@
-//! How long a value may be that a function makes out of shorter ones: `lpad(s, n)`, `array_repeat(x, n)`, `replace(s, a, b)`, …
+//! Size limits for functions whose result can outgrow their arguments: `lpad(s, n)`, `array_repeat(x, n)`, `replace(s, a, b)`, …
 //!
-//! One number in one row would otherwise take all memory there is. The length is found from the arguments, before anything is allocated; a
-//! row whose value would be too long fails with TR-2000, under the row policy.
+//! Otherwise a single row could exhaust memory. The length is computed from the arguments, before anything is allocated; a row
+//! whose value would be too long fails with TR-2000, under the row policy.
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::compute::cast;
@@ -12,11 +12,11 @@ use datafusion::logical_expr::ColumnarValue;
 use super::call::{error, error_with_hint};
 use crate::error::Code;
 
-/// The longest value that a function makes out of shorter ones, in bytes; an element of an array counts as at least 8.
+/// The maximum size of such a result, in bytes; an element of an array counts as at least 8.
 pub const VALUE_BYTES_MAX: u64 = 16 << 20;
-/// The most bytes that one call may reserve for a batch of several rows. A batch that needs more is computed in parts.
+/// The maximum bytes that one call may reserve for a batch of several rows. A batch that needs more is computed in parts.
 pub(super) const CALL_BYTES_MAX: u64 = 256 << 20;
-/// The most pairs of characters that `levenshtein` compares for one row.
+/// The maximum number of character pairs that `levenshtein` compares for one row.
 const COMPARED_PAIRS_MAX: u64 = 1 << 28;
 
 /// The functions that are checked.
@@ -57,20 +57,20 @@ pub fn longest_value(value: &ColumnarValue) -> Result<u64> {
     Ok(Sizes::of(value)?.values.into_iter().flatten().max().unwrap_or(0))
 }
 
-/// What a batch's call will take.
+/// The memory demand of a call over a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Demand {
-    /// It may be made at once.
+    /// The batch can be evaluated at once.
     Fine,
-    /// Each value may be made, but not all of them in one call.
+    /// Each value is within the limit, but the batch as a whole is not.
     TooMuchTogether,
 }
 
-/// Checks a call of a limited function; lengths that mean nothing (a negative one of `lpad`) are brought into range in `args`.
+/// Checks a call of a limited function; meaningless lengths in `args`, such as a negative one for `lpad`, are clamped.
 pub(super) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> Result<Demand> {
     if matches!(function, "lpad" | "rpad") {
-        // As in PostgreSQL a negative length is as good as 0. More than the limit is refused below, unless there is nothing to fill with:
-        // a shorter length says the same, then, as long as no text is as long.
+        // As in PostgreSQL, a negative length counts as 0. A length over the limit is rejected below unless the fill is empty. In
+        // that case clamping doesn't change the result, provided that no input string is longer.
         let longest = Sizes::of(&args[0])?.values.iter().flatten().copied().max().unwrap_or(0).max(VALUE_BYTES_MAX + 1);
         let longest = i64::try_from(longest).unwrap_or(i64::MAX);
         let clamp = |n: i64| n.clamp(0, longest);
@@ -88,7 +88,7 @@ pub(super) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
         return Ok(Demand::Fine);
     }
     let args = &*args;
-    // Nearly always the longest values say enough.
+    // A bound based on the longest values nearly always suffices.
     if quick_bound(function, args)?
         .is_some_and(|most| most <= VALUE_BYTES_MAX && most.saturating_mul(rows as u64) <= CALL_BYTES_MAX)
     {
@@ -97,7 +97,7 @@ pub(super) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
     let all_constant = args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
     let count = if all_constant { 1 } else { rows };
     let length = lengths(function, args)?;
-    // What a value may be even if it is long: as long as the longest argument.
+    // A result may exceed the limit if it is no longer than the longest argument.
     let given = args.iter().map(Sizes::of).collect::<Result<Vec<_>>>()?;
     let mut together = 0u64;
     for row in 0..count {
@@ -115,7 +115,7 @@ pub(super) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
     Ok(if together > CALL_BYTES_MAX && count > 1 { Demand::TooMuchTogether } else { Demand::Fine })
 }
 
-/// What no value of a batch is longer than, for functions that are called often.
+/// A cheap upper bound on the length of any result in a batch, for common functions.
 fn quick_bound(function: &str, args: &[ColumnarValue]) -> Result<Option<u64>> {
     let longest = |arg: &ColumnarValue| longest_value(arg);
     Ok(match (function, args) {
@@ -125,14 +125,14 @@ fn quick_bound(function: &str, args: &[ColumnarValue]) -> Result<Option<u64>> {
         }
         ("concat" | "overlay" | "translate" | "concat_ws", all) => {
             let lengths = all.iter().map(longest).collect::<Result<Vec<_>>>()?;
-            // The separator of `concat_ws` stands between each two.
+            // `concat_ws` repeats its separator between all arguments.
             Some(lengths.iter().fold(0u64, |sum, one| sum.saturating_add(*one)).saturating_mul(all.len() as u64 + 4))
         }
         _ => None,
     })
 }
 
-/// The length of a row's value in bytes, or more; `None`: NULL, or nothing to fear.
+/// An upper bound on a row's result size in bytes. `None` if the result is NULL or known to be safe.
 type Length<'a> = Box<dyn Fn(usize) -> Result<Option<u64>> + 'a>;
 
 fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a>> {
@@ -230,7 +230,7 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
                 Ok(Some(texts.fold(0u64, u64::saturating_add)))
             })
         }
-        // The sum of all.
+        // The sum of all argument sizes.
         _ => {
             let all = args.iter().map(Sizes::of).collect::<Result<Vec<_>>>()?;
             let times = if function == "translate" { 4 } else { 1 };
@@ -242,7 +242,7 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
     })
 }
 
-/// What an element takes in an array.
+/// The size of an array element.
 fn element_bytes(size: Option<u64>) -> u64 {
     size.unwrap_or(0).max(8)
 }
@@ -255,7 +255,7 @@ fn regexp_replace(args: &[ColumnarValue]) -> Result<Length<'_>> {
         let (Some(text), Some(pattern), Some(to)) = (text.get(row), pattern.get(row), to.get(row)) else { return Ok(None) };
         let flags = flags.as_ref().and_then(|flags| flags.get(row)).unwrap_or("");
         let len = text.len() as u64;
-        // The matches lie beside one another, so that what a group gives in all of them together is no longer than the text.
+        // Matches don't overlap, so a group's captures over all matches total at most the length of the text.
         let groups = to.bytes().filter(|byte| matches!(byte, b'\\' | b'$')).count() as u64;
         let base = len.saturating_add(groups.saturating_mul(len));
         let of = |matches: u64| base.saturating_add(matches.saturating_mul(to.len() as u64));
@@ -265,13 +265,13 @@ fn regexp_replace(args: &[ColumnarValue]) -> Result<Length<'_>> {
         }
         let inline: String = flags.chars().filter(|flag| matches!(flag, 'i' | 'm' | 's' | 'U' | 'x')).collect();
         let pattern = if inline.is_empty() { pattern.to_owned() } else { format!("(?{inline}){pattern}") };
-        // One that can't be read is told about by the function itself.
+        // The function itself reports an invalid pattern.
         let found = regex::Regex::new(&pattern).map(|pattern| pattern.find_iter(text).count() as u64);
         Ok(Some(found.map_or(0, of)))
     }))
 }
 
-/// Whole numbers, days or times from a first to a last one.
+/// The size of a series of integers, dates or times.
 fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
     let first = args[0].data_type();
     if first.is_integer() {
@@ -324,7 +324,7 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
         if parts.iter().any(|part| *part < 0) && parts.iter().any(|part| *part > 0) {
             return Err(error(Code::RowExpression, "range: the parts of the step have different signs"));
         }
-        // Without its hours, as far as days are counted.
+        // A series of dates ignores the step's time part.
         let length: i128 = if is_date { parts[..2].iter().sum() } else { parts.iter().sum() };
         if length == 0 || (first < last) != (length > 0) {
             return Ok(Some(8));
@@ -334,7 +334,7 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
     }))
 }
 
-/// An argument: one value for all rows, or one a row.
+/// An argument: one value for all rows, or one per row.
 struct Column {
     array: ArrayRef,
     is_constant: bool,
@@ -348,14 +348,14 @@ impl Column {
         })
     }
 
-    /// Where the row's value stands; `None`: it is NULL.
+    /// The index of the row's value, or `None` if it is NULL.
     fn row(&self, row: usize) -> Option<usize> {
         let row = if self.is_constant { 0 } else { row };
         self.array.is_valid(row).then_some(row)
     }
 }
 
-/// A whole number argument.
+/// An integer argument.
 struct Integers(Int64Array, bool);
 
 impl Integers {
@@ -380,7 +380,7 @@ struct Texts(Column);
 impl Texts {
     fn of(value: &ColumnarValue) -> Result<Self> {
         let column = Column::of(value)?;
-        // Sharing the bytes where they are.
+        // The cast shares the string bytes.
         let array = cast(&column.array, &DataType::Utf8View)?;
         Ok(Self(Column { array, ..column }))
     }
@@ -413,7 +413,7 @@ impl Sizes {
     /// How many elements the arrays of an argument have.
     fn elements(value: &ColumnarValue) -> Result<Self> {
         let column = Column::of(value)?;
-        // Of arrays in arrays each inner one adds what is in it.
+        // Nested arrays contribute their own elements.
         let counts = leaves(&column.array);
         Ok(Self { values: counts.into_iter().map(Some).collect(), is_constant: column.is_constant })
     }
@@ -457,7 +457,7 @@ fn bytes(array: &ArrayRef) -> Vec<u64> {
     }
 }
 
-/// How many elements each list has, with those of lists in it.
+/// The number of elements in each list, including those of nested lists.
 fn leaves(array: &ArrayRef) -> Vec<u64> {
     match array.as_list_opt::<i32>() {
         Some(lists) => sums(lists.value_offsets(), &leaves(lists.values()), 1),
@@ -465,7 +465,7 @@ fn leaves(array: &ArrayRef) -> Vec<u64> {
     }
 }
 
-/// The sum between each two offsets, where an element counts as `least` at least.
+/// Sums the elements between consecutive offsets, counting each as no less than `least`.
 fn sums(offsets: &[i32], elements: &[u64], least: u64) -> Vec<u64> {
     let ranges = offsets.windows(2).map(|pair| pair[0].unsigned_abs() as usize..pair[1].unsigned_abs() as usize);
     ranges.map(|range| elements[range].iter().fold(0u64, |sum, one| sum.saturating_add((*one).max(least)))).collect()

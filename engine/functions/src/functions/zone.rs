@@ -1,4 +1,4 @@
-//! `time AT TIME ZONE zone`, as PostgreSQL has it: an instant becomes what that zone's clock shows, and a reading of that clock the instant.
+//! `time AT TIME ZONE zone`, as in PostgreSQL: converts an instant to local time in that zone, and a local time to an instant.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::error::Code;
 use crate::time::{Zone, ZoneClock};
 use crate::types::{timestamp, timestamp_ltz};
 
-/// The name that `AT TIME ZONE` is planned by.
+/// The function that implements `AT TIME ZONE`.
 pub const AT_TIME_ZONE: &str = "at_time_zone";
 
 pub(super) const FUNCTIONS: &[Function] = &[Function {
@@ -32,7 +32,7 @@ pub(super) const FUNCTIONS: &[Function] = &[Function {
     eval: at_time_zone,
 }];
 
-/// The zone of that name, or an error that says what zones look like.
+/// Looks up a zone by name. The error describes the accepted forms.
 pub(super) fn zone_named(text: &str) -> Result<Zone> {
     Zone::parse(text).ok_or_else(|| {
         let shown: String = text.chars().take(80).collect();
@@ -62,7 +62,7 @@ impl<'z> Zones<'z> {
     }
 }
 
-/// A time that the change of zone moves out of what a TIMESTAMP can say.
+/// The error for a zone conversion that leaves the range of TIMESTAMP.
 pub(super) fn out_of_range() -> datafusion::common::DataFusionError {
     error(Code::Overflow, "a time is out of the range of a TIMESTAMP in that time zone")
 }
