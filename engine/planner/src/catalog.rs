@@ -1,4 +1,5 @@
-//! The names of a job: tables, views, streams, sinks. What each is made of, as far as it can be said without planning its expressions.
+//! The catalog of a job's tables, views, streams and sinks. It holds everything known about them without planning their
+//! expressions.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +14,7 @@ use crate::functions;
 use crate::sql::ast::{ColumnKind, CreateTable, CreateView, DropKind, DropObject, Show, TableRole, ViewKind};
 use crate::sql::{closest_name, names, span_of, types};
 
-/// The most relations that a job may define.
+/// The maximum number of relations that a job may define.
 pub const RELATIONS_MAX: usize = 10_000;
 
 /// A table of `CREATE TABLE`, `CREATE SOURCE` or `CREATE SINK` with columns.
@@ -21,7 +22,7 @@ pub const RELATIONS_MAX: usize = 10_000;
 pub struct TableDef {
     /// Its name, as spelled when it was created.
     pub name: String,
-    /// What may be done with it.
+    /// Whether the table may be read, written or both.
     pub role: TableRole,
     /// Its columns, in order.
     pub columns: Vec<TableColumn>,
@@ -48,7 +49,7 @@ pub struct TableColumn {
     pub source: ColumnSource,
     /// The length that its type declares.
     pub length: Option<types::DeclaredLength>,
-    /// Whether a type inside of its type declares one.
+    /// Whether a nested type declares a length.
     pub has_length_inside: bool,
     /// `COMMENT`.
     pub comment: Option<String>,
@@ -63,7 +64,7 @@ pub enum ColumnSource {
     Physical,
     /// This expression over other columns.
     Computed(Expr),
-    /// What stands beside the record under that key.
+    /// Record metadata with the given key.
     Metadata {
         /// The connector's name for it.
         key: String,
@@ -88,7 +89,7 @@ pub struct WatermarkDef {
 pub struct ViewDef {
     /// Its name, as spelled when it was created.
     pub name: String,
-    /// Which.
+    /// The kind of view.
     pub kind: ViewKind,
     /// Its columns.
     pub schema: SchemaRef,
@@ -100,7 +101,7 @@ pub struct ViewDef {
     pub span: Span,
 }
 
-/// What a name stands for.
+/// A catalog entry.
 #[derive(Clone, Debug)]
 enum Relation {
     Table(TableDef),
@@ -137,7 +138,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Adds a table. `None`: it was there already and the statement says IF NOT EXISTS.
+    /// Adds a table. Returns `None` if it already exists and the statement has IF NOT EXISTS.
     pub fn create_table(&mut self, create: &CreateTable) -> Result<Option<&TableDef>> {
         if !self.make_room(&create.name, create.if_not_exists, create.or_replace)? {
             return Ok(None);
@@ -151,7 +152,8 @@ impl Catalog {
         })
     }
 
-    /// Adds a view with the columns of its planned query; gives its name. `None`: it was there already and the statement says IF NOT EXISTS.
+    /// Adds a view with the columns of its planned query and returns its name, or `None` if it already exists and the statement
+    /// has IF NOT EXISTS.
     pub fn create_view(&mut self, create: &CreateView, schema: SchemaRef) -> Result<Option<String>> {
         if !self.make_room(&create.name, create.if_not_exists, create.or_replace)? {
             return Ok(None);
@@ -179,7 +181,7 @@ impl Catalog {
         Ok(Some(name))
     }
 
-    /// Takes a name for a sink whose columns are its query's.
+    /// Reserves a name for a sink that takes its columns from its query.
     pub fn reserve(&mut self, name: &ObjectName, span: Span) -> Result<()> {
         self.make_room(name, false, false)?;
         self.relations.insert(names::last(name), Relation::Sink(span));
@@ -203,7 +205,7 @@ impl Catalog {
         }
     }
 
-    /// The table of that name; views are none.
+    /// Looks up a table by name. Views don't match.
     pub fn table(&self, name: &ObjectName) -> Result<&TableDef> {
         match self.find(name)? {
             Relation::Table(table) => Ok(table),
@@ -237,10 +239,10 @@ impl Catalog {
         })
     }
 
-    /// Takes a relation away and gives its name. `None`: there was none and the statement says IF EXISTS, or it names a function.
+    /// Removes a relation and returns its name. Returns `None` for a function, or for a missing relation with IF EXISTS.
     pub fn drop(&mut self, drop: &DropObject) -> Result<Option<String>> {
         let right = match drop.kind {
-            // Functions are no relations: the planner keeps their names.
+            // Functions are not relations: the planner keeps their names.
             DropKind::Function => return Ok(None),
             DropKind::Table(TableRole::Table) => "table",
             DropKind::Table(TableRole::Source) => "source",
@@ -266,7 +268,7 @@ impl Catalog {
         Ok(Some(name))
     }
 
-    /// The answer to a SHOW statement, one row a line.
+    /// The output of a SHOW statement, one row per line.
     pub fn show(&self, show: &Show) -> Result<String> {
         let list = |wanted: &dyn Fn(&Relation) -> bool| {
             let names: Vec<&str> =
@@ -303,7 +305,7 @@ impl Catalog {
         })
     }
 
-    /// The types of a table's computed columns, which only planning tells.
+    /// Records the types of a table's computed columns, which are known only after planning.
     pub fn learn_types(&mut self, table: &str, planned: &SchemaRef) {
         let Some(Relation::Table(def)) = self.relations.get_mut(table) else { return };
         for column in def.columns.iter_mut().filter(|column| matches!(column.source, ColumnSource::Computed(_))) {
@@ -313,7 +315,7 @@ impl Catalog {
         }
     }
 
-    /// The columns of a relation: name, type, what it is, separated by tabs, one a line.
+    /// Lists a relation's columns, one per line: name, type and notes, separated by tabs.
     pub fn describe(&self, name: &ObjectName) -> Result<String> {
         let mut out = String::new();
         match self.find(name)? {
@@ -374,7 +376,7 @@ impl Catalog {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("the job defines more than {RELATIONS_MAX} relations"))
                 .at(names::span(name)));
         }
-        // Unquoted `T` is the same name as `t`: one of them could not be reached any more. A quoted one always can.
+        // Unquoted `T` is the same name as `t`, so one would shadow the other. A quoted name is always reachable.
         let lower = ident.value.to_lowercase();
         let is_same =
             |other: &str| if other.is_ascii() { lower.eq_ignore_ascii_case(other) } else { lower == other.to_lowercase() };
@@ -396,7 +398,7 @@ impl Catalog {
             .hint("choose another name, or write CREATE OR REPLACE"))
     }
 
-    /// The relation that `name` means, as it is spelled; `None` when there is none.
+    /// Resolves `name` to the relation's stored spelling, or `None` if it doesn't exist.
     pub fn key(&self, name: &ObjectName) -> Result<Option<String>> {
         let Some(ident) = names::last_ident(name) else { return Ok(None) };
         if name.0.len() > 1 {
@@ -431,7 +433,7 @@ fn line(out: &mut String, name: &str, data_type: &str, notes: &str) {
     let _infallible = writeln!(out, "{}", format!("{name}\t{data_type}\t{notes}").trim_end());
 }
 
-/// A table from its statement: types mapped, names of columns looked up.
+/// Builds a table definition from its statement, mapping types and resolving column names.
 fn table_def(create: &CreateTable) -> Result<TableDef> {
     let mut columns: Vec<TableColumn> = Vec::with_capacity(create.columns.len());
     for column in &create.columns {
@@ -516,7 +518,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             .at(columns[*index].span)
             .hint("a key is made of columns that are stored"));
         }
-        // A key is never NULL, said or not.
+        // Key columns are implicitly NOT NULL.
         let field = columns[*index].field.as_ref().clone().with_nullable(false);
         columns[*index].field = Arc::new(field);
     }
@@ -533,7 +535,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
     })
 }
 
-/// A name as it must be written: in quotes unless it is plain.
+/// Quotes a name unless it is a plain identifier.
 fn quoted(name: &str) -> String {
     let mut chars = name.chars();
     let is_plain =
@@ -607,7 +609,7 @@ mod tests {
     use super::*;
     use crate::sql::{StatementKind, parse};
 
-    /// Runs CREATE TABLE and DROP statements; the texts of SHOW and DESCRIBE, or the first error.
+    /// Runs CREATE TABLE and DROP statements. Returns the output of SHOW and DESCRIBE, or the first error.
     fn run(sql: &str) -> Result<Vec<String>> {
         let mut catalog = Catalog::default();
         let mut out = Vec::new();

@@ -1,6 +1,6 @@
 //! From SQL to a dataflow: parser, catalog, planner.
 //!
-//! A part of `tiderace-engine`, through which programs use it.
+//! Use this crate through `tiderace-engine`.
 
 #[cfg(test)]
 #[path = "../../operators/src/allocation_watch.rs"]

@@ -12,7 +12,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::runtime::graph::{Graph, Role};
 use crate::runtime::{HotKey, Job, JobOptions, NodeProfile, NodeProgress};
 
-/// How often it looks whether the input has ended.
+/// How often to check whether the input has ended.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// An `EXPLAIN ANALYZE` that is planned. Nothing is read before [`run`](Self::run).
@@ -76,7 +76,7 @@ pub(super) struct Measured {
     late_rows: u64,
     rejected_rows: u64,
     busy_seconds: f64,
-    /// Of the busy time of all nodes.
+    /// The node's share of the total busy time.
     busy_share: f64,
     state_bytes: u64,
     peak_state_bytes: u64,
@@ -106,7 +106,7 @@ impl Measured {
         }
     }
 
-    /// For people; the node has so many inputs.
+    /// Human-readable lines for a node with `inputs` inputs.
     pub(super) fn lines(&self, inputs: usize) -> Vec<String> {
         let mut rows = format!("rows: {} in, {} out", self.rows_in, self.rows_out);
         for (count, what) in [(self.late_rows, "late"), (self.rejected_rows, "rejected")] {

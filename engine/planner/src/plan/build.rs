@@ -36,7 +36,7 @@ use crate::time::Zone;
 
 /// Builds the graph of one job.
 pub(super) struct Builder<'t> {
-    /// Who runs the job, if it is a program with tables of its own.
+    /// The embedding program, if it provides its own tables.
     pub program: Option<&'t dyn Program>,
     pub graph: Graph,
     pub infos: Vec<NodeInfo>,
@@ -46,14 +46,14 @@ pub(super) struct Builder<'t> {
     memo: HashMap<(LogicalPlan, Emission), Stream>,
     pub policy: RowPolicy,
     pub consistency: Consistency,
-    /// Nodes beside the source to which a table's own `on_error` applies: the table's name.
+    /// Non-source nodes governed by a table's `on_error`, mapped to that table's name.
     pub judged_as: HashMap<NodeId, String>,
     pub cores: usize,
     pub allowed_future_us: Option<i64>,
     pub phases: AggregatePhases,
     pub joins: JoinSettings,
     pub lengths: LengthPolicy,
-    /// The rules for zones and digits, for sinks that take times as another type.
+    /// The rules for time zones and precision, for sinks that take times as another type.
     pub times: TimeRules,
     pub next_window: u32,
     pub top_ns: super::rank::Planned,
@@ -61,7 +61,7 @@ pub(super) struct Builder<'t> {
     pub late_outputs: Vec<(NodeId, SchemaRef)>,
     pub late: super::late_rows::LateSteps,
     pub ttl_hints: super::expiry::Hints,
-    /// The current statement, for errors without a place of their own.
+    /// The current statement, for errors without a span of their own.
     pub statement: Span,
 }
 
@@ -92,7 +92,7 @@ impl<'t> Builder<'t> {
         }
     }
 
-    /// Adds a node; its id is its place.
+    /// Adds a node; its id is its index.
     pub(super) fn add(&mut self, kind: &str, role: Role, inputs: Vec<Input>, schema: SchemaRef, info: NodeInfo) -> NodeId {
         let id = NodeId(self.graph.nodes.len() as u32);
         let name = format!("{kind}#{id}");
@@ -247,7 +247,7 @@ impl<'t> Builder<'t> {
         )
     }
 
-    /// Refuses functions whose value differs at each call over rows that may be retracted: the retraction would differ.
+    /// Rejects volatile functions over retractable rows, since a retraction would not match its insert.
     pub(super) fn check_deterministic<'e>(&self, input: &Stream, exprs: impl Iterator<Item = &'e Expr>) -> Result<()> {
         if input.kind == ChangeKind::Append {
             return Ok(());
@@ -290,7 +290,7 @@ impl<'t> Builder<'t> {
         seen
     }
 
-    /// Takes back the last node, a source that nobody reads.
+    /// Removes the last node, an unused source.
     pub(super) fn remove_last_source(&mut self) {
         let removed = self.graph.nodes.pop().map(|node| node.id);
         self.infos.pop();
@@ -351,7 +351,7 @@ impl<'t> Builder<'t> {
         self.place(stream, None)
     }
 
-    /// The same. Rows whose column `event_time` is NULL are refused while their original columns are still known.
+    /// Like `materialize`. Rows whose column `event_time` is NULL are refused while their original columns are still known.
     fn place(&mut self, mut stream: Stream, event_time: Option<usize>) -> Result<Stream> {
         if let Some(window) = stream.window.take() {
             let before = Stream {
@@ -393,7 +393,7 @@ impl<'t> Builder<'t> {
         Ok(stream)
     }
 
-    /// A stream's rows as columns `exprs`, called by name, right behind a node.
+    /// Projects a stream to `exprs` under `names` and materializes it.
     pub(super) fn columns(&mut self, stream: Stream, exprs: Vec<Expr>, names: &[String]) -> Result<Stream> {
         let exprs: Vec<Expr> = exprs.into_iter().zip(names).map(|(e, n)| e.unalias_nested().data.alias(n)).collect();
         let fields = exprs
@@ -442,7 +442,7 @@ impl<'t> Builder<'t> {
         Ok(Stream { shown, ..Stream::behind(node, base, roles.unwrap_or_default(), kind, has_watermark) })
     }
 
-    /// The same columns as batches of exactly this schema: a branch without NULLs must not look NOT NULL beside one with them.
+    /// Gives a branch exactly this schema: it must not be NOT NULL where another branch is nullable.
     fn relabelled(&mut self, branch: Stream, schema: &SchemaRef) -> Result<Stream> {
         if self.graph.nodes[branch.node.0 as usize].schema == *schema {
             return Ok(branch);
@@ -500,7 +500,7 @@ impl<'t> Builder<'t> {
         let id = WindowId { number, is_processing, is_cumulative, length_us, session: None };
         let mut roles = input.roles.clone();
         for r in &mut roles {
-            // Only the time column that the window went by stays meaningful beside the window's own.
+            // The columns of an earlier window lose their time roles.
             if matches!(r, TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_)) {
                 *r = TimeRole::None;
             }
@@ -592,7 +592,7 @@ impl<'t> Builder<'t> {
             let spec = &self.graph.nodes[input.from.0 as usize];
             let has_own = |name: &String| self.tables.planned.get(name).is_some_and(|table| table.on_error.is_some());
             match spec.role {
-                // Rejected rows aren't judged again, or there would be no end.
+                // The policy isn't applied to rejected rows again, which would loop forever.
                 _ if input.port == PORT_REJECTED => None,
                 Role::Source(_) => Some(&spec.name).filter(|name| has_own(name)),
                 _ => self.judged_as.get(&input.from),
@@ -616,15 +616,15 @@ impl<'t> Builder<'t> {
     pub(super) const REJECTED: usize = PORT_REJECTED;
 }
 
-/// Calls of aggregate functions, with the columns that they need beside the keys.
+/// Calls of aggregate functions, with the columns that they need besides the keys.
 pub(super) struct Calls {
-    /// Arguments, filters and order columns; columns of the aggregation's input behind the keys.
+    /// Arguments, filters and order columns. They follow the keys in the aggregation's input.
     pub exprs: Vec<Expr>,
     /// The calls; columns are indexes into `exprs`.
     pub calls: Vec<AggregateCall>,
     /// The calls as the user writes them.
     pub shown: Vec<String>,
-    /// The last key is the number of a grouping set, and these sets have no other key: their row is there without any rows, too.
+    /// Empty grouping sets, which have a row even without input. The last key is the grouping set's id.
     pub totals: Vec<u64>,
 }
 
@@ -675,8 +675,7 @@ impl Calls {
                 .map(|s| (column(&s.expr), arrow::compute::SortOptions { descending: !s.asc, nulls_first: s.nulls_first }))
                 .collect();
             let ignore_nulls = matches!(null_treatment, Some(datafusion::logical_expr::expr::NullTreatment::IgnoreNulls));
-            // The output's type is settled when the input's columns are known.
-            // It is named for messages: nothing finds it by its name.
+            // The output's type is determined when the input's columns are known. The name is only used in messages.
             let output = Arc::new(Field::new(spell(aggregate, input.names()), DataType::Null, true));
             calls.push(AggregateCall {
                 function,
@@ -724,7 +723,7 @@ impl Calls {
     }
 }
 
-/// The same columns, the first called `names`: for messages about a group.
+/// Renames the leading columns to `names`, for messages about a group.
 pub(super) fn with_names(columns: &Schema, names: &[String]) -> SchemaRef {
     let fields = columns.fields().iter().enumerate().map(|(at, field)| match names.get(at) {
         Some(name) => Arc::new(field.as_ref().clone().with_name(name)),
@@ -733,7 +732,7 @@ pub(super) fn with_names(columns: &Schema, names: &[String]) -> SchemaRef {
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// The names of `schema` with the types that an arrow schema really has.
+/// Combines the names of `schema` with the types of `real`.
 pub(super) fn with_types(schema: &DFSchemaRef, real: &Schema) -> Result<DFSchemaRef, DataFusionError> {
     let fields = schema
         .iter()

@@ -1,4 +1,4 @@
-//! Unary minus that doesn't wrap: DataFusion's gives the least number of a type back as it is, where `0 - x` is an error.
+//! Unary minus that doesn't wrap: DataFusion's returns a type's minimum value unchanged, whereas `0 - x` is an error.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -22,7 +22,7 @@ pub(super) struct CheckedNegative {
 }
 
 impl CheckedNegative {
-    /// In place of DataFusion's.
+    /// Replaces DataFusion's negation.
     pub(super) fn instead_of(negative: &NegativeExpr) -> Arc<dyn PhysicalExpr> {
         Arc::new(Self { arg: negative.arg().clone() })
     }
@@ -59,7 +59,7 @@ impl PhysicalExpr for CheckedNegative {
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let value = self.arg.evaluate(batch)?;
-        // A constant is negated as a column of one value, so that there is one meaning.
+        // A constant is negated as a column of one value, so that both cases behave alike.
         let is_constant = matches!(value, ColumnarValue::Scalar(_));
         let array = value.into_array(if is_constant { 1 } else { batch.num_rows() })?;
         if array.data_type().is_null() {

@@ -1,9 +1,8 @@
-//! Converts the parts of an expression to types that fit together: numbers by PostgreSQL's rules, others by DataFusion's own coercion,
-//! expression by expression.
+//! Type coercion, expression by expression: PostgreSQL's rules for numbers, DataFusion's for other types.
 //!
-//! It replaces that coercion in the analyzer, for jobs and for queries over views. So later rules see numbers of one type, casts that
-//! round, and functions that compute what PostgreSQL does. Types are found from the leaves up and passed on, so the time for a long sum or
-//! OR grows with its length.
+//! It replaces DataFusion's coercion in the analyzer, for jobs and for queries over views. So later rules see numbers of one
+//! type, casts that round, and functions that match PostgreSQL. Types are inferred bottom-up and passed along, so a long sum or
+//! OR takes linear time.
 
 use std::sync::Arc;
 
@@ -28,12 +27,12 @@ use super::kept_names::keep_names;
 use super::number_types::{By, Side, arithmetic, compared, cut, float_of};
 use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_numbers, exact_decimal, number_cast};
 
-/// Functions whose value is one of their arguments, or made of them: these become one type.
+/// Functions that return or combine their arguments, which therefore need a common type.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "nullif", "greatest", "least", "make_array", "array_concat"];
-/// How the names of functions begin that look for an argument in a list, or put it there.
+/// Name prefixes of functions that search for an argument in a list or insert it.
 const OF_LISTS: &[&str] = &["array_", "list_"];
 
-/// DataFusion's rules of the analyzer, with ours for types.
+/// DataFusion's analyzer rules, with our type coercion.
 pub(super) fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let own: Arc<dyn AnalyzerRule + Send + Sync> = Arc::new(Coercion);
     Analyzer::new().rules.into_iter().map(|rule| if rule.name() == own.name() { own.clone() } else { rule }).collect()
@@ -93,7 +92,7 @@ fn constant(expr: &Expr) -> Option<&ScalarValue> {
     if let Expr::Literal(value, _) = expr { Some(value) } else { None }
 }
 
-/// `expr`, of type `from`, as one of type `to`.
+/// Converts `expr` from type `from` to type `to`.
 fn converted(expr: Expr, from: &DataType, to: &DataType) -> Expr {
     if from == to {
         return expr;
@@ -101,13 +100,13 @@ fn converted(expr: Expr, from: &DataType, to: &DataType) -> Expr {
     cast(expr, from, &Arc::new(Field::new("", to.clone(), true)), false)
 }
 
-/// A column for a sink's column of another type: between DECIMAL and floats it keeps the digits that it shows. What goes into whole numbers is
-/// the sink's business.
+/// Converts a column to a sink's type. Casts between DECIMAL and floats preserve the displayed digits. Conversion to integers is
+/// left to the sink.
 pub(super) fn for_sink(column: Expr, from: &DataType, to: &DataType) -> Expr {
     if to.is_integer() || !from.is_numeric() { column } else { converted(column, from, to) }
 }
 
-/// A cast that rounds as PostgreSQL does; of a constant its value, if it has one.
+/// A cast that rounds as PostgreSQL does. Constants are folded where possible.
 fn cast(expr: Expr, from: &DataType, field: &arrow::datatypes::FieldRef, is_try: bool) -> Expr {
     let to = field.data_type();
     if let Expr::Literal(value, metadata) = &expr
@@ -126,7 +125,7 @@ fn cast(expr: Expr, from: &DataType, field: &arrow::datatypes::FieldRef, is_try:
     if is_try { Expr::TryCast(TryCast { expr, field }) } else { Expr::Cast(Cast { expr, field }) }
 }
 
-/// A number as it is written: an exponent or too many digits make no types that nothing can be computed with.
+/// Normalizes a numeric literal so that an exponent or excess digits don't give it an unusable type.
 fn literal(value: ScalarValue) -> ScalarValue {
     let (digits, scale) = match &value {
         ScalarValue::Decimal128(Some(digits), _, scale) if *scale < 0 => (digits.to_string(), *scale),
@@ -148,11 +147,11 @@ struct Types<'s> {
 }
 
 impl Types<'_> {
-    /// `expr` with its parts brought together, and its type.
+    /// Coerces the operands of `expr`, and returns it with its type.
     fn of(&self, expr: Expr) -> Result<(Expr, DataType)> {
         match expr {
             Expr::BinaryExpr(_) => self.chain(expr),
-            // Its type was a guess, made before its factors had theirs: see `LongProduct`.
+            // Its type was a guess, made before its factors were typed: see `LongProduct`.
             Expr::ScalarFunction(mut call) if call.name() == DECIMAL_PRODUCT && call.args.len() == 2 => {
                 let right = call.args.remove(1);
                 self.chain(call.args.remove(0) * right)
@@ -194,7 +193,7 @@ impl Types<'_> {
         Ok(expr)
     }
 
-    /// `a op b op c …`, which leans to the left and may be long: from the innermost one outwards.
+    /// Coerces a possibly long left-deep chain `a op b op c …`, from the innermost operator outwards.
     fn chain(&self, expr: Expr) -> Result<(Expr, DataType)> {
         let (mut first, mut above) = (expr, Vec::new());
         while let Expr::BinaryExpr(BinaryExpr { left, op, right }) = first {
@@ -258,7 +257,7 @@ impl Types<'_> {
         Ok((expr, kind))
     }
 
-    /// As DataFusion casts operands, which puts the cast of a subquery into it.
+    /// Casts an operand as DataFusion does, which pushes the cast of a subquery into the subquery.
     fn cast_to(&self, expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
         match expr {
             _ if from == to => Ok(expr),
@@ -267,7 +266,7 @@ impl Types<'_> {
         }
     }
 
-    /// Makes numbers that are compared with each other, or of which one is chosen, floats if one of them is.
+    /// Coerces compared or alternative numbers to floats if any of them is a float.
     fn together(&self, expr: Expr) -> Result<Expr> {
         Ok(match expr {
             Expr::Between(mut between) => {
@@ -305,7 +304,7 @@ impl Types<'_> {
                 let name = func.name();
                 let mut args = args;
                 if CHOOSE.contains(&name) || OF_LISTS.iter().any(|start| name.starts_with(start)) {
-                    // What nvl2 asks for NULL is none of its values.
+                    // nvl2 only tests its first argument for NULL and never returns it.
                     let values = args.split_off(usize::from(name == "nvl2").min(args.len()));
                     args.extend(self.of_one_kind(values)?);
                 }
@@ -327,7 +326,7 @@ impl Types<'_> {
         Ok(exprs.into_iter().zip(&kinds).map(|(expr, kind)| converted(expr, kind, &both)).collect())
     }
 
-    /// Values of which one is chosen, and lists of them: what is a DECIMAL beside a float becomes one.
+    /// Coerces alternative values, or lists of them. DECIMALs mixed with floats become floats.
     fn of_one_kind(&self, exprs: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.kinds(&exprs)?;
         let Some(float) = float_among(&kinds) else { return Ok(exprs) };
@@ -352,7 +351,7 @@ impl Types<'_> {
         Ok(Expr::Case(Case::new(operand, pairs, else_expr)))
     }
 
-    /// Casts that the user wrote, and those that DataFusion puts around arguments, as PostgreSQL has them.
+    /// Gives PostgreSQL's semantics to explicit casts and to those that DataFusion adds to arguments.
     fn rounding(&self, expr: Expr) -> Result<Expr> {
         let own = |expr: Expr| -> Result<Transformed<Expr>> {
             let (inner, field, is_try) = match expr {
@@ -366,7 +365,7 @@ impl Types<'_> {
         Ok(own(expr.map_children(own)?.data)?.data)
     }
 
-    /// Functions over numbers that give something else in PostgreSQL.
+    /// Replaces numeric functions whose results differ from PostgreSQL's.
     fn computed(&self, expr: Expr) -> Result<Expr> {
         let Expr::ScalarFunction(call) = &expr else { return Ok(expr) };
         let name = call.func.name();
@@ -398,7 +397,7 @@ impl Types<'_> {
     }
 }
 
-/// A text that is written out beside a DECIMAL is the number that it says, with all its digits.
+/// A string literal paired with a DECIMAL is parsed as an exact number.
 fn exact_texts(left: (Expr, DataType), right: (Expr, DataType)) -> ((Expr, DataType), (Expr, DataType)) {
     let number = |side: (Expr, DataType), other: &DataType| {
         let text = constant(&side.0).and_then(|value| value.try_as_str().flatten());
@@ -415,7 +414,7 @@ fn exact_texts(left: (Expr, DataType), right: (Expr, DataType)) -> ((Expr, DataT
     (number(left, &kinds.1), number(right, &kinds.0))
 }
 
-/// The type of what is in a list, through all lists; any other type itself.
+/// The innermost element type of nested lists, or the type itself if it isn't a list.
 fn innermost(kind: &DataType) -> &DataType {
     match kind {
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => innermost(item.data_type()),
@@ -471,7 +470,7 @@ fn union(union: Union) -> Result<Union> {
     Union::try_new_with_loose_types(inputs.collect::<Result<_>>()?)
 }
 
-/// Rows of VALUES, which DataFusion has cast to DECIMALs already when it made the node.
+/// Rows of VALUES, which DataFusion has cast to DECIMALs already when it built the node.
 fn values(rows: Values) -> Result<Values> {
     let Values { schema, mut values } = rows;
     let empty = DFSchema::empty();
@@ -489,7 +488,7 @@ fn values(rows: Values) -> Result<Values> {
         let is_null = |cell: &Expr| constant(cell).is_some_and(ScalarValue::is_null);
         let kinds: Vec<DataType> = cells.iter().filter(|(cell, _)| !is_null(cell)).map(|(_, kind)| kind.clone()).collect();
         let is_odd = !matches!(field.data_type(), DataType::Decimal128(_, 0..));
-        // All casts of floats: the user's own.
+        // If all values are casts of floats, the user wrote those casts.
         let is_mixed = float_among(&kinds).is_some();
         let wanted = if is_mixed || is_odd { float_of(&kinds).or_else(|| type_union_resolution(&kinds)) } else { None };
         let Some(wanted) = wanted else { continue };

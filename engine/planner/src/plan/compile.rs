@@ -56,7 +56,7 @@ pub(super) fn is_proctime(expr: &Expr) -> bool {
     }
 }
 
-/// Whether any part of `expr` asks for epoch time or the watermark.
+/// Whether any part of `expr` reads epoch time or the watermark.
 pub(super) fn needs_time(expr: &Expr) -> bool {
     expr.exists(|e| Ok(time_function(e).is_some())).unwrap_or(false)
 }
@@ -70,7 +70,7 @@ pub(super) fn time_function(expr: &Expr) -> Option<&'static str> {
     EPOCH_TIME_FUNCTIONS.contains(&name.as_str()).then_some(EPOCH_TIME_COLUMN)
 }
 
-/// Puts the hidden columns in place of `now()` and the like.
+/// Replaces `now()` and related functions with the hidden columns.
 pub(super) fn bind_time(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     expr.transform_up(|e| match time_function(&e) {
         Some(column) => {
@@ -87,11 +87,11 @@ pub(super) fn bind_time(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     .map(|t| t.data)
 }
 
-/// Compiles one expression over columns. Sums, differences, products and negatives of integers and decimals that don't fit their type are
-/// errors; so is what a function of DataFusion can't take, or would make too long.
+/// Compiles one expression over columns. Sums, differences, products and negatives of integers and decimals that don't fit their
+/// type are errors; so are invalid arguments and oversized results of DataFusion functions.
 pub(super) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
     let compiled = create_physical_expr(expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
-    // DataFusion's own arithmetic wraps, unless it is told not to.
+    // DataFusion's own arithmetic wraps by default.
     let checked = compiled.transform_up(|part| {
         if let Some(negative) = part.downcast_ref::<NegativeExpr>() {
             if matches!(part.data_type(schema.as_arrow())?, DataType::Timestamp(..)) {
@@ -118,7 +118,7 @@ pub(super) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn Physica
         }
         let kind = part.data_type(schema.as_arrow())?;
         if matches!(kind, DataType::Decimal128(..)) {
-            // Not gone into again: what stands below has been looked at.
+            // No need to descend: the children have been visited.
             return Ok(Transformed::yes(DecimalRange::around(part, schema.as_arrow())?));
         }
         if !is_arithmetic || !kind.is_integer() {
@@ -145,7 +145,7 @@ pub(super) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
     if uses_time {
         schema = with_hidden(&schema)?;
     }
-    // Backwards: which columns of each step's output do the steps behind it need?
+    // Backwards: which columns of each step's output do later steps need?
     let mut needed: Vec<Option<BTreeSet<usize>>> = vec![None; steps.len()]; // None: all
     for i in (0..steps.len()).rev() {
         let Some(next) = steps.get(i + 1) else { continue };
@@ -171,7 +171,7 @@ pub(super) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
         })
     };
     let mut done = Vec::with_capacity(steps.len());
-    // `kept[k]` is the logical column that the k-th physical column of `schema` is; hidden columns are not in it.
+    // `kept[k]` is the logical column index of the k-th physical column of `schema`; hidden columns are not in it.
     let mut kept: Vec<usize> = (0..input.fields().len()).collect();
     for (i, step) in steps.iter().enumerate() {
         match step {
@@ -239,7 +239,7 @@ pub(super) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
     Ok(FusedChain::new(&input_arrow, done, uses_time))
 }
 
-/// Borrowing the data of what `unalias_nested` gives back, whichever DataFusion type wraps it.
+/// Borrows the result of `unalias_nested`, whichever DataFusion type wraps it.
 trait DataRef {
     fn data_ref(&self) -> &Expr;
 }
@@ -276,7 +276,7 @@ pub(super) fn column_at(schema: &DFSchema, at: usize) -> Expr {
     Expr::Column(Column::from(schema.qualified_field(at)))
 }
 
-/// The columns behind `steps`.
+/// The output schema of `steps`.
 pub(super) fn logical_output(input: &DFSchemaRef, steps: &[LogicalStep]) -> DFSchemaRef {
     steps
         .iter()
@@ -302,7 +302,7 @@ pub(super) fn references<'e>(exprs: impl Iterator<Item = &'e Expr>, schema: &DFS
     Ok(found)
 }
 
-/// The literal behind an expression that is one, through casts and aliases.
+/// The value of a literal, looking through casts and aliases.
 pub(super) fn literal(expr: &Expr) -> Option<&ScalarValue> {
     match expr {
         Expr::Literal(value, _) => Some(value),

@@ -1,4 +1,4 @@
-//! `a || b` that makes too long a text: as every function it makes values up to a limit.
+//! Applies the size limit for function results to `a || b`.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -14,15 +14,15 @@ use super::diagnose::external;
 use crate::error::{Code, Diagnostic};
 use crate::functions::{VALUE_BYTES_MAX, longest_value};
 
-/// A concatenation whose results are checked against the limit. They are checked when they are there: each is as long as two values that
-/// were within it.
+/// A concatenation whose results are checked against the limit. Checking after evaluation is safe, because both operands were
+/// within the limit.
 #[derive(Debug, Clone)]
 pub(super) struct ConcatLimit {
     inner: Arc<dyn PhysicalExpr>,
 }
 
 impl ConcatLimit {
-    /// `inner`, checked.
+    /// Wraps `inner` in the check.
     pub(super) fn around(inner: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
         Arc::new(Self { inner })
     }

@@ -1,5 +1,5 @@
-//! What DataFusion's planner takes, and has no meaning: aggregate functions among the keys of a group, and conditions that are not BOOLEAN,
-//! which it would cast (`CASE WHEN id`, `FILTER (WHERE id)`), though it refuses them in WHERE.
+//! Rejects meaningless SQL that DataFusion accepts: aggregate functions in group keys, and conditions that are not BOOLEAN, which
+//! it would cast (`CASE WHEN id`, `FILTER (WHERE id)`), though it refuses them in WHERE.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
@@ -11,7 +11,7 @@ use super::diagnose::external;
 use crate::error::{Code, Diagnostic};
 use crate::sql::types::data_type_name;
 
-/// Checks every expression of a plan that is not analyzed yet: analysis puts the casts in.
+/// Checks every expression of a plan. Must run before analysis, which inserts the casts.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     plan.apply_with_subqueries(|node| {
         if let LogicalPlan::Aggregate(aggregate) = node {
@@ -60,7 +60,7 @@ pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
 }
 
 fn condition(expr: &Expr, schema: &DFSchema) -> Result<()> {
-    // What has no type is refused for that.
+    // Type errors are reported elsewhere.
     match expr.get_type(schema) {
         Ok(DataType::Boolean | DataType::Null) | Err(_) => Ok(()),
         Ok(kind) => {

@@ -1,8 +1,8 @@
 //! Finds invalid constants when the job is planned, not when its first row comes: `CAST('2020-13-01' AS DATE)`, an unknown time zone, an
 //! invalid pattern.
 //!
-//! An expression without columns is computed. A call with some constant arguments is computed with a harmless value for each other one;
-//! only errors that don't depend on the row are reported ([`Code::InvalidArgument`]).
+//! An expression without columns is computed. A call with some constant arguments is computed with a placeholder value for each
+//! other one; only errors that don't depend on the row are reported ([`Code::InvalidArgument`]).
 
 use std::ops::ControlFlow;
 
@@ -22,7 +22,7 @@ use crate::operators::chain::classify;
 use crate::sql::span_of;
 use crate::sql::walk;
 
-/// Functions of DataFusion that are computed with harmless values, too. Any error of theirs is one of the constants.
+/// DataFusion functions that are also evaluated with placeholders. Any error they return is caused by the constants.
 const FOREIGN: &[&str] = &[
     "array_slice",
     "date_bin",
@@ -43,7 +43,7 @@ const FOREIGN: &[&str] = &[
     "substr",
 ];
 
-/// Functions that DataFusion turns into other expressions before anything is computed: they can't be computed as they are.
+/// Functions that DataFusion rewrites during simplification and can't evaluate directly.
 const SIMPLIFIED_AWAY: &[&str] = &["coalesce", "nvl", "nvl2", "ifnull"];
 
 /// An error, and the constants to look for in the SQL.
@@ -53,7 +53,7 @@ struct Fault {
     function: Option<String>,
 }
 
-/// Checks every expression of an analyzed plan; `ast` is where the places are looked up.
+/// Checks every expression of an analyzed plan; `ast` provides the source spans.
 pub(super) fn check(plan: &LogicalPlan, ast: &impl Visit) -> Result<()> {
     plan.apply_with_subqueries(|node| {
         let schema = merge_schema(&node.inputs());
@@ -85,7 +85,7 @@ pub(super) fn check_expr(expr: &Expr, schema: &DFSchema, ast: &impl Visit) -> Re
     Ok(())
 }
 
-/// Whether a value is the same for all rows and always.
+/// Whether a value is the same for all rows and at all times.
 fn is_constant(expr: &Expr) -> bool {
     let mut is_constant = true;
     let walked = expr.apply(|part| {
@@ -114,7 +114,7 @@ fn is_constant(expr: &Expr) -> bool {
     walked.is_ok() && is_constant
 }
 
-/// The call with a harmless value for each argument that is no constant; `None` when there is nothing to find out.
+/// The call with a placeholder for each non-constant argument, or `None` if there is nothing to check.
 fn with_samples(expr: &Expr, schema: &dyn ExprSchema) -> Option<Expr> {
     let sampled = |arg: &Expr| -> Option<Expr> {
         if is_constant(arg) {
@@ -146,7 +146,7 @@ fn with_samples(expr: &Expr, schema: &dyn ExprSchema) -> Option<Expr> {
     }
 }
 
-/// A value that no function finds fault with.
+/// A placeholder value that every function accepts.
 fn sample(kind: &DataType) -> Option<ScalarValue> {
     Some(match kind {
         DataType::Utf8 => ScalarValue::Utf8(Some("a".into())),
@@ -161,7 +161,7 @@ fn sample(kind: &DataType) -> Option<ScalarValue> {
     })
 }
 
-/// Whether the constants caused the error, not the harmless values.
+/// Whether the constants caused the error, not the placeholders.
 fn is_argument(sample: &Expr, fault: &Fault) -> bool {
     let is_foreign = match sample {
         Expr::ScalarFunction(call) => FOREIGN.contains(&call.func.name()),
@@ -170,7 +170,7 @@ fn is_argument(sample: &Expr, fault: &Fault) -> bool {
     is_foreign || fault.error.code == Code::InvalidArgument
 }
 
-/// Computes `expr`, which has no columns; a fault is told about `told`.
+/// Computes `expr`, which has no columns; a fault is attributed to `told`.
 fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
     let one_row = RecordBatch::try_new_with_options(
         std::sync::Arc::new(Schema::empty()),
@@ -180,12 +180,12 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
     let computed = one_row.map_err(DataFusionError::from).and_then(|row| physical(expr, &DFSchema::empty())?.evaluate(&row));
     let Err(error) = computed else { return Ok(()) };
     let (code, message) = classify(&error);
-    // What a function says about an argument comes with its advice.
+    // Keep the hint from the function's own diagnostic.
     let hint = match error.find_root() {
         DataFusionError::External(inner) => inner.downcast_ref::<Diagnostic>().and_then(|own| own.hint.clone()),
         _ => None,
     };
-    // What a row would be told at run time has a code of its own when it is so for all of them.
+    // A row error gets a different code when it would affect every row.
     let code = match code {
         Code::RowExpression => Code::InvalidArgument,
         Code::InvalidCast => Code::TypeMismatch,
@@ -200,10 +200,10 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    // The text that the message shows is the one that is wrong.
+    // The string quoted in the message is the invalid one.
     texts.sort_by_key(|text| !message.contains(text.as_str()));
     let (code, message) = match texts.last() {
-        // DataFusion's message has the pattern drawn in several lines.
+        // DataFusion's message renders the pattern over several lines.
         Some(pattern) if message.contains("Regular expression did not compile") => {
             (Code::InvalidArgument, format!("'{pattern}' is no regular expression"))
         }
@@ -227,7 +227,7 @@ fn placed(fault: Fault, ast: &impl Visit) -> DataFusionError {
 /// Looks for the constant, or else for the call, that a fault is about.
 struct Search<'f> {
     fault: &'f Fault,
-    /// The rank of what was found, 0 the best, and where it stands.
+    /// The rank (0 is best) and span of the best match.
     best: Option<(usize, Span)>,
 }
 

@@ -1,5 +1,5 @@
-//! Times in expressions that DataFusion would plan otherwise. `DATE + INTERVAL '1' HOUR` is a TIMESTAMP, as in Flink and PostgreSQL: a DATE has
-//! no hours to add to. EXTRACT is our own `date_part`.
+//! Time expressions that we plan differently from DataFusion. `DATE + INTERVAL '1' HOUR` is a TIMESTAMP, as in Flink and
+//! PostgreSQL: a DATE has no hours to add to. EXTRACT is our own `date_part`.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result, ScalarValue};
@@ -11,7 +11,7 @@ use super::compile::literal;
 use crate::functions::{INTERVAL_DIVIDED, INTERVAL_TIMES, builtin};
 use crate::sql::types::timestamp;
 
-/// Plans EXTRACT, and sums and differences of DATE and INTERVAL, unless the interval is written out and has whole days only.
+/// Plans EXTRACT, and sums and differences of DATE and INTERVAL, unless the interval is a literal of whole days.
 #[derive(Debug)]
 pub(super) struct DateInterval;
 
@@ -23,7 +23,7 @@ impl ExprPlanner for DateInterval {
             BinaryOperator::Multiply | BinaryOperator::Divide => return scaled(expr, schema),
             _ => return Ok(PlannerResult::Original(expr)),
         };
-        // The type of a long sum is dear to find: the side that is none is asked first.
+        // Typing a long sum is expensive, so check the other side first.
         let short = if matches!(expr.right, Expr::BinaryExpr(_)) { &expr.left } else { &expr.right };
         if !matches!(short.get_type(schema), Ok(DataType::Date32 | DataType::Interval(_))) {
             return Ok(PlannerResult::Original(expr));
@@ -51,7 +51,7 @@ impl ExprPlanner for DateInterval {
 
 /// `INTERVAL '1' DAY * n`, `n * (b - a)`, `interval / n`.
 fn scaled(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-    // The type of a long product is dear to find, and it is a number's.
+    // Typing a long product is expensive, and it is numeric anyway.
     let is_interval = |side: &Expr| {
         let is_product = matches!(side, Expr::BinaryExpr(inner) if !matches!(inner.op, Operator::Plus | Operator::Minus)
             || [&inner.left, &inner.right].iter().any(|part| matches!(***part, Expr::BinaryExpr(_))));

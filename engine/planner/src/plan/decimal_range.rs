@@ -1,4 +1,4 @@
-//! Sums, differences and products of DECIMAL that have more than 38 digits: Arrow's arithmetic gives 39 of them, as long as 128 bits hold them.
+//! Detects DECIMAL sums, differences and products of more than 38 digits. Arrow allows 39 if they fit in 128 bits.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -13,19 +13,19 @@ use datafusion::physical_plan::PhysicalExpr;
 use super::diagnose::external;
 use crate::error::{Code, Diagnostic};
 
-/// The most digits of a DECIMAL.
+/// The maximum precision of a DECIMAL.
 const DIGITS_MAX: u8 = 38;
-/// The first number with more.
+/// The smallest number that exceeds that precision.
 const LIMIT: i128 = 10i128.pow(DIGITS_MAX as u32);
 
-/// An arithmetic expression whose result is checked against the digits of its type.
+/// An arithmetic expression whose result is checked against the precision of its type.
 #[derive(Debug, Clone)]
 pub(super) struct DecimalRange {
     inner: Arc<dyn PhysicalExpr>,
 }
 
 impl DecimalRange {
-    /// `inner`, checked if its type is a DECIMAL that may be too short for it: a shorter one was made long enough when its type was found.
+    /// Wraps `inner` in a check if its DECIMAL type can overflow. Narrower types were widened enough during type inference.
     pub(super) fn around(inner: Arc<dyn PhysicalExpr>, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
         Ok(match inner.data_type(schema)? {
             DataType::Decimal128(DIGITS_MAX, _) => Arc::new(Self { inner }),
@@ -80,7 +80,7 @@ impl PhysicalExpr for DecimalRange {
             ColumnarValue::Scalar(ScalarValue::Decimal128(Some(value), ..)) => fits(*value),
             ColumnarValue::Scalar(_) => true,
             ColumnarValue::Array(array) => match array.as_primitive_opt::<Decimal128Type>() {
-                // What lies under a NULL says nothing.
+                // Values in NULL slots are undefined.
                 Some(values) if values.null_count() > 0 => values.iter().flatten().all(fits),
                 Some(values) => values.values().iter().copied().all(fits),
                 None => true,

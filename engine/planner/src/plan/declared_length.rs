@@ -1,4 +1,4 @@
-//! `VARCHAR(n)`, `CHAR(n)`, `VARBINARY(n)`, `BINARY(n)` of tables: what becomes of a value that has another length.
+//! Enforces the lengths of `VARCHAR(n)`, `CHAR(n)`, `VARBINARY(n)` and `BINARY(n)` table columns.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use super::settings::LengthPolicy;
 use crate::error::{Code, Diagnostic};
 use crate::sql::types::DeclaredLength;
 
-/// The column `name` of a source under the policy. Sources are not cut: what is not an error is left as it is.
+/// Applies the policy to the source column `name`. Source values are rejected or left unchanged, never truncated.
 pub(super) fn of_source(expr: Expr, length: DeclaredLength, policy: LengthPolicy, name: &str) -> Expr {
     if policy == LengthPolicy::Error { call(expr, length, true, name) } else { expr }
 }
 
-/// The column `name` of a sink under the policy.
+/// Applies the policy to the sink column `name`.
 pub(super) fn of_sink(expr: Expr, length: DeclaredLength, policy: LengthPolicy, name: &str) -> Expr {
     match policy {
         LengthPolicy::Error => call(expr, length, true, name),
@@ -34,7 +34,7 @@ fn call(expr: Expr, length: DeclaredLength, checks: bool, name: &str) -> Expr {
     ScalarUDF::from(Fit { column: name.to_owned(), length, checks, signature }).call(vec![expr])
 }
 
-/// Passes values that fit. Others: an error, or cut and filled up.
+/// Passes values that fit, and rejects, truncates or pads the others.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Fit {
     column: String,
@@ -44,7 +44,7 @@ struct Fit {
 }
 
 impl Fit {
-    /// The value as long as declared; an error when it is longer and may not be cut.
+    /// Fits a value to the declared length. Fails if it is too long and may not be truncated.
     fn text<'v>(&self, value: &'v str, filled: &'v mut String) -> Result<&'v str> {
         let max = self.length.max as usize;
         if value.len() > max
@@ -129,7 +129,7 @@ impl ScalarUDFImpl for Fit {
                 for value in values.as_string_view().iter().flatten() {
                     self.text(value, &mut filled)?;
                 }
-                // All fit: the column itself goes on.
+                // All values fit, so return the column unchanged.
                 return as_it_came(array, is_scalar);
             }
             let mut out = StringViewBuilder::with_capacity(rows);

@@ -1,9 +1,9 @@
-//! Helps deep expressions through DataFusion's SQL planner.
+//! Keeps DataFusion's SQL planner fast on deep expressions.
 //!
-//! The planner asks for the name and the type of an expression as a whole, and builds both again at each of its levels: a sum of n terms
-//! takes n² steps, n nested functions take n³. So every [`DEPTH`]th level of a tree is marked before it is planned ([`mark`]). The planner
-//! sees what is below a mark as one function of the columns that it reads ([`Parts`]); in the resulting plan the expressions are put
-//! together again ([`whole`]).
+//! The planner recomputes the name and type of the whole subtree at each level of an expression: a sum of n terms takes n² steps,
+//! n nested functions take n³. So every [`DEPTH`]th level of a tree is marked before it is planned ([`mark`]). The planner sees
+//! the subtree below a mark as one function of the columns that it reads ([`Parts`]); in the resulting plan the expressions are
+//! reassembled ([`whole`]).
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,10 +27,10 @@ use crate::sql::walk;
 /// How many levels of an expression the planner sees at once.
 const DEPTH: usize = 32;
 
-/// The operator that marks a part. No text is parsed to it.
+/// The operator that marks a part. The parser never produces it.
 const MARK: &str = "\u{1}part";
 
-/// Marks the parts of deep expressions; whether there were any.
+/// Marks the parts of deep expressions. Returns whether there were any.
 pub(super) fn mark(ast: &mut impl VisitMut) -> bool {
     let mut marker = Marker { depths: Vec::new(), has_marked: false };
     let _: ControlFlow<()> = walk::tree_mut(ast, &mut marker);
@@ -38,7 +38,7 @@ pub(super) fn mark(ast: &mut impl VisitMut) -> bool {
 }
 
 struct Marker {
-    /// For each node that is open: how deep what was visited below it is.
+    /// For each open node, the depth of the subtree visited so far.
     depths: Vec<usize>,
     has_marked: bool,
 }
@@ -46,7 +46,7 @@ struct Marker {
 impl VisitorMut for Marker {
     type Break = ();
 
-    // A subquery's expressions are planned by themselves.
+    // A subquery's expressions are planned separately.
     fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
         self.depths.push(0);
         ControlFlow::Continue(())
@@ -87,7 +87,7 @@ impl VisitorMut for Marker {
     }
 }
 
-/// Puts what is marked behind a function.
+/// Wraps marked subtrees in an opaque function.
 #[derive(Debug)]
 pub(super) struct Parts;
 
@@ -96,7 +96,7 @@ impl ExprPlanner for Parts {
         if !matches!(&expr.op, BinaryOperator::Custom(op) if op == MARK) {
             return Ok(PlannerResult::Original(expr));
         }
-        // What the planner itself takes apart, or can't type, it has to see.
+        // Don't hide expressions that the planner must inspect or can't type.
         let field = if is_of_row(&expr.left) { expr.left.to_field(schema).ok() } else { None };
         Ok(PlannerResult::Planned(match field {
             Some((_, field)) => Part::instead_of(expr.left, field),
@@ -105,7 +105,7 @@ impl ExprPlanner for Parts {
     }
 }
 
-/// Whether `expr` has a value for each row by itself.
+/// Whether `expr` can be evaluated from a single row.
 fn is_of_row(expr: &Expr) -> bool {
     let is_other = expr.exists(|part| {
         Ok(matches!(
@@ -125,7 +125,7 @@ fn is_of_row(expr: &Expr) -> bool {
     !is_other.unwrap_or(true)
 }
 
-/// The columns that `expr` reads, each once, in the order in which they stand there.
+/// The distinct columns that `expr` reads, in order of appearance.
 pub(super) fn columns_of(expr: &Expr) -> Vec<Column> {
     let (mut columns, mut seen) = (Vec::new(), HashSet::new());
     let _always_walks = expr.apply(|part| {
@@ -139,7 +139,7 @@ pub(super) fn columns_of(expr: &Expr) -> Vec<Column> {
     columns
 }
 
-/// The signature of a function of so many columns.
+/// The signature of a function of `count` columns.
 pub(super) fn of_columns(count: usize) -> Signature {
     if count == 0 { Signature::nullary(Volatility::Immutable) } else { Signature::any(count, Volatility::Immutable) }
 }
@@ -148,7 +148,7 @@ pub(super) fn of_columns(count: usize) -> Signature {
 #[derive(Debug)]
 struct Part {
     expr: Expr,
-    /// What its arguments are in `expr`.
+    /// The columns of `expr` that correspond to the arguments.
     columns: Vec<Column>,
     field: FieldRef,
     signature: Signature,
@@ -190,7 +190,7 @@ fn put_together(expr: Expr) -> Result<Transformed<Expr>> {
     Ok(Transformed::no(expr))
 }
 
-/// The plan with its expressions as they were written.
+/// Restores the plan's original expressions.
 pub(super) fn whole(plan: LogicalPlan) -> Result<LogicalPlan> {
     let done = plan.transform_up_with_subqueries(|node| {
         let names = NamePreserver::new(&node);
@@ -227,7 +227,7 @@ impl ScalarUDFImpl for Part {
         "part"
     }
 
-    /// Short, for it is put together anew at each level above.
+    /// Kept short, because it is rebuilt at every enclosing level.
     fn schema_name(&self, _args: &[Expr]) -> Result<String> {
         Ok(format!("part({:x})", self.hash))
     }

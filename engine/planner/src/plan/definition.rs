@@ -13,13 +13,13 @@ const OF_RUNNING: &[&str] = &["engine.mode", "engine.tick", "engine.memory", "jo
 
 /// The statements without comments, white space and settings of how the job runs, with the values of variables and all other settings.
 ///
-/// Names no edition, like old checkpoints; see [`definition_in`].
+/// Omits the edition, as old checkpoints do; see [`definition_in`].
 #[must_use]
 pub fn definition(sql: &str, variables: &BTreeMap<String, String>, config: &BTreeMap<String, String>) -> String {
     definition_in(Edition::First, sql, variables, config)
 }
 
-/// The same of a job that is planned in `edition`, whose state is another job's in other editions.
+/// Like `definition`, for a job planned in `edition`. State is not compatible across editions.
 #[must_use]
 pub fn definition_in(
     edition: Edition,
@@ -30,7 +30,7 @@ pub fn definition_in(
     definition_with(&Connectors::default(), edition, sql, variables, config)
 }
 
-/// The same without the options that change no result, as `connectors` say, and without variables that stand only in those.
+/// Like `definition_in`, but omits options that `connectors` declare irrelevant to results, and variables used only in them.
 #[must_use]
 pub fn definition_with(
     connectors: &Connectors,
@@ -59,7 +59,7 @@ fn is_of_running(key: &str) -> bool {
 }
 
 fn statements(sql: &str, connectors: &Connectors, left_out: &mut String) -> String {
-    // What can't be cut into tokens isn't planned either.
+    // SQL that can't be tokenized can't be planned either.
     let Ok(tokens) = Tokenizer::new(&TideraceDialect, sql).with_unescape(false).tokenize() else { return sql.to_owned() };
     let tokens: Vec<_> = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_) | Token::EOF)).collect();
     let mut text = String::new();

@@ -1,5 +1,5 @@
-//! Translates DataFusion's planning errors into the user's terms: a code, a place, a hint. Errors that are values are translated here,
-//! texts in [`super::planner_messages`]. What has no code of its own is TR-9001, a gap of ours.
+//! Translates DataFusion's planning errors into the user's terms: a code, a span, a hint. Structured errors are translated here,
+//! message strings in [`super::planner_messages`]. Errors that we don't translate yet get TR-9001.
 
 use datafusion::common::{DataFusionError, SchemaError};
 use sqlparser::tokenizer::{Location, Span as ParserSpan};
@@ -9,7 +9,7 @@ use crate::error::library_messages::in_sql_types;
 use crate::error::{Code, Diagnostic, Span};
 use crate::sql;
 
-/// What a planning error means for the user; `statement` is the place when the error has none of its own.
+/// Translates a planning error. `statement` is the fallback span.
 pub(super) fn diagnose(error: &DataFusionError, statement: Span) -> Diagnostic {
     let span = place(error).unwrap_or(statement);
     if let Some(ours) = own(error) {
@@ -31,15 +31,15 @@ pub(super) fn diagnose(error: &DataFusionError, statement: Span) -> Diagnostic {
     }
 }
 
-/// Whether the error has a place in the SQL.
+/// Whether the error has a span in the SQL.
 pub(super) fn has_place(error: &DataFusionError) -> bool {
     own(error).is_some_and(|ours| ours.span.is_some()) || place(error).is_some()
 }
 
-/// The schema of a column's relation, when that is no relation but a ROW, and the column one of its fields.
+/// The schema name that marks a qualifier as a ROW, and the column as one of its fields.
 pub(super) const FIELDS_OF: &str = "fields of";
 
-/// What the planner refuses on purpose is a mistake of the user's, also where its sentence is not known here.
+/// A deliberate rejection by the planner is a user error, even if we don't recognize its message.
 fn users(told: Diagnostic) -> Diagnostic {
     if told.code != Code::Datafusion {
         return told;
@@ -47,7 +47,7 @@ fn users(told: Diagnostic) -> Diagnostic {
     Diagnostic { code: Code::InvalidArgument, message: format!("this can't be planned: {}", told.message), ..told }
 }
 
-/// A [`Diagnostic`] of ours as a DataFusion error, to be found again by [`diagnose`].
+/// Wraps a [`Diagnostic`] in a DataFusion error, for [`diagnose`] to unwrap.
 pub(super) fn external(diagnostic: Diagnostic) -> DataFusionError {
     DataFusionError::External(Box::new(diagnostic))
 }
@@ -119,7 +119,7 @@ pub(super) fn schema(error: &SchemaError) -> Diagnostic {
     }
 }
 
-/// The first of `names`, with commas; those that have no name of the user's by what they are.
+/// Joins the first few `names` with commas, using SQL type names in generated names.
 fn listed(names: &[&str]) -> String {
     const SHOWN_MAX: usize = 20;
     let mut shown: Vec<String> = names.iter().map(|name| in_sql_types(name)).collect();

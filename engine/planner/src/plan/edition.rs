@@ -1,21 +1,21 @@
-//! Editions: sets of types and values that expressions have.
+//! Editions: versioned rules for the types and values of expressions.
 //!
-//! State is only valid for the expressions that made it: a sum of DECIMAL(38, 5) can't continue as one of DECIMAL(38, 16), and a retraction
-//! must equal the row that was emitted. So when a type or value of expressions is corrected, a job with older state is planned as before,
-//! until it begins anew.
+//! State is only valid for the expressions that produced it: a sum of DECIMAL(38, 5) can't continue as one of DECIMAL(38, 16),
+//! and a retraction must equal the row that was emitted. So when a type or value of expressions is corrected, a job with older
+//! state is planned as before, until it restarts without state.
 
 use std::any::Any;
 
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, ExtensionOptions};
 use datafusion::common::{DataFusionError, Result};
 
-/// An edition. Checkpoints name the one that made their state.
+/// An edition. Checkpoints record the edition that produced their state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Edition {
-    /// Of checkpoints without a name: numbers have DataFusion's types.
+    /// For checkpoints that record no edition. Numbers have DataFusion's types.
     First,
-    /// Numbers are PostgreSQL's.
+    /// Numbers follow PostgreSQL's rules.
     #[default]
     Second,
 }

@@ -3,10 +3,10 @@
 use crate::error::Span;
 use crate::sql::ast::{Emit, EmitMode};
 
-/// What a statement says about its output, in plain values; passed down to the first stateful node.
+/// A statement's resolved output options, passed down to the first stateful node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Emission {
-    /// When rows come out.
+    /// When rows are emitted.
     pub mode: EmissionMode,
     /// `ALLOW LATENESS`, µs.
     pub lateness_us: i64,
@@ -14,7 +14,7 @@ pub(super) struct Emission {
     pub wants_late: bool,
 }
 
-/// When rows come out.
+/// When rows are emitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum EmissionMode {
     /// Windows when they close, others at each change.
@@ -33,7 +33,7 @@ pub(super) enum EmissionMode {
 }
 
 impl EmissionMode {
-    /// Whether open windows show what they have so far.
+    /// Whether open windows emit partial results.
     pub(super) fn shows_open_windows(self) -> bool {
         matches!(self, Self::OnUpdate | Self::Changes | Self::Every(_))
     }

@@ -1,8 +1,8 @@
-//! Finds the expression that a planning error is about when the error itself doesn't say, by trying.
+//! Locates a planning error that has no span, by trial and error.
 //!
-//! The query is planned again with one expression after the other replaced by NULL. If the error goes away, that expression had it. Then
-//! each part of it is tried alone in its place, as long as the error stays the same: `a + upper(b, c)` comes down to `upper(b, c)`. This is
-//! done for errors only, with no more than [`ATTEMPTS_MAX`] plans.
+//! The query is planned again with each expression in turn replaced by NULL. If the error goes away, that expression caused it.
+//! Then each subexpression is tried alone in its place, as long as the error stays the same: `a + upper(b, c)` reduces to
+//! `upper(b, c)`. This is done for errors only, with no more than [`ATTEMPTS_MAX`] plans.
 
 use std::ops::ControlFlow;
 
@@ -14,12 +14,12 @@ use crate::error::library_messages::closing;
 use crate::sql::span_of_node;
 use crate::sql::walk;
 
-/// The most plans that are made to find a place.
+/// The maximum number of planning attempts.
 const ATTEMPTS_MAX: usize = 60;
-/// The most expressions, with their parts, of a query in which a place is looked for: longer ones take long to plan.
+/// Queries with more expression nodes than this are not searched, since they are slow to plan.
 const EXPRESSIONS_MAX: usize = 300;
 
-/// The place in `text` of the expression of `ast` that `error` is about; `None` when it is about none alone.
+/// The span in `text` of the expression that causes `error`, or `None` if no single expression does.
 pub(super) fn find<A: Clone + Visit + VisitMut>(
     ast: &A,
     text: &str,
@@ -53,7 +53,7 @@ pub(super) fn find<A: Clone + Visit + VisitMut>(
     if let [at] = culprits.as_slice() {
         let mut expr = &outermost.found[*at];
         let mut parts = children(expr);
-        // Each part is smaller than what it is a part of.
+        // Terminates, because each child is smaller than its parent.
         loop {
             let mut same = None;
             for part in parts {
@@ -83,7 +83,7 @@ impl Visitor for Count {
     }
 }
 
-/// The expressions that stand in no other, in the order in which they are visited; one of them can be replaced.
+/// Collects the top-level expressions in visit order, optionally replacing one.
 struct Outermost<'e> {
     depth: usize,
     count: usize,
@@ -113,7 +113,7 @@ impl VisitorMut for Outermost<'_> {
     }
 }
 
-/// The parts of an expression, not the parts of those.
+/// The direct children of an expression.
 fn children(expr: &Expr) -> Vec<Expr> {
     struct Parts {
         depth: usize,
@@ -140,7 +140,7 @@ fn children(expr: &Expr) -> Vec<Expr> {
     parts.found
 }
 
-/// Where an expression stands, from its first word to its last parenthesis: the syntax tree knows the places of its leaves alone.
+/// The full span of an expression, up to its last parenthesis. The syntax tree only has spans for leaves.
 fn extent(expr: &Expr, text: &str) -> Option<Span> {
     let leaves = span_of_node(expr)?;
     let (mut start, mut end) = (leaves.start, leaves.end);
@@ -159,7 +159,7 @@ fn extent(expr: &Expr, text: &str) -> Option<Span> {
         | Expr::Trim { .. }
         | Expr::Position { .. }
         | Expr::Overlay { .. } => {
-            // EXTRACT(part FROM …: the call's parenthesis is the last that stands open.
+            // EXTRACT(part FROM …: the call's parenthesis is the last unclosed one.
             if let Some(open) = before.rfind('(') {
                 let name = text.get(..open)?.trim_end();
                 let word = name.trim_end_matches(|ch: char| ch.is_alphanumeric() || ch == '_');
@@ -207,7 +207,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use crate::plan::{PlanOptions, plan};
 
-    /// What of `sql` the first error points at.
+    /// The part of `sql` that the first error points at.
     fn pointed(sql: &str) -> String {
         let tables = "CREATE TABLE t (id INT, k STRING, l ARRAY<INT>, r ROW<a INT, b STRING>, ts TIMESTAMP(3))
             WITH ('connector' = 'datagen');\n";

@@ -18,13 +18,13 @@ use crate::sql::{interval, state_ttl};
 /// The hints of a job, by the aliases that stand for them.
 #[derive(Debug, Default)]
 pub(super) struct Hints {
-    /// That of the input of the operator which is being planned.
+    /// The hint on the input of the operator being planned.
     current: Option<String>,
     heeded: HashSet<String>,
 }
 
 impl Hints {
-    /// The next operator reads `input`, which is planned.
+    /// Selects the hint for the next operator, which reads the already planned `input`.
     pub(super) fn turn_to(&mut self, mut input: &LogicalPlan) {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
         while hint(input).is_none() && matches!(input, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_)) {
@@ -47,16 +47,16 @@ pub(super) fn ttl_us(builder: &mut Builder<'_>, keys: &[usize]) -> Option<i64> {
     Some(hints.current.as_deref().and_then(state_ttl::of_keys).unwrap_or(builder.joins.state_ttl_us)).filter(|us| *us > 0)
 }
 
-/// What an operator keeps of a key.
+/// The state that an operator keeps per key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kept {
-    /// That it has come; further rows change nothing.
+    /// Only that the key was seen; further rows change nothing.
     Seen,
     /// A fixed number of values.
     Fixed,
     /// Values of its append-only rows, without a limit.
     Growing,
-    /// Whatever it needs to take deletes.
+    /// Everything needed to process deletes.
     Changing,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn apply(builder: &mut Builder<'_>, keys: &[usize], kept: Kept) -> Re
     Ok(())
 }
 
-/// Refuses a time to live for the groups that a correlated subquery is computed by: outer rows would be doubled or lose their value.
+/// Rejects a TTL on the groups that compute a correlated subquery: outer rows would be duplicated or lose their value.
 pub(super) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<()> {
     let is_of_subquery = |node: &LogicalPlan| {
         let has_keys = matches!(node, LogicalPlan::Window(_))
@@ -105,7 +105,7 @@ pub(super) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Res
     ))
 }
 
-/// Refuses a statement with a hint that no operator has taken.
+/// Refuses a statement with a hint that no operator has used.
 pub(super) fn check_hints(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<()> {
     if !plan.exists(|node| Ok(hint(node).is_some_and(|name| !builder.ttl_hints.heeded.contains(name)))).unwrap_or(false) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! EXPLAIN: each node with what it does, its changes, keys, time, what it keeps, and how rows reach it.
+//! EXPLAIN: each node's operation, change kind, keys, time columns, state and input routing.
 
 use std::fmt::Write as _;
 
@@ -11,21 +11,21 @@ use crate::operators::chain::PLACE_COLUMNS;
 use crate::runtime::graph::{Graph, Route};
 use crate::sql::types::sql_name;
 
-/// The longest line in a box of the DOT form; a picture is no place for more.
+/// The maximum line length in a DOT node, to keep the diagram readable.
 const DOT_CHARACTERS_MAX: usize = 80;
 
-/// In which form a plan is shown.
+/// The output format of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExplainFormat {
-    /// A tree, for people.
+    /// A human-readable tree.
     Text,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
     /// For Graphviz.
     Dot,
 }
 
-/// What is told of a node.
+/// The description of a node in EXPLAIN.
 #[derive(Clone, Debug)]
 pub(super) struct NodeInfo {
     pub name: String,
@@ -37,7 +37,7 @@ pub(super) struct NodeInfo {
     pub state: Option<String>,
     pub bound: StateBound,
     pub shown: Vec<String>,
-    /// The most rows that it ever emits.
+    /// An upper bound on the rows that the node emits.
     pub rows_max: Option<u64>,
     pub measured: Option<Measured>,
 }
@@ -59,7 +59,7 @@ impl NodeInfo {
         }
     }
 
-    /// All that is shown of it and may quote the SQL.
+    /// All displayed strings that may quote the SQL.
     pub(super) fn texts(&mut self) -> impl Iterator<Item = &mut String> {
         self.details.iter_mut().chain(&mut self.keys).chain(&mut self.time).chain(&mut self.state).chain(&mut self.shown)
     }
@@ -90,13 +90,13 @@ impl NodeInfo {
         self
     }
 
-    /// What its steps do, a line each.
+    /// Describes the node's steps, one per line.
     pub(super) fn notes(mut self, notes: &[String]) -> Self {
         self.details.extend(notes.iter().cloned());
         self
     }
 
-    /// What its output columns are called, where that is not their name.
+    /// Sets display names for output columns, where they differ from the field names.
     pub(super) fn shown(mut self, shown: &[String]) -> Self {
         self.shown = shown.to_vec();
         self
@@ -161,7 +161,7 @@ fn route(graph: &Graph, infos: &[NodeInfo], node: usize, input: usize) -> String
         Route::Local => "local".into(),
         Route::Single => "single core".into(),
         Route::Hash(columns) => {
-            // Late and rejected rows have columns of their own, and never cross by key.
+            // Late and rejected rows have columns of their own, and are never exchanged by key.
             let names: Vec<String> = columns.iter().map(|c| infos[from].column(*c, &graph.nodes[from].schema)).collect();
             format!("hash({})", names.join(", "))
         }

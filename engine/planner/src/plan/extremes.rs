@@ -1,4 +1,5 @@
-//! Every scalar function over the ends of its arguments' ranges: a value, NULL or a bad row, never a panic, never memory without bound.
+//! Tests every scalar function on extreme arguments. The result must be a value, NULL or a bad row, never a panic or unbounded
+//! allocation.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::HashSet;
@@ -20,7 +21,7 @@ use crate::error::Code;
 use crate::operators::chain::{ChainCx, FusedChain, Step};
 use crate::operators::{RowAccounts, RowPolicy, Watermark};
 
-/// The most that a call over a small batch may ask for at once.
+/// The largest allocation allowed for a call over a small batch.
 const ALLOCATION_MAX: usize = 600 << 20;
 
 fn texts() -> DataType {
@@ -34,7 +35,7 @@ fn list_of(values: Option<&[ScalarValue]>, kind: &DataType) -> ScalarValue {
     }
 }
 
-/// The ends of each type's range.
+/// The extreme values of each type.
 fn extremes() -> Vec<Vec<ScalarValue>> {
     let int = |v: i64| ScalarValue::Int64(Some(v));
     let text = |v: &str| ScalarValue::Utf8View(Some(v.into()));
@@ -61,7 +62,7 @@ fn extremes() -> Vec<Vec<ScalarValue>> {
             step(0, 1, -86_400_000_000_000),
         ],
         [None, Some(f64::NAN), Some(f64::INFINITY), Some(-0.0), Some(f64::MIN), Some(1e300)].map(ScalarValue::Float64).to_vec(),
-        // From here on only with fewer than three arguments.
+        // The remaining types are only used with fewer than three arguments.
         [None, Some(i32::MIN), Some(i32::MAX)].map(ScalarValue::Int32).to_vec(),
         [None, Some(true)].map(ScalarValue::Boolean).to_vec(),
         vec![list_of(None, &texts()), list_of(Some(&[text("a"), ScalarValue::Utf8View(None)]), &texts())],
@@ -82,7 +83,7 @@ fn functions() -> Vec<Arc<ScalarUDF>> {
     found
 }
 
-/// Each choice of one value of every list.
+/// The Cartesian product of the lists.
 fn products(lists: &[&Vec<ScalarValue>]) -> Vec<Vec<ScalarValue>> {
     lists.iter().fold(vec![Vec::new()], |so_far, list| {
         so_far.iter().flat_map(|row| list.iter().map(move |value| row.iter().cloned().chain([value.clone()]).collect())).collect()
@@ -101,7 +102,7 @@ fn table(rows: &[Vec<ScalarValue>], columns: usize) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(arrays).unwrap()
 }
 
-/// Runs `expr` over `rows` under 'on_error' = 'skip'; the answer is the rows that are left and the causes of the others.
+/// Runs `expr` over `rows` under 'on_error' = 'skip'. Returns the number of remaining rows and the causes of rejections.
 fn run(expr: &Expr, rows: &RecordBatch) -> Option<(usize, Vec<(Code, u64)>)> {
     let schema = DFSchema::try_from(rows.schema().as_ref().clone()).unwrap();
     let compiled = physical(expr, &schema).ok()?;
@@ -118,7 +119,7 @@ fn column(at: usize) -> Expr {
     Expr::Column(Column::new_unqualified(format!("a{at}")))
 }
 
-/// A call with these arguments, brought to the types that the function wants; `None`: it can't be called so.
+/// Builds a call with coerced arguments, or `None` if no signature matches.
 fn call(
     function: &Arc<ScalarUDF>,
     args: &[Expr],
@@ -148,7 +149,7 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
     let mut seen = HashSet::new();
     let mut failures: Vec<String> = Vec::new();
     let (mut calls, mut values, mut bad) = (0, 0, 0);
-    // The time of the epoch is put in their place when a plan is bound.
+    // These are replaced by epoch time when a plan is bound.
     let is_bound = |function: &Arc<ScalarUDF>| {
         matches!(function.name(), "current_date" | "current_time" | "current_watermark" | "localtimestamp" | "now" | "proctime")
     };
@@ -157,7 +158,7 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
         for arity in 1..=4usize {
             let kinds: usize = match arity {
                 1 | 2 => extremes.len(),
-                // These take any number of formats, and say at length what doesn't fit one.
+                // These take any number of formats, and build long messages for mismatches.
                 _ if function.name().starts_with("to_") => 2,
                 3 => 7,
                 _ => 2,
@@ -178,12 +179,12 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
                 assert_eq!(kept as u64 + refused, batch.num_rows() as u64, "rows are lost");
                 assert!(rejected.iter().all(|(code, _)| *code != Code::Internal), "{rejected:?}");
                 assert!(largest < ALLOCATION_MAX, "{largest} bytes at once");
-                // Constants take other ways through many functions.
+                // Constants take different paths through many functions.
                 let wanted = match &expr {
                     Expr::ScalarFunction(call) => call.args.len(),
                     _ => 0,
                 };
-                // A few of each signature, others each time.
+                // Sample a few rows per signature, different ones each time.
                 let step = (rows.len() / if types.len() > 2 { 4 } else { 16 }).max(1);
                 for row in rows.iter().skip(calls % step).step_by(step).filter(|_| wanted > 0) {
                     let Expr::ScalarFunction(shape) = &expr else { break };
@@ -221,7 +222,7 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
         }
     }
     assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
-    // So that the sweep is one.
+    // Make sure that the sweep covered enough.
     assert!(calls > 400 && values > 5_000 && bad > 1_000, "{calls} calls, {values} values, {bad} bad rows");
 }
 

@@ -18,7 +18,7 @@ use super::diagnose::{FIELDS_OF, external};
 use super::planner_messages::no_fields;
 use crate::sql::types::data_type_name;
 
-/// Plans what stands behind a value: `.field`, `[key]`, `[n]`.
+/// Plans postfix accessors: `.field`, `[key]`, `[n]`.
 #[derive(Debug)]
 pub(super) struct FieldAccess;
 
@@ -57,7 +57,7 @@ impl ExprPlanner for FieldAccess {
         let (mut of, mut kind) = (field.name(), field.data_type());
         for name in nested_names {
             if let Some(wrong) = Wrong::find(of, kind, name) {
-                // An error would only be taken for "not me": it comes when the expression's type is asked for.
+                // An error here would be treated as "not handled", so defer it until the expression is typed.
                 return Ok(PlannerResult::Planned(ScalarUDF::new_from_impl(Refusal::new(wrong)).call(Vec::new())));
             }
             let DataType::Struct(fields) = kind else { break };
@@ -68,12 +68,12 @@ impl ExprPlanner for FieldAccess {
     }
 }
 
-/// A field that is asked for and is not there.
+/// An access to a field that doesn't exist.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Wrong {
-    /// The ROW has others.
+    /// The ROW has no such field.
     Unknown { of: String, name: String, fields: Fields },
-    /// The value is no ROW.
+    /// The value is not a ROW.
     NoRow { of: String, kind: DataType },
 }
 
@@ -88,7 +88,7 @@ impl Wrong {
         }
     }
 
-    /// An unknown field is told as a name that was not found, so that its spelling is mended where it only differs in case.
+    /// Reports an unknown field as an unresolved name, so that a mismatch in case gets corrected.
     fn error(&self) -> DataFusionError {
         match self {
             Self::Unknown { of, name, fields } => {
@@ -107,7 +107,7 @@ impl Wrong {
     }
 }
 
-/// Stands for a field that is not there: the query that has it is refused as soon as its type is asked for.
+/// A placeholder for a missing field. It fails the query as soon as its type is requested.
 #[derive(Debug, Clone)]
 struct Refusal {
     wrong: Wrong,

@@ -7,12 +7,12 @@ use sqlparser::ast::{AccessExpr, Expr, Ident, Query, Select, SelectItem, SetExpr
 
 use crate::sql::walk;
 
-/// Gives a name to each select item that is a field of a ROW column and has none.
+/// Names each unaliased select item that is a field of a ROW column.
 pub(super) fn name_fields(query: &mut Query) {
     let _: ControlFlow<()> = walk::tree_mut(query, &mut Namer);
 }
 
-/// Gives a name, its own text, to each computed column of a view that has none: the planner's would be `t.id + Int64(1)`.
+/// Names each unaliased computed column of a view by its SQL text. The planner would call it `t.id + Int64(1)`.
 pub(super) fn name_expressions(query: &mut Query) {
     fn in_body(body: &mut SetExpr) {
         match body {
@@ -31,7 +31,7 @@ fn name_expression(item: &mut SelectItem) {
     let SelectItem::UnnamedExpr(expr) = item else { return };
     let mut text = expr.to_string();
     let lower = text.to_ascii_lowercase();
-    // A field is called by its own name, whatever it is a field of.
+    // A field keeps its own name, regardless of its parent expression.
     if let Expr::CompoundFieldAccess { access_chain, .. } = expr
         && let Some(AccessExpr::Dot(Expr::Value(field))) = access_chain.last()
         && let Some(name) = field.value.clone().into_string()

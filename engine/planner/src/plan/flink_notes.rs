@@ -1,4 +1,5 @@
-//! Notes about expressions that mean something else in Flink ([`FLINK_DIFFERENCES`]), for a job whose tables are written as Flink's.
+//! Notes about expressions that mean something else in Flink ([`FLINK_DIFFERENCES`]), for a job whose tables are declared in
+//! Flink's style.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,12 +16,12 @@ use crate::functions::FLINK_DIFFERENCES;
 use crate::sql::walk;
 use crate::sql::{span_of, span_of_node};
 
-/// What was found in the job's expressions: differences by their place in the table, each with where it stands first.
+/// The differences found in the job, by table index, with the span of their first occurrence.
 #[derive(Debug, Default)]
 pub(super) struct FlinkNotes(RefCell<BTreeMap<usize, Option<Span>>>);
 
 impl FlinkNotes {
-    /// Looks through a query as it was written; `ast` is where the places are looked up.
+    /// Scans a query as written; `ast` provides the source spans.
     pub(super) fn look(&self, plan: &LogicalPlan, ast: &impl Visit) {
         let _nothing_fails = plan.apply_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
@@ -33,7 +34,7 @@ impl FlinkNotes {
 
     fn look_at(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit) {
         let _nothing_fails = expr.apply(|part| {
-            // Nothing else has a difference, and types are dear to find.
+            // No other expression can differ, and typing is expensive.
             if matches!(part, Expr::ScalarFunction(_) | Expr::AggregateFunction(_) | Expr::Cast(_) | Expr::TryCast(_)) {
                 for (at, one) in FLINK_DIFFERENCES.iter().enumerate() {
                     if !self.0.borrow().contains_key(&at) && (one.applies)(part, schema as &dyn ExprSchema) {
@@ -62,7 +63,7 @@ impl FlinkNotes {
     }
 }
 
-/// Where a word first stands as a function, a cast or EXTRACT.
+/// The first occurrence of `word` as a function, a cast or EXTRACT.
 fn place(word: &'static str, ast: &impl Visit) -> Option<Span> {
     struct Find(&'static str);
     impl Visitor for Find {

@@ -36,7 +36,7 @@ pub(super) fn aggregate(
     let key_names: Vec<String> = keys.iter().map(|key| spell(key, input.names())).collect();
     let is_of_fixed_size = calls.are_of_fixed_size(kind == ChangeKind::Append);
     let placed = builder.columns(input, exprs, &names)?;
-    // Deletes of its rows would empty a total, whose row stays.
+    // No TTL for a grand total over changing input: deletes would empty it, while its row remains.
     let expiring = Vec::from_iter(0..if kind == ChangeKind::Append || totals.is_empty() { keys.len() } else { 0 });
     let expires = expiry::ttl_us(builder, &expiring).is_some();
     // Expiry drops unknown deletes itself.
@@ -68,7 +68,7 @@ pub(super) fn aggregate(
         (true, false) => Kept::Growing,
         (true, true) => Kept::Fixed,
     };
-    // All state of a group must expire at once, so in one place.
+    // All state of a group must expire at once, so it must be kept in one place.
     let may_split = kept == Kept::Fixed || !expires;
     let node = if may_split && splits(builder, &plan, keys)? {
         two_phases(builder, &placed, &plan, &output, info, &key_names, totals)?
@@ -83,12 +83,12 @@ pub(super) fn aggregate(
     };
     expiry::apply(builder, &expiring, kept)?;
     let base = with_types(schema, &output).map_err(|e| builder.refuse(&e))?;
-    // Event time does not survive a grouping that may retract rows; processing time is a value like others behind it.
+    // Event time does not survive a grouping that may retract rows; processing time becomes an ordinary value.
     let mut all_roles: Vec<TimeRole> =
         roles.into_iter().map(|r| if changes == ChangeKind::Append { r } else { TimeRole::None }).collect();
     all_roles.resize(base.fields().len(), TimeRole::None);
     let mut stream = Stream::behind(node, base, all_roles, changes, has_watermark);
-    // A key that has expired comes out again, beside its final row.
+    // An expired key can be emitted again, in addition to its final row.
     if !expires || changes == ChangeKind::Retract {
         stream.unique_keys = vec![(0..keys.len()).collect()];
     }
@@ -96,8 +96,8 @@ pub(super) fn aggregate(
     Ok(stream)
 }
 
-/// Whether rows are summed up where they arrive before they cross to the core of their group. With different values (DISTINCT) each of
-/// their columns costs an exchange more, which pays when there are few groups: no key, or only computed ones such as a day.
+/// Whether to pre-aggregate locally before the exchange. Each DISTINCT column costs an extra exchange, which pays off when there
+/// are few groups: no key, or only computed keys such as a day.
 fn splits(builder: &Builder<'_>, plan: &GroupPlan, keys: &[Expr]) -> Result<bool> {
     match builder.phases {
         AggregatePhases::One => Ok(false),

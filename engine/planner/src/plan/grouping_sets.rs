@@ -1,4 +1,4 @@
-//! GROUP BY with GROUPING SETS, ROLLUP and CUBE: a branch a set, then one aggregation.
+//! GROUP BY with GROUPING SETS, ROLLUP and CUBE: one branch per set, then one aggregation.
 
 use std::collections::HashMap;
 
@@ -14,13 +14,13 @@ use super::spelling::spell;
 use super::stream::Stream;
 use crate::error::{Code, Result};
 
-/// The keys of all sets together: each is a bit of a set's number.
+/// The maximum number of keys across all sets. Each takes one bit of a set's id.
 const KEYS_MAX: usize = 63;
 
 impl Builder<'_> {
-    /// GROUPING SETS: each row once for each set, with NULL where a key is not in the set, and the set's number as one more key. A number has
-    /// a bit for each key that isn't in the set, and above them how many sets of the same keys stand before it: as DataFusion has them, so that
-    /// GROUPING() reads it.
+    /// Emits each row once per grouping set, with NULL for keys outside the set and the set's id as an extra key. The id has a
+    /// bit for each absent key; its higher bits count earlier sets with the same keys. This is DataFusion's encoding, which
+    /// GROUPING() reads.
     pub(super) fn grouping_sets(
         &mut self,
         aggregate: &Aggregate,
@@ -54,7 +54,7 @@ impl Builder<'_> {
         }
         let ids = set_ids(&all, &lists);
         let (id_type, mask) = (aggregate.schema.field(width).data_type().clone(), (1_u64 << width) - 1);
-        // DataFusion's type has no room for sets that name the same keys in another order.
+        // DataFusion's type is too narrow for sets that name the same keys in another order.
         let fits = id_type.primitive_width().is_some_and(|bytes| ids.iter().all(|id| bytes == 8 || id >> (8 * bytes) == 0));
         let kept_type = if fits { id_type.clone() } else { DataType::UInt64 };
         // Keys that every set has keep their role (window bounds must be among them).
@@ -89,7 +89,7 @@ impl Builder<'_> {
         };
         let mut united = self.union(branches, &schema)?;
         if ids.iter().any(|id| id & !mask != 0) {
-            // By this name a checkpoint in which sets of the same keys were one group is known, and refused.
+            // This name lets us detect and reject checkpoints in which sets with the same keys shared one group.
             let name = format!("RepeatedSets#{}", united.node);
             self.graph.nodes[united.node.0 as usize].name.clone_from(&name);
             self.infos[united.node.0 as usize].name = name;
@@ -130,7 +130,7 @@ impl Builder<'_> {
     }
 }
 
-/// The numbers of grouping sets over the keys `all`.
+/// The ids of grouping sets over the keys `all`.
 fn set_ids(all: &[Expr], sets: &[Vec<Expr>]) -> Vec<u64> {
     let mut known: HashMap<u64, u64> = HashMap::new();
     let mut id_of = |set: &Vec<Expr>| {

@@ -1,11 +1,11 @@
-//! Expressions that are changed while their columns keep their names.
+//! Rewrites expressions while preserving their column names.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 
-/// Changes an expression of a node whose names `names` keeps. GROUPING SETS are no column: each of their keys is one.
+/// Rewrites an expression, preserving its name with `names`. In GROUPING SETS, each key is a separate column.
 pub(super) fn keep_names(
     names: &NamePreserver,
     expr: Expr,

@@ -15,10 +15,10 @@ use crate::operators::{Operator, PORT_MAIN};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 use crate::state::Consistency;
 
-/// Nodes with state that may hand on a delete without having seen its row.
+/// Stateful nodes that may forward a delete without having seen its row.
 const PASS_DELETES: &[&str] = &["EmitEvery", "EmitAfterWatermark", "BroadcastJoin"];
 
-/// `placed`, which is right behind a node, without the deletes of rows that never came, if the job is lenient.
+/// In a lenient job, drops deletes of rows that were never inserted. `placed` must be materialized.
 pub(super) fn checked(builder: &mut Builder<'_>, placed: Stream) -> Result<Stream> {
     if builder.consistency == Consistency::Strict || !has_foreign_deletes(builder, placed.node) {
         return Ok(placed);
@@ -37,7 +37,7 @@ pub(super) fn checked(builder: &mut Builder<'_>, placed: Stream) -> Result<Strea
     Ok(Stream { node: builder.operator("KnownRows", factory, vec![edge], schema, info), port: PORT_MAIN, ..placed })
 }
 
-/// Whether deletes come from a source to `node` without passing an operator that takes back only what it has emitted.
+/// Whether deletes come from a source to `node` without passing an operator that retracts only rows that it has emitted.
 fn has_foreign_deletes(builder: &Builder<'_>, node: NodeId) -> bool {
     let (mut open, mut seen) = (vec![node], HashSet::new());
     while let Some(node) = open.pop() {

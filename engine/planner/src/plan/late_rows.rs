@@ -1,7 +1,7 @@
 //! `LATE DATA TO`: every step of a statement that drops late rows sends them to its sink.
 //!
-//! The EMIT clause reaches the last step with state, whose way to the sink is planned with the statement. The ways of the steps before it
-//! stand at the end of the graph: all other nodes then have the places that checkpoints without these ways know them by.
+//! The EMIT clause reaches the last stateful step, whose path to the sink is planned with the statement. Paths for earlier steps
+//! are appended at the end of the graph, so that all other nodes keep the indexes they have in checkpoints without these paths.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -27,26 +27,26 @@ use crate::time::Zone;
 /// The steps of a job whose late rows are wanted.
 #[derive(Default)]
 pub(super) struct LateSteps {
-    /// All parts of the statements that have the clause. Another statement may be the first to plan one.
+    /// All subplans of the statements that have the clause. Another statement may be the first to plan one.
     parts: HashSet<LogicalPlan>,
-    /// Whether a part is being planned that the EMIT clause doesn't reach.
+    /// Whether the current subplan is out of the EMIT clause's reach.
     is_below: bool,
     /// The columns of each step's late rows.
     steps: BTreeMap<NodeId, SchemaRef>,
-    /// Steps and the sinks that have their rows.
+    /// The pairs of step and sink that are already connected.
     connected: HashSet<(NodeId, String)>,
     postponed: Vec<(NodeId, String, Span, Zone)>,
 }
 
 impl LateSteps {
-    /// `plan` is a statement with the clause.
+    /// Registers `plan` as a statement with the clause.
     pub(super) fn want(&mut self, plan: &LogicalPlan) {
         if self.parts.insert(plan.clone()) {
             plan.inputs().into_iter().for_each(|input| self.want(input));
         }
     }
 
-    /// `emission` as far as the statement's clause says it, by which equal parts are found.
+    /// `emission` as written in the statement, used to match equal subplans.
     pub(super) fn written(&self, emission: &Emission) -> Emission {
         Emission { wants_late: emission.wants_late && !self.is_below, ..emission.clone() }
     }
@@ -106,7 +106,7 @@ pub(super) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, spa
     for node in steps {
         let fits =
             target.schema.fields().iter().all(|field| field.is_nullable() || has_column(&builder.late.steps[&node], field));
-        // A sink that only the last step can fill is that step's.
+        // A sink that only the last step can fill is reserved for that step.
         if (fits || own.is_empty()) && builder.late.connected.insert((node, target.name.clone())) {
             builder.late.postponed.push((node, target.name.clone(), span, builder.times.zone));
         }
@@ -114,7 +114,7 @@ pub(super) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, spa
     Ok(())
 }
 
-/// Adds the ways of the earlier steps, after all statements.
+/// Adds the late-row paths of the earlier steps, after all statements.
 pub(super) fn finish(builder: &mut Builder<'_>, sinks: &HashMap<String, Target>) -> Result<()> {
     for (node, sink, span, zone) in std::mem::take(&mut builder.late.postponed) {
         (builder.statement, builder.times) = (span, TimeRules { zone });
@@ -126,7 +126,7 @@ pub(super) fn finish(builder: &mut Builder<'_>, sinks: &HashMap<String, Target>)
 const CLAUSE: &str = "LATE DATA TO";
 
 fn rows_of(builder: &Builder<'_>, node: NodeId) -> Result<Stream> {
-    // Behind a join two columns may have one name.
+    // After a join, two columns may share a name.
     let (rows, mut names) = (&builder.late.steps[&node], HashSet::new());
     let fields = rows.fields().iter().enumerate().map(|(at, field)| match names.insert(field.name()) {
         true => field.as_ref().clone(),

@@ -1,4 +1,4 @@
-//! Products of DECIMALs with more than 38 digits behind the point. They are rounded; DataFusion would refuse them before our types apply.
+//! Products of DECIMALs with a scale above 38. They are rounded; DataFusion would refuse them before our types apply.
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
@@ -14,7 +14,7 @@ pub(super) struct LongProduct;
 
 impl ExprPlanner for LongProduct {
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        // The right side is asked first: in a long product it is the short one.
+        // The right side is checked first: in a long product it is the short one.
         if expr.op == BinaryOperator::Multiply
             && let Ok(right @ DataType::Decimal128(_, right_scale @ 1..)) = expr.right.get_type(schema)
             && let Ok(left @ DataType::Decimal128(_, left_scale @ 1..)) = expr.left.get_type(schema)

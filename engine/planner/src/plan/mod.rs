@@ -1,4 +1,4 @@
-//! From a job's SQL to a [`JobPlan`]: a graph to run, views to read, texts to print. The engine's front door.
+//! From a job's SQL to a [`JobPlan`]: a graph to run, views to read, texts to print. The engine's entry point.
 //!
 //! ```text
 //! text ─ sql::parse ─▶ Statement… ─▶ catalog, LogicalPlan (DataFusion: names, types, chosen rules)
@@ -102,7 +102,7 @@ pub use settings::{AggregatePhases, LengthPolicy, OnError, SETTINGS, Settings};
 pub use shared_views::ViewSharing;
 pub use view_query::ViewQuery;
 
-/// What a job is planned with, beside its SQL.
+/// The inputs to planning, other than the SQL.
 #[derive(Clone, Debug, Default)]
 pub struct PlanOptions {
     /// Values for `${name}` in the SQL.
@@ -120,7 +120,7 @@ pub struct PlanOptions {
 /// A planned job.
 #[derive(Debug)]
 pub struct JobPlan {
-    /// What runs. Without nodes when the job only shows things.
+    /// The dataflow graph. Empty if the job only prints information.
     pub graph: Graph,
     /// Its settings.
     pub settings: Settings,
@@ -128,11 +128,11 @@ pub struct JobPlan {
     pub views: BTreeMap<String, ViewHandle>,
     /// The results of bare queries, in order, with [`PlanOptions::collect_results`].
     pub results: Vec<QueryResult>,
-    /// What SHOW, DESCRIBE and EXPLAIN say, in order.
+    /// The output of SHOW, DESCRIBE and EXPLAIN, in order.
     pub texts: Vec<String>,
     /// Its `EXPLAIN ANALYZE` statements, in order.
     pub analyses: Vec<Analysis>,
-    /// What is no error, and the user should know.
+    /// Non-fatal diagnostics for the user.
     pub notes: Vec<Diagnostic>,
     /// The tables that it creates, in the order of their statements.
     pub tables: Vec<JobTable>,
@@ -144,11 +144,11 @@ pub struct JobPlan {
 pub struct QueryResult {
     /// Its columns.
     pub schema: SchemaRef,
-    /// What came out, change by change.
+    /// The emitted changes.
     pub output: MemoryOutput,
     /// The key, when changes are upserts (EMIT ON UPDATE, EMIT EVERY).
     pub upsert_key: Option<Vec<usize>>,
-    /// The session's zone, on whose clock instants are shown.
+    /// The session's zone, in which instants are shown.
     pub zone: Zone,
     order: Option<rank::ResultOrder>,
 }
@@ -161,7 +161,7 @@ pub struct JobTable {
     pub name: String,
     /// Its columns, computed ones with the type of their expression.
     pub schema: SchemaRef,
-    /// Where the values of each come from.
+    /// The source of each column's values.
     pub sources: Vec<ColumnSource>,
     /// The columns of the primary key, as indexes; empty without one.
     pub primary_key: Vec<usize>,
@@ -178,19 +178,19 @@ impl QueryResult {
 }
 
 impl JobPlan {
-    /// The plan, to be read.
+    /// Renders the plan.
     #[must_use]
     pub fn explain(&self, format: ExplainFormat) -> String {
         explain::render(&self.graph, &self.infos, format)
     }
 
-    /// Whether a node keeps something from row to row, so that the job can only go on from a checkpoint with the types that it had.
+    /// Whether any node is stateful, in which case the job can resume from a checkpoint only with unchanged types.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
         self.infos.iter().any(|info| info.state.is_some())
     }
 
-    /// Takes what was given as a secret out of all that is shown.
+    /// Redacts secrets from all displayed text.
     fn hide(&mut self, secrets: &Secrets) {
         for text in self.texts.iter_mut().chain(self.infos.iter_mut().flat_map(explain::NodeInfo::texts)) {
             *text = secrets.redact(text);
@@ -198,12 +198,12 @@ impl JobPlan {
     }
 }
 
-/// Plans a job. `Err` has all errors that could be found, each with its place in `sql`.
+/// Plans a job. `Err` has all errors that could be found, each with its span in `sql`.
 pub fn plan(sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
     plan_in(Edition::default(), sql, options)
 }
 
-/// As [`plan`], for a job that goes on from state which another edition made.
+/// As [`plan`], for a job that resumes from state written by another edition.
 pub fn plan_in(edition: Edition, sql: &str, options: &PlanOptions) -> Result<JobPlan, Diagnostics> {
     plan_with(&Connectors::default(), edition, sql, options)
 }
@@ -228,10 +228,11 @@ pub fn plan_for(
     Ok(plan)
 }
 
-/// Stack of the thread that plans; only what is used of it takes memory. A long `a OR b OR c …` is a deep tree, and trees are walked by recursion.
+/// The planner thread's stack size; only the used part takes memory. A long `a OR b OR c …` is a deep tree, and trees are walked
+/// by recursion.
 const PLANNING_STACK_BYTES: usize = 512 << 20;
 
-/// Runs `work` on a thread with a deep stack. A panic in the planner of a library is an error of that job, not the end of the process.
+/// Runs `work` on a thread with a deep stack. A panic in a library's planner fails the job, not the process.
 fn on_a_deep_stack(work: impl FnOnce() -> Result<JobPlan, Diagnostics> + Send) -> Result<JobPlan, Diagnostics> {
     std::thread::scope(|scope| {
         let planning =

@@ -1,9 +1,9 @@
 //! Unquoted names match without regard to case where that is unambiguous; the spelling of the definition wins.
 //!
-//! DataFusion compares names exactly; when it finds none, it lists those in scope. So a query is planned as written. If a name wasn't found
-//! and exactly one in its scope differs only in case, it gets that spelling, and the query is planned again. Quoted names are never
-//! changed. After a few such names all others in that scope are corrected together, as a program that writes capitals does so for a
-//! thousand names.
+//! DataFusion compares names exactly; when it finds none, it lists those in scope. So a query is planned as written. If a name
+//! wasn't found and exactly one in its scope differs only in case, it gets that spelling, and the query is planned again. Quoted
+//! names are never changed. After a few such names all others in that scope are corrected together, because generated upper-case
+//! SQL may have a thousand of them.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use crate::error::{Code, Diagnostic};
 use crate::sql;
 use crate::sql::walk;
 
-/// The most times that one query is planned again.
+/// The maximum number of times that a query is replanned.
 const MENDED_MAX: usize = 500;
 /// This many names are corrected one by one.
 const SINGLE_MAX: usize = 4;
@@ -44,12 +44,12 @@ pub(super) fn with_spelling<A: Visit + VisitMut, T>(
     attempt(ast)
 }
 
-/// An error whose message has names as they are written at its place in `text`; the planner has them as defined, or in lower case.
+/// Respells the names in an error message as written in `text`. The planner reports them as defined, or in lower case.
 pub(super) fn as_written(error: Diagnostic, text: &str) -> Diagnostic {
     let Some(place) = error.span.and_then(|span| text.get(span.start..span.end)) else { return error };
     let words: HashSet<&str> = place.split(|ch: char| !ch.is_alphanumeric() && ch != '_').collect();
     let parts = error.message.split('`').enumerate().map(|(at, part)| {
-        // What stands between a first and a second mark is a name.
+        // Every second part is between quotes, and so is a name.
         let mut same = words.iter().filter(|word| at % 2 == 1 && word.eq_ignore_ascii_case(part));
         match (same.next(), same.next()) {
             (Some(word), None) => *word,
@@ -60,7 +60,7 @@ pub(super) fn as_written(error: Diagnostic, text: &str) -> Diagnostic {
     Diagnostic { message, ..error }
 }
 
-/// An error about a name that was not found, with the place where it stands.
+/// Adds a span to an error about an unresolved name.
 fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
     let Some(found @ SchemaError::FieldNotFound { field, .. }) = schema_error(&error) else { return error };
     let mut place = None;
@@ -95,7 +95,7 @@ fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
     }
 }
 
-/// Which name was not found, as its parts, and the parts that it should have.
+/// The parts of the unresolved name, and their correct spelling.
 fn correction(error: &DataFusionError) -> Result<Option<(Vec<String>, Vec<String>)>, DataFusionError> {
     let Some(SchemaError::FieldNotFound { field, valid_fields }) = schema_error(error) else { return Ok(None) };
     let parts = |column: &Column| -> Vec<String> {
@@ -145,7 +145,7 @@ fn respell_all<A: VisitMut>(ast: &mut A, valid: &[Column]) {
     let mut spellings: HashMap<String, Option<&str>> = HashMap::new();
     for column in valid {
         let name = column.name.as_str();
-        // Two that differ in case alone say nothing.
+        // Names that differ only in case are ambiguous.
         spellings.entry(name.to_ascii_lowercase()).and_modify(|one| *one = one.filter(|one| *one == name)).or_insert(Some(name));
     }
     let mut given = Given(HashSet::new());
@@ -192,7 +192,7 @@ impl VisitorMut for Given {
     }
 }
 
-/// Gives unquoted occurrences of a name its right spelling; whether there was one.
+/// Corrects the unquoted occurrences of a name. Returns whether there were any.
 fn respell<A: VisitMut>(ast: &mut A, wrong: &[String], right: &[String]) -> bool {
     let mut changed = false;
     let mut mend = |idents: &mut [Ident]| {
@@ -200,7 +200,7 @@ fn respell<A: VisitMut>(ast: &mut A, wrong: &[String], right: &[String]) -> bool
             idents.iter().zip(wrong).all(|(ident, part)| ident.value == *part)
                 && idents.iter().zip(wrong.iter().zip(right)).all(|(ident, (w, r))| w == r || ident.quote_style.is_none())
         };
-        // A column and its field may stand behind a table's name; a name alone stands first.
+        // `column.field` may follow a table name; a single name must come first.
         let last = if wrong.len() == 1 { 0 } else { idents.len().saturating_sub(wrong.len()) };
         for start in 0..=last {
             let Some(here) = idents.get_mut(start..start + wrong.len()).filter(|here| is_it(here)) else { continue };

@@ -51,7 +51,7 @@ fn hides(inner: &Expr, inputs: &[DFSchemaRef], error: &mut Option<DataFusionErro
     }
 }
 
-/// Puts back what [`ask`] has hidden.
+/// Restores what [`ask`] has hidden.
 pub(super) fn answer(plan: LogicalPlan) -> Result<LogicalPlan> {
     rewrite(plan, &mut |expr, _| {
         Ok(match expr {
@@ -80,7 +80,7 @@ fn asked() -> ScalarUDF {
     ScalarUDF::from(Asked { signature: Signature::any(1, Volatility::Immutable) })
 }
 
-/// The value itself, of which nothing is said about NULL.
+/// An identity function that hides its argument's nullability.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Asked {
     signature: Signature,

@@ -1,4 +1,4 @@
-//! Which type comes out of which numbers. The guide's page on numbers has it as a table; a test reads that table.
+//! Result types of numeric operations. The guide's page on numbers lists them in a table; a test reads that table.
 
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
@@ -6,17 +6,17 @@ use datafusion::logical_expr::Operator;
 
 use crate::functions::DECIMAL_DIGITS_MAX as DIGITS_MAX;
 
-/// The least digits that a quotient has behind the point.
+/// The minimum scale of a quotient.
 const QUOTIENT_SCALE_MIN: i16 = 6;
-/// The least that are left of them where 38 digits don't hold all.
+/// The minimum scale that a quotient keeps when its type is reduced to 38 digits.
 const QUOTIENT_SCALE_CUT_MIN: i16 = 12;
-/// The least digits behind the point that are left of a sum or product where 38 digits don't hold all.
+/// The minimum scale that a sum or product keeps when its type is reduced to 38 digits.
 const SCALE_CUT_MIN: i16 = 22;
 
-/// Digits in all, and behind the point.
+/// Precision and scale.
 type Digits = (i16, i16);
 
-/// A DECIMAL that holds each value of a type of whole numbers or decimals.
+/// A DECIMAL that holds every value of an integer or decimal type.
 fn digits(kind: &DataType) -> Option<Digits> {
     Some(match kind {
         DataType::Int8 | DataType::UInt8 => (3, 0),
@@ -28,7 +28,7 @@ fn digits(kind: &DataType) -> Option<Digits> {
     })
 }
 
-/// As many digits before and behind the point, cut to 38 before the point.
+/// A DECIMAL with these integer and fractional digits. Integer digits are dropped to fit 38 in total.
 fn decimal(before: i16, behind: i16) -> DataType {
     let most = i16::from(DIGITS_MAX);
     let (precision, scale) = ((before + behind).clamp(1, most), behind.clamp(0, most));
@@ -59,9 +59,9 @@ pub(super) struct Arithmetic {
     pub by: By,
 }
 
-/// `left op right` where a DECIMAL or a float takes part; `None`: of whole numbers alone, or no arithmetic.
+/// Types `left op right` with a DECIMAL or float operand. `None` for two integers or a non-arithmetic operator.
 ///
-/// A REAL beside a column of whole numbers or DECIMALs is computed as DOUBLE: it has no room for their digits.
+/// A REAL combined with an integer or DECIMAL column is computed as DOUBLE, since REAL can't hold their digits.
 pub(super) fn arithmetic(op: Operator, left: Side<'_>, right: Side<'_>) -> Option<Arithmetic> {
     if !matches!(op, Operator::Plus | Operator::Minus | Operator::Multiply | Operator::Divide | Operator::Modulo) {
         return None;
@@ -93,7 +93,7 @@ pub(super) fn arithmetic(op: Operator, left: Side<'_>, right: Side<'_>) -> Optio
     Some(Arithmetic { left, right, result, by })
 }
 
-/// How many digits behind the point are left beside those before it: what 38 leave, but not fewer than `least` if there are so many.
+/// Reduces the scale `behind` to fit 38 digits with `before` integer digits, but never reduces it below `least`.
 fn cut_to_room(before: i16, behind: i16, least: i16) -> i16 {
     let room = i16::from(DIGITS_MAX) - before;
     if behind <= room { behind } else { room.max(behind.min(least)) }
@@ -111,7 +111,7 @@ fn product(one: Digits, other: Digits) -> (DataType, By) {
     (decimal(before, behind), if behind == whole { By::Operator } else { By::Product })
 }
 
-/// The float that numbers of these types are computed as, if one of them is one: DOUBLE, or REAL where there is none.
+/// The common float type, if any of these types is a float: DOUBLE if present, otherwise REAL.
 pub(super) fn float_of<'t>(kinds: impl IntoIterator<Item = &'t DataType>) -> Option<DataType> {
     let (mut float, mut is_numeric) = (None, true);
     for kind in kinds {
@@ -128,9 +128,10 @@ pub(super) fn float_of<'t>(kinds: impl IntoIterator<Item = &'t DataType>) -> Opt
 /// A side of a comparison: its type, and its value if it is a constant.
 pub(super) type Side<'s> = (&'s DataType, Option<&'s ScalarValue>);
 
-/// The type as which numbers are compared; `None`: as whole numbers, or not as numbers.
+/// The type in which numbers are compared. `None` for integer and non-numeric comparisons.
 ///
-/// A REAL beside a constant with a point is compared as REAL, so that 0.1 is found; beside a column as DOUBLE, which loses nothing of both.
+/// A REAL is compared with a decimal constant as REAL, so that 0.1 matches, and with a column as DOUBLE, to keep both sides'
+/// digits.
 pub(super) fn compared(sides: &[Side<'_>]) -> Option<DataType> {
     if let Some(float) = float_of(sides.iter().map(|(kind, _)| *kind)) {
         let is_real = float == DataType::Float32 && sides.iter().all(|side| is_as_real(*side));
@@ -158,7 +159,7 @@ fn is_as_real((kind, constant): Side<'_>) -> bool {
     }
 }
 
-/// The digits of a whole number that is written out.
+/// The digits of an integer literal.
 fn written_digits(constant: &ScalarValue) -> Option<Digits> {
     let value = match constant {
         ScalarValue::Int64(Some(value)) => value.unsigned_abs(),
@@ -168,7 +169,7 @@ fn written_digits(constant: &ScalarValue) -> Option<Digits> {
     Some((value.checked_ilog10().map_or(1, |log| log as i16 + 1), 0))
 }
 
-/// The type of `ceil`, `floor` (`is_up`: one digit more may be needed) and `trunc` of a DECIMAL, with so many digits behind the point.
+/// The type of `ceil`, `floor` or `trunc` of a DECIMAL, with scale `behind`. With `may_grow`, one more digit may be needed.
 pub(super) fn cut(precision: u8, scale: i8, behind: i8, may_grow: bool) -> DataType {
     decimal(i16::from(precision) - i16::from(scale) + i16::from(may_grow), i16::from(behind.min(scale)))
 }

@@ -1,9 +1,9 @@
-//! The optimizer rules of DataFusion that keep a stream's meaning.
+//! The optimizer rules of DataFusion that preserve streaming semantics.
 //!
-//! Left out, and why: `SingleDistinctToGroupBy` (we keep distinct state ourselves), `PushDownLimit` and `EliminateLimit` (LIMIT over a stream
-//! is state), `PropagateEmptyRelation` (a source is never empty), `UnionsToFilter`, `FilterNullJoinKeys`. `now()` and the like are our own
-//! volatile functions, so `SimplifyExpressions` has nothing to fold.
-//! `EliminateJoin` trusts keys that are none (a group's, behind UNNEST). Subqueries have rules of our own (`join::rules`).
+//! Left out, and why: `SingleDistinctToGroupBy` (we keep distinct state ourselves), `PushDownLimit` and `EliminateLimit` (LIMIT
+//! over a stream is state), `PropagateEmptyRelation` (a source is never empty), `UnionsToFilter`, `FilterNullJoinKeys`. `now()`
+//! and the like are our own volatile functions, so `SimplifyExpressions` has nothing to fold. `EliminateJoin` trusts keys that
+//! aren't unique (group keys after UNNEST). Subqueries have rules of our own (`join::rules`).
 
 use std::sync::Arc;
 
@@ -35,12 +35,12 @@ use crate::sql::balance::in_pairs;
 use crate::sql::types::data_type_name;
 use crate::time::Zone;
 
-/// Coerces types and resolves what only the analyzer may; times are brought under the rule of the session's zone.
+/// Runs the analyzer: coerces types and applies the session time zone.
 pub(super) fn analyze(plan: LogicalPlan, config: &ConfigOptions, zone: Zone) -> Result<LogicalPlan> {
     let mut rules = super::coercion::analyzer_rules();
     rules.push(Arc::new(TimeRules { zone }));
     if super::join::rules::has_subqueries(&plan) {
-        // The analyzer would refuse the subqueries that DataFusion can't turn into joins; ours are checked when we do.
+        // The analyzer would refuse the subqueries that DataFusion can't turn into joins; we check them during our own rewrite.
         return rules.iter().try_fold(plan, |plan, rule| rule.analyze(plan, config));
     }
     Analyzer::with_rules(rules).execute_and_check(plan, config, |_, _| {})
@@ -48,7 +48,7 @@ pub(super) fn analyze(plan: LogicalPlan, config: &ConfigOptions, zone: Zone) -> 
 
 /// Optimizes an analyzed plan with the chosen rules.
 ///
-/// `keeps_columns`: columns that the query does not use stay, for late rows are shown with all of them.
+/// With `keeps_columns`, unused columns aren't pruned, because late rows are emitted in full.
 pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_columns: bool) -> Result<LogicalPlan> {
     let plan = super::time_join::lift(plan)?;
     let plan = super::join::rules::lower(plan)?;
@@ -79,10 +79,10 @@ pub(super) fn optimize(plan: LogicalPlan, config: &Arc<ConfigOptions>, keeps_col
     )?)
 }
 
-/// Refuses arithmetic between integer constants whose result its type can't hold, before `SimplifyExpressions` folds it with wrapped digits.
+/// Rejects overflow in constant integer arithmetic, before `SimplifyExpressions` folds it to a wrapped value.
 ///
-/// Constants that a query itself puts together are told earlier and with their place (`constants`). This one sees those that only come together
-/// when a view's or subquery's expressions are put in: `SELECT x + 1 FROM (SELECT 9223372036854775807 AS x)`.
+/// Overflow within one query is reported earlier, with a span (`constants`). This rule catches overflow that only appears once a
+/// view or subquery is inlined: `SELECT x + 1 FROM (SELECT 9223372036854775807 AS x)`.
 #[derive(Debug)]
 struct CheckConstants;
 
@@ -115,7 +115,8 @@ fn check_constants(plan: &LogicalPlan) -> Result<()> {
     Ok(())
 }
 
-/// The value of an integer expression over constants, each operator checked; `None` for every other one, whose parts are checked all the same.
+/// Evaluates a constant integer expression with overflow checks. Returns `None` for other expressions, but still checks their
+/// children.
 fn constant(expr: &Expr) -> Result<Option<(i128, DataType)>> {
     match expr {
         Expr::Literal(value, _) => {
@@ -182,12 +183,12 @@ fn fits(value: i128, kind: &DataType) -> bool {
     }
 }
 
-/// The most parts of a condition that is pushed through a projection or into another filter and grows by that.
+/// The maximum node count to which a condition may grow when pushed through a projection or into another filter.
 const PUSHED_PARTS_MAX: usize = 1000;
 
-/// Pushes filters down, with exceptions. A filter without columns doesn't go below an aggregation without keys: that has a row even
-/// without input, so `WHERE 1 = 0` means something else below. And no filter grows without end: below `SELECT x + x AS x` a condition on
-/// `x` is twice as long.
+/// Pushes filters down, with exceptions. A filter without columns doesn't go below an aggregation without keys, which has a row
+/// even without input, so `WHERE 1 = 0` means something else below. And no filter grows without bound: below `SELECT x + x AS x`
+/// a condition on `x` is twice as long.
 #[derive(Debug)]
 struct PushDownColumnFilter(PushDownFilter);
 
@@ -228,7 +229,7 @@ impl OptimizerRule for PushDownColumnFilter {
     }
 }
 
-/// How many parts `expr` has when a column counts as many as `of` says.
+/// The node count of `expr`, where `of` gives each column's weight.
 fn parts(expr: &Expr, of: impl Fn(&Column) -> usize) -> usize {
     let mut count = 0usize;
     let _always_walks = expr.apply(|part| {
@@ -238,7 +239,7 @@ fn parts(expr: &Expr, of: impl Fn(&Column) -> usize) -> usize {
     count
 }
 
-/// Whether a condition over the columns of `projection` would be long, and longer than it is, over those below.
+/// Whether pushing a condition below `projection` would grow it and exceed the limit.
 fn grows(condition: &Expr, projection: &Projection) -> bool {
     if projection.expr.iter().all(|expr| plain_column(expr).is_some()) {
         return false;

@@ -1,10 +1,10 @@
-//! Translates DataFusion's messages into the user's terms. They are matched by their text. An unknown one stays as it is, without names of
-//! internal layers and types, under TR-9001: a gap of ours.
+//! Translates DataFusion's messages into the user's terms. They are matched by their text. A message that we don't translate yet
+//! is passed through as TR-9001, with internal layer and type names removed.
 
 use crate::error::library_messages::{about_a_value, closing, in_sql_types, without_layers};
 use crate::error::{Code, Diagnostic};
 
-/// The user's message for one of the planner's.
+/// Translates a planner message.
 pub(super) fn translated(text: &str) -> Diagnostic {
     let text = without_layers(text);
     let line = in_sql_types(first_line(text));
@@ -30,13 +30,13 @@ pub(super) fn translated(text: &str) -> Diagnostic {
     })
 }
 
-/// Something that the planner does not do: a sentence without the syntax tree that it may show.
+/// Reports an unsupported feature, stripping any syntax tree dump from the message.
 pub(super) fn not_done(text: &str) -> Diagnostic {
     let known = translated(text);
     if known.code != Code::Unsupported && known.code != Code::Datafusion {
         return known;
     }
-    // The tree is shown behind a colon, or in braces.
+    // The tree is shown after a colon, or in braces.
     let line = known.message;
     let cut = ["{", "[", "Ident", "Span", "Some(", ": "].iter().filter_map(|sign| line.find(sign)).min().unwrap_or(line.len());
     let has_tree = line[cut..].contains(['{', '(']) || line[cut..].contains("Ident");
@@ -50,20 +50,20 @@ pub(super) fn not_done(text: &str) -> Diagnostic {
     Diagnostic::new(Code::Unsupported, message).hint("docs/guide/sql.md says what a query may be made of")
 }
 
-/// About a constant, or a cast.
+/// Messages about constants and casts.
 fn value(text: &str) -> Option<Diagnostic> {
     let (code, message) = about_a_value(text)?;
     let code = if code == Code::InvalidCast { Code::TypeMismatch } else { code };
     Some(Diagnostic::new(code, message))
 }
 
-/// About functions and their arguments.
+/// Messages about functions and their arguments.
 fn function(text: &str, line: &str) -> Option<Diagnostic> {
     const LIST: &str = "`tiderace functions` lists them all with their arguments";
     let wrong = |message: String| Diagnostic::new(Code::UnknownFunction, message).hint(LIST);
     if let Some(name) = between(line, "Invalid function '", "'") {
         let error = Diagnostic::new(Code::UnknownFunction, format!("there is no function `{name}`"));
-        // Names of other systems, whose nearest spelling here means something else.
+        // Function names from other systems, for which the closest name here would be a misleading suggestion.
         let known_as = match name {
             "strftime" => Some("date_format"),
             "strptime" => Some("to_timestamp"),
@@ -95,7 +95,7 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     if line.starts_with("Substring without") {
         return Some(wrong("substring needs to know where it begins: substring(text, start, length)".to_owned()));
     }
-    // What our own functions say of themselves stands inside of the planner's sentence.
+    // Our functions' own messages are embedded in the planner's.
     if let Some((before, hint)) = line.split_once(" can't be called so (") {
         let call = before.rsplit(": ").next().unwrap_or(before);
         let hint = closing(hint).map_or(hint, |end| &hint[..end]);
@@ -150,7 +150,7 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     None
 }
 
-/// About operators, conversions and conditions.
+/// Messages about operators, conversions and conditions.
 fn operator(line: &str) -> Option<Diagnostic> {
     const CAST: &str = "CAST one side to the other's type";
     let meaningless = |what: &str| Diagnostic::new(Code::TypeMismatch, format!("{what} has no meaning")).hint(CAST);
@@ -159,7 +159,7 @@ fn operator(line: &str) -> Option<Diagnostic> {
     }
     if line.starts_with("Cannot infer common") || line.starts_with("Cannot get result type for") {
         let what = line.split_once("operation ").map_or(line, |(_, what)| what);
-        // The reason that Arrow gives stands behind it.
+        // Arrow's reason follows.
         let reason = what.find(": Invalid").or_else(|| what.find(": Cast")).or_else(|| what.find(": Compute"));
         return Some(meaningless(reason.map_or(what, |at| &what[..at])));
     }
@@ -262,7 +262,7 @@ fn operator(line: &str) -> Option<Diagnostic> {
     None
 }
 
-/// About grouping.
+/// Messages about grouping.
 fn group(line: &str) -> Option<Diagnostic> {
     let lower = line.to_lowercase();
     if lower.contains("must appear in the group by") || lower.contains("could not be resolved from available columns") {
@@ -319,7 +319,7 @@ fn group(line: &str) -> Option<Diagnostic> {
     None
 }
 
-/// About names, numbers of columns and subqueries.
+/// Messages about names, column counts and subqueries.
 fn shape(line: &str) -> Option<Diagnostic> {
     let lower = line.to_lowercase();
     if lower.starts_with("table") && lower.contains("not found") {
@@ -406,13 +406,13 @@ fn shape(line: &str) -> Option<Diagnostic> {
     None
 }
 
-/// A qualifier that is no relation of the query.
+/// A qualifier that is not a relation of the query.
 pub(super) fn no_relation(name: &str) -> Diagnostic {
     Diagnostic::new(Code::UnknownTable, format!("there is no table or alias `{name}` in this query"))
         .hint("a table is called by its alias where it has one, and only inside the SELECT whose FROM names it")
 }
 
-/// A value that is asked for a field and is no ROW; `what` begins the sentence.
+/// The error for a field access on a non-ROW value; `what` begins the sentence.
 pub(super) fn no_fields(what: &str, kind: &str) -> Diagnostic {
     if kind.starts_with("ARRAY") {
         return Diagnostic::new(Code::TypeMismatch, format!("{what} is {kind}: its elements are asked for by their number"))

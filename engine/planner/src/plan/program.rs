@@ -1,4 +1,4 @@
-//! A program that runs a job itself, and stands in the place of connectors for tables that it feeds and reads.
+//! The interface for a program that embeds a job and replaces the connectors of the tables it feeds and reads.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use arrow::datatypes::SchemaRef;
 use crate::connect::{SinkRef, SourceRef, TableSpec};
 use crate::error::Result;
 
-/// See the module. Planning may ask several times for one table: for each statement that is explained or run.
+/// Supplies an embedding program's sources and sinks. May be called repeatedly for a table, for each statement explained or run.
 pub trait Program: fmt::Debug + Sync {
     /// The source of a table, if the program feeds it; `None`: its connector reads it.
     fn source(&self, table: &TableSpec<'_>) -> Result<Option<SourceRef>>;

@@ -1,4 +1,4 @@
-//! Clauses of aggregates at a scalar function, as in `upper(x) OVER ()`. DataFusion would skip them.
+//! Rejects aggregate clauses on a scalar function, as in `upper(x) OVER ()`. DataFusion would ignore them.
 
 use std::ops::ControlFlow;
 

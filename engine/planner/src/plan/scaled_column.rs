@@ -1,7 +1,7 @@
 //! Casts of a column to DECIMAL and its products with constants, such as `CAST(0.908 * price AS DECIMAL(23, 3))`, as one multiplication.
 //!
-//! Arrow makes a pass for each step, with a checked product of 128 bits and a check of digits for each value. Here a bound on the column's
-//! values is found when the job is planned, within which no step can fail. A batch with a value beyond it takes Arrow's way.
+//! Arrow makes one pass per step, with a checked 128-bit product and a precision check per value. Instead, we compute a bound on
+//! the input at planning time, within which no step can fail. A batch that exceeds it falls back to Arrow.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -17,7 +17,7 @@ use datafusion::physical_plan::PhysicalExpr;
 use super::diagnose::external;
 use crate::error::{Code, Diagnostic};
 
-/// `column · factor`, the digits of a DECIMAL.
+/// `column · factor`, the unscaled value of a DECIMAL.
 #[derive(Debug, Clone)]
 pub(super) struct ScaledColumn {
     column: Arc<dyn PhysicalExpr>,
@@ -25,7 +25,7 @@ pub(super) struct ScaledColumn {
     /// The largest magnitude in `column` for which all steps fit their types.
     bound: i64,
     data_type: DataType,
-    /// The expression that it stands for.
+    /// The original expression, used as the fallback.
     general: Arc<dyn PhysicalExpr>,
 }
 
@@ -38,7 +38,7 @@ fn scale(data_type: &DataType) -> Option<i32> {
 }
 
 impl ScaledColumn {
-    /// What can stand for `part`, whose own parts were looked at before.
+    /// A replacement for `part`, whose children have already been visited.
     pub(super) fn instead_of(part: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<Arc<dyn PhysicalExpr>> {
         let constant = |expr: &Arc<dyn PhysicalExpr>| match expr.downcast_ref::<Literal>()?.value() {
             ScalarValue::Decimal128(Some(value), _, scale) => Some((i64::try_from(*value).ok()?, i32::from(*scale))),

@@ -1,4 +1,4 @@
-//! What DataFusion's planner may ask of us: tables, functions, types, window table functions.
+//! The context that we provide to DataFusion's planner: tables, functions, types, window table functions.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -40,7 +40,7 @@ pub(super) enum Relation {
     View(Arc<View>),
 }
 
-/// What a leaf is; `name` is the key into the builder's tables or shared streams.
+/// The kind of a leaf; `name` is the key into the builder's tables or shared streams.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum LeafKind {
     /// `CREATE TABLE` and `CREATE SOURCE`.
@@ -54,7 +54,7 @@ pub(super) enum LeafKind {
 pub(super) struct Leaf {
     /// The relation's name as created.
     pub name: String,
-    /// What it is.
+    /// The kind of relation.
     pub kind: LeafKind,
     /// Its columns.
     pub schema: SchemaRef,
@@ -79,7 +79,7 @@ pub(super) struct Session {
     zone: Zone,
 }
 
-/// What is the same for all jobs, and takes longer to build than a small one to plan.
+/// State shared by all jobs. Building it takes longer than planning a small job.
 fn shared_state() -> Result<&'static SessionState> {
     static STATE: OnceLock<SessionState> = OnceLock::new();
     if let Some(state) = STATE.get() {
@@ -106,7 +106,7 @@ impl Session {
         let mut options = state.config_options().as_ref().clone();
         options.extensions.insert(edition);
         Ok(Self {
-            // Ours before all others: the one that plans decides.
+            // Our planners go first, since the first match wins.
             expr_planners: own_planners().into_iter().chain(state.expr_planners().iter().cloned()).collect(),
             state,
             options: Arc::new(options),
@@ -118,7 +118,7 @@ impl Session {
         })
     }
 
-    /// The zone of what is planned from now on.
+    /// Sets the time zone for subsequent statements.
     pub(super) fn set_zone(&mut self, zone: Zone) {
         self.zone = zone;
         self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner)];
@@ -149,17 +149,17 @@ impl Session {
         self.relations.remove(name);
     }
 
-    /// `CREATE FUNCTION name AS …`: another name for a built-in. Gives what the name meant, if it was given before.
+    /// `CREATE FUNCTION name AS …`: another name for a built-in. Returns the name's previous target, if any.
     pub(super) fn name_function(&mut self, name: &str, builtin: &str) -> Option<String> {
         self.function_names.insert(name.to_ascii_lowercase(), builtin.to_owned())
     }
 
-    /// `DROP FUNCTION name`: whether the name was given by CREATE FUNCTION.
+    /// `DROP FUNCTION name`: returns whether the name was defined by CREATE FUNCTION.
     pub(super) fn unname_function(&mut self, name: &str) -> bool {
         self.function_names.remove(&name.to_ascii_lowercase()).is_some()
     }
 
-    /// Whether CREATE FUNCTION has given the name.
+    /// Whether CREATE FUNCTION has defined the name.
     pub(super) fn has_named_function(&self, name: &str) -> bool {
         self.function_names.contains_key(&name.to_ascii_lowercase())
     }
@@ -195,7 +195,7 @@ impl Session {
     }
 }
 
-/// Settings of DataFusion's planner under which names, numbers and times mean what they mean here.
+/// Configures DataFusion's planner for our semantics of names, numbers and times.
 pub(super) fn read_as_ours(options: &mut ConfigOptions) {
     options.sql_parser.parse_float_as_decimal = true;
     options.sql_parser.enable_ident_normalization = false;
@@ -204,7 +204,7 @@ pub(super) fn read_as_ours(options: &mut ConfigOptions) {
     options.execution.time_zone = Some("UTC".into());
 }
 
-/// What plans expressions of ours that DataFusion has no rule for, or another.
+/// Planners for expressions that DataFusion doesn't support or plans differently.
 pub(super) fn own_planners() -> [Arc<dyn ExprPlanner>; 4] {
     [Arc::new(Parts), Arc::new(DateInterval), Arc::new(LongProduct), Arc::new(FieldAccess)]
 }
@@ -270,7 +270,7 @@ impl ContextProvider for Session {
     }
 }
 
-/// One of our aggregate functions, for a plan that no SQL text has.
+/// One of our aggregate functions, for generated plans.
 pub(super) fn planned_aggregate(function: AggregateFunction) -> AggregateUDF {
     AggregateUDF::from(PlannedAggregate::new(function, &[]))
 }
@@ -335,7 +335,7 @@ impl AggregateUDFImpl for PlannedAggregate {
     fn return_field(&self, fields: &[FieldRef]) -> Result<FieldRef> {
         let types: Vec<DataType> = fields.iter().map(|field| field.data_type().clone()).collect();
         let field = Field::new(self.name(), self.return_type(&types)?, self.is_nullable());
-        // A value that was there before has the digits that it had.
+        // A result taken from the input keeps the input's time precision.
         let digits = fields.first().filter(|of| of.data_type() == field.data_type()).and_then(|of| time_digits(of));
         Ok(Arc::new(match digits {
             Some(digits) => with_time_digits(field, digits),

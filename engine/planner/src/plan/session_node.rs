@@ -1,4 +1,5 @@
-//! `SESSION` in a logical plan. Unlike other windows, a row's bounds depend on the other rows, so few filters may pass it.
+//! `SESSION` in a logical plan. Unlike other windows, a row's bounds depend on the other rows, so few filters may be pushed below
+//! it.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -22,8 +23,8 @@ pub(super) struct SessionTvf {
     pub input: LogicalPlan,
     /// A column of `input`.
     pub time: Expr,
-    /// The columns of `PARTITION BY`. `None` for `GROUP BY SESSION(…)`, which goes by the other group keys, and only sees rows that WHERE
-    /// lets pass.
+    /// The columns of `PARTITION BY`. `None` for `GROUP BY SESSION(…)`, which partitions by the other group keys, and only sees
+    /// rows that pass WHERE.
     pub keys: Option<Vec<Expr>>,
     pub gap_us: i64,
     pub schema: DFSchemaRef,

@@ -59,7 +59,7 @@ fn input(builder: &mut Builder<'_>, node: &SessionTvf, session: Session) -> Resu
     Ok((input, WindowId { number, is_processing, is_cumulative: false, length_us: None, session: Some(session) }))
 }
 
-/// The input of an aggregation; if that is sessions which it can find itself, they are pending.
+/// Plans an aggregation's input. Sessions stay pending if the aggregation can compute them itself.
 pub(super) fn aggregate_input(builder: &mut Builder<'_>, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
     let (steps, below) = peel(&aggregate.input, true);
     let Some(node) = as_session(below) else { return builder.build(&aggregate.input, &Emission::default()) };
@@ -87,7 +87,7 @@ pub(super) fn aggregate_input(builder: &mut Builder<'_>, aggregate: &Aggregate, 
     let time = stream.shown[width].clone();
     let mut stream = replay(builder, stream, &steps)?;
     if bounds.iter().any(|at| stream.roles[*at] == TimeRole::None) {
-        // A temporal filter stands between.
+        // A temporal filter is in between.
         return Err(changing(builder));
     }
     bounds.iter().for_each(|at| stream.shown[*at].clone_from(&time));
@@ -133,7 +133,7 @@ pub(super) fn aggregate(
     emission: &Emission,
 ) -> Result<Stream> {
     let gap_us = if let Some(Session::Pending { gap_us }) = window.id.session { Some(gap_us) } else { None };
-    // Assigned bounds are keys like others, and their end says when the group is complete: a session of that instant.
+    // Assigned bounds are ordinary keys. The group is complete at their end, which is treated as a session of one instant.
     let is_key = |at: &usize| gap_us.is_none() || window.bounds[*at].is_none();
     let time = window.bounds.iter().position(|bound| bound.is_some_and(|bound| gap_us.is_some() || bound != Bound::Start));
     let (Some(time), ChangeKind::Append) = (time, input.kind) else {

@@ -1,4 +1,4 @@
-//! What `SET` and the manifest's `config` can say. The one table of keys: checked here, listed by the reference.
+//! The settings accepted by `SET` and the manifest's `config`. One table of keys serves both validation and the reference.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -227,13 +227,13 @@ pub struct Settings {
     pub zone: Zone,
 }
 
-/// What becomes of a value that is longer than its column's declared length.
+/// How to handle a value that is longer than its column's declared length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum LengthPolicy {
     /// It is a bad row.
     #[default]
     Error,
-    /// Sinks cut it, and fill fixed lengths up.
+    /// Sinks truncate it, and pad fixed-length values.
     TrimPad,
     /// It stays as it is.
     Ignore,
@@ -268,12 +268,12 @@ impl Default for Settings {
 /// Whether a GROUP BY is done in two phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum AggregatePhases {
-    /// As it pays: by the number of cores and the keys.
+    /// Decided by the number of cores and the keys.
     #[default]
     Auto,
     /// Never.
     One,
-    /// Wherever it can be.
+    /// Wherever possible.
     Two,
 }
 
@@ -283,7 +283,7 @@ pub enum OnError {
     /// The job fails.
     #[default]
     Fail,
-    /// Counted and left out.
+    /// Counted and skipped.
     Skip,
     /// Counted and sent to a sink.
     DeadLetter(String),
@@ -300,7 +300,7 @@ impl std::fmt::Display for OnError {
 }
 
 impl OnError {
-    /// From the text of an option.
+    /// Parses an option value.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
@@ -315,7 +315,7 @@ impl OnError {
         (head.trim().eq_ignore_ascii_case("dead_letter") && !sink.is_empty()).then(|| Self::DeadLetter(sink.to_owned()))
     }
 
-    /// What the runtime does.
+    /// The corresponding runtime policy.
     #[must_use]
     pub fn policy(&self) -> RowPolicy {
         match self {
@@ -334,7 +334,7 @@ impl Settings {
         if errors.is_empty() { Ok(settings) } else { Err(errors) }
     }
 
-    /// Takes one key and value.
+    /// Applies one setting.
     pub fn set(&mut self, key: &str, value: &str, span: Option<Span>) -> Result<()> {
         let code = if span.is_some() { Code::UnsupportedSetting } else { Code::UnknownConfig };
         let Some(spec) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(key)) else {

@@ -1,7 +1,8 @@
 //! Views that keep state and are read several times run once, as streams do.
 //!
-//! Equal parts of plans become one node anyway ([`Builder::build`](super::build::Builder::build)). But the optimizer fits each copy of a
-//! view to its reader's columns and filters, and then the copies are not equal. So such a view is cut out before its readers are optimized.
+//! Equal subplans become one node anyway ([`Builder::build`](super::build::Builder::build)). But the optimizer specializes each
+//! copy of a view to its reader's columns and filters, and then the copies are not equal. So such a view is extracted before its
+//! readers are optimized.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::time::Zone;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum ViewSharing {
-    /// In jobs with a join, an OVER window or a Top-N. Other jobs may have checkpoints of the plan without it.
+    /// In jobs with a join, an OVER window or a Top-N. Other jobs may have checkpoints from a plan without sharing.
     #[default]
     Auto,
     /// In all jobs.
@@ -78,7 +79,7 @@ impl SharedViews {
         (!leaves.is_empty()).then(|| Self { zone, leaves, plans: HashMap::new() })
     }
 
-    /// `analyzed` reading streams in the place of shared views. Appends those to `first` that nobody has read before, inner ones first.
+    /// Replaces the shared views in `analyzed` with streams. Appends views read for the first time to `first`, innermost first.
     pub(super) fn cut_out(&mut self, analyzed: LogicalPlan, first: &mut Vec<SharedView>) -> Result<LogicalPlan> {
         let done = analyzed.transform_up_with_subqueries(|node| {
             let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
@@ -104,8 +105,8 @@ impl SharedViews {
     }
 }
 
-/// Whether a view ends in an aggregation or a join with a condition. Other operators may get their meaning from their readers: a
-/// `ROW_NUMBER` its bound, a cross join its keys.
+/// Whether a view ends in an aggregation or a join with a condition. Other operators may depend on their readers: `ROW_NUMBER`
+/// for its bound, a cross join for its keys.
 fn stands_alone(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(_) => true,

@@ -1,8 +1,9 @@
-//! Computes expressions once that a chain needs several times, such as `lower(channel)` of a filter and of five branches of a CASE.
+//! Eliminates common subexpressions in a chain, such as `lower(channel)` of a filter and of five branches of a CASE.
 //!
-//! DataFusion's elimination of common subexpressions works inside one plan node and skips what is evaluated conditionally. In a fused
-//! chain, a filter and the next projection are one. Most expensive functions (texts, regular expressions) can't fail, so computing them for
-//! a row that wouldn't need them changes nothing. What could fail is shared only where the first step computes it for every row anyway.
+//! DataFusion's elimination of common subexpressions works inside one plan node and skips conditionally evaluated expressions. In
+//! a fused chain, a filter and the next projection are one. Most expensive functions (texts, regular expressions) can't fail, so
+//! computing them for a row that wouldn't need them changes nothing. A fallible expression is shared only where the first step
+//! computes it for every row anyway.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ const INFALLIBLE: &[&str] = &[
     "regexp_extract",
 ];
 
-/// The most expressions of one group of steps that are shared.
+/// The maximum number of shared expressions per group of steps.
 const SHARED_MAX: usize = 16;
 
 /// `steps` with the shared expressions computed before the steps that read them; `None` when there is nothing to share.
@@ -45,7 +46,7 @@ pub(super) fn share(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Option
             at += 1;
             continue;
         }
-        // Filters and the projection behind them read the same columns by the same names.
+        // Filters and the projection after them read the same columns by the same names.
         let filters = steps[at..].iter().take_while(|step| matches!(step, LogicalStep::Filter(_))).count();
         let end = at + filters + usize::from(matches!(steps.get(at + filters), Some(LogicalStep::Project(..))));
         let group = &steps[at..end];
@@ -66,9 +67,9 @@ pub(super) fn share(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Option
     Ok(changed.then_some(out))
 }
 
-/// The same steps with as few projections and names as can be, so that an expression looks the same wherever it stands: `url` of a filter
-/// that was pushed into a view, and `bid.url` of what reads the view, are one column; and what DataFusion computes first in a projection of
-/// its own, for one node, is put back, to be shared by all. A rename may be left at the end.
+/// Minimizes projections and renames so that equal expressions look the same everywhere. For example, `url` in a filter pushed
+/// into a view and `bid.url` in the view's reader become one column. Subexpressions that DataFusion extracted for one node are
+/// inlined again, to be shared by all. A trailing rename may remain.
 fn flattened(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Vec<LogicalStep>> {
     let mut out: Vec<LogicalStep> = Vec::with_capacity(steps.len());
     let mut renamed: Option<DFSchemaRef> = None;
@@ -104,8 +105,7 @@ fn flattened(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Vec<LogicalSt
     Ok(out)
 }
 
-/// Whether a projected expression may be put in place of its name: a column, or what elimination of common subexpressions has taken out and
-/// sharing will take out again.
+/// Whether a projected expression may be inlined: a column, or a common subexpression that sharing will extract again.
 fn is_transparent(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) => true,
@@ -157,7 +157,7 @@ fn shared_of(group: &[LogicalStep]) -> Vec<Expr> {
         if chosen.len() == SHARED_MAX || counts[&expr] < 2 || !(always.contains(&expr) || is_infallible(&expr)) {
             continue;
         }
-        // A part of a chosen one is of no use unless it stands elsewhere too.
+        // Sharing part of a chosen expression only helps if that part also occurs elsewhere.
         let inside: usize = chosen.iter().map(|whole| counts[whole] * occurrences(whole, &expr)).sum();
         if counts[&expr] > inside {
             chosen.push(expr);
@@ -175,7 +175,7 @@ fn occurrences(whole: &Expr, part: &Expr) -> usize {
     count
 }
 
-/// Worth a column: a function, or arithmetic with a column in it.
+/// Whether `expr` is worth sharing: a function, or arithmetic with a column in it.
 fn is_dear(expr: &Expr) -> bool {
     let reads = || !expr.column_refs().is_empty();
     match expr {
@@ -190,7 +190,7 @@ fn is_dear(expr: &Expr) -> bool {
     }
 }
 
-/// Whether no row can make `expr` fail: columns, literals, casts of a column to text, and functions of the list over such.
+/// Whether no row can make `expr` fail: columns, literals, casts of a column to text, and `INFALLIBLE` functions of those.
 fn is_infallible(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) | Expr::Literal(..) => true,
@@ -234,7 +234,7 @@ fn collect_unconditional(expr: &Expr, out: &mut HashSet<Expr>) {
     }
 }
 
-/// The step that computes `shared` beside all columns of `schema`, and the column of each.
+/// The step that computes `shared` in addition to all columns of `schema`, and the column of each.
 fn compute_first(schema: &DFSchemaRef, shared: &[Expr]) -> Result<(LogicalStep, HashMap<Expr, Expr>)> {
     let mut fields: Vec<(Option<TableReference>, FieldRef)> = schema.iter().map(|(q, f)| (q.cloned(), f.clone())).collect();
     let mut exprs: Vec<Expr> = (0..fields.len()).map(|at| column_at(schema, at)).collect();

@@ -34,11 +34,11 @@ pub(super) struct Target {
     pub schema: SchemaRef,
     /// Its declared key, by index; empty without one.
     pub primary_key: Vec<usize>,
-    /// The lengths that its columns declare, one for each; empty when none does.
+    /// The declared length of each column; empty if no column declares one.
     pub lengths: Vec<Option<DeclaredLength>>,
     /// The connector's sink.
     pub sink: SinkRef,
-    /// What is told of it.
+    /// The connector's display name.
     pub connector: String,
 }
 
@@ -92,7 +92,7 @@ impl Target {
     }
 }
 
-/// The sink of a table: the program's that runs the job, or the connector's.
+/// The sink of a table: the embedding program's, or the connector's.
 pub(super) fn connect(
     table: &TableSpec<'_>,
     program: Option<&dyn Program>,
@@ -167,7 +167,8 @@ fn behind(
     Ok(Stream { node, port: PORT_MAIN, ..placed })
 }
 
-/// The query's columns as the sink's: by position, cast where that loses nothing unsaid, NULL for columns that the INSERT leaves out.
+/// Maps the query's columns to the sink's by position. Casts where nothing is lost silently, and fills columns that the INSERT
+/// omits with NULL.
 pub(super) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, columns: &[usize], span: Span) -> Result<Stream> {
     let given = stream.schema.fields().len();
     let names: Vec<&str> = columns.iter().map(|c| target.schema.field(*c).name().as_str()).collect();
@@ -240,8 +241,7 @@ pub(super) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
     stream.project(&exprs, &Arc::new(schema)).map_err(|e| builder.refuse(&e))
 }
 
-/// Whether a column may be written into another type without being asked: numbers into numbers (checked at run time), text into text,
-/// times into times.
+/// Whether a column may be cast implicitly: numbers into numbers (checked at run time), text into text, times into times.
 pub(super) fn fits(from: &DataType, to: &DataType) -> bool {
     use DataType as T;
     let text = |t: &DataType| matches!(t, T::Utf8 | T::Utf8View | T::LargeUtf8);
@@ -309,7 +309,7 @@ pub(super) fn write(
     Ok(node)
 }
 
-/// The names of the sink with the nullability of what really comes.
+/// The sink's column names with the stream's nullability.
 fn sink_schema(sink: &SchemaRef, stream: &Schema) -> SchemaRef {
     let fields: Vec<Field> = sink
         .fields()
@@ -328,7 +328,7 @@ fn changelog(stream: &Stream, target: &Target, emission: &Emission, span: Span) 
         target.primary_key.clone()
     };
     if stream.kind == ChangeKind::Append {
-        // A declared key of an append-only stream is still a key: the last row of an epoch is not chosen, so all rows go out.
+        // An append-only stream keeps its declared key, but all rows are emitted, not only the last of each epoch.
         return Ok((ChangelogMode::Append, key));
     }
     let refuse = |what: String, hint: &str| Err(Diagnostic::new(Code::SinkKind, what).at(span).hint(hint));
@@ -366,8 +366,8 @@ fn changelog(stream: &Stream, target: &Target, emission: &Emission, span: Span) 
     }
 }
 
-/// Gives each sink that may reject rows its policy: its table's, else that of the table that its rows come from, else the job's. The answer
-/// is those with dead letters, by where these go. Nodes before `first` have theirs.
+/// Gives each sink that may reject rows its policy: its table's, else that of the table that its rows come from, else the job's.
+/// Returns the sinks that produce dead letters, grouped by destination. Nodes before `first` already have a policy.
 pub(super) fn judge(
     builder: &mut Builder<'_>,
     targets: &HashMap<String, Target>,
@@ -405,7 +405,7 @@ pub(super) fn rejected(builder: &mut Builder<'_>, nodes: &[NodeId], target: &Tar
     Ok(())
 }
 
-/// Columns go to the sink's columns of the same name; the sink may have fewer, none that the stream has not.
+/// Maps columns to the sink's by name. The sink's columns must be a subset of the stream's.
 pub(super) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, span: Span, what: &str) -> Result<()> {
     let mut exprs = Vec::new();
     for field in target.schema.fields() {

@@ -50,16 +50,16 @@ pub(super) struct PlannedTable {
     /// The time column and the watermark over all columns.
     pub watermark: Option<(usize, Expr)>,
     pub on_error: Option<OnError>,
-    /// `scan.watermark.*`; of a table without a watermark nothing is read.
+    /// `scan.watermark.*`; not read for a table without a watermark.
     pub alignment: Alignment,
     /// `table.exec.source.cdc-events-duplicate`.
     pub changes_repeat: bool,
 }
 
-/// What `scan.watermark.*` says.
+/// The `scan.watermark.*` options.
 #[derive(Debug, Default)]
 pub(super) struct Alignment {
-    /// How long a silent split counts, µs.
+    /// How long an idle split holds back the watermark, in µs.
     pub idle_timeout_us: Option<i64>,
     /// The group of tables that wait for each other, and how far one may be ahead, µs.
     pub max_drift: Option<(String, i64)>,
@@ -86,7 +86,7 @@ impl Alignment {
     }
 }
 
-/// The tables of a job, what is read of them, and the sources built so far.
+/// The tables of a job, their usage, and the sources built so far.
 pub(super) struct Tables<'t> {
     pub planned: &'t HashMap<String, PlannedTable>,
     pub usages: BTreeMap<String, TableUsage>,
@@ -99,7 +99,7 @@ impl PlannedTable {
         let span = def.span;
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut computed: Vec<Option<Expr>> = Vec::new();
-        // Physical columns may stand behind computed ones that read them.
+        // Physical columns may be declared after computed ones that read them.
         let physical_fields: Vec<FieldRef> =
             def.columns.iter().filter(|c| !matches!(c.source, ColumnSource::Computed(_))).map(|c| c.field.clone()).collect();
         let physical_schema = dfschema(&physical_fields).map_err(|e| diagnose(&e, span))?;
@@ -112,7 +112,7 @@ impl PlannedTable {
                     let named = known.named_in(ast).map_err(|e| diagnose(&e, span))?;
                     let expr = match plan_expr(session, ast, &named, &what) {
                         Ok(expr) => expr,
-                        // The error tells of all columns.
+                        // Plan again with all columns, so that the error lists them.
                         Err(_) => {
                             let all = dfschema(&known.fields).map_err(|e| diagnose(&e, span))?;
                             plan_expr(session, ast, &all, &what).map_err(|e| diagnose(&e, column.span))?
@@ -188,7 +188,7 @@ impl PlannedTable {
 /// The columns that a computed column may read.
 struct Known {
     fields: Vec<FieldRef>,
-    /// Their places, by name in lower case.
+    /// Column indexes by lower-case name.
     places: HashMap<String, Vec<usize>>,
 }
 
@@ -204,7 +204,7 @@ impl Known {
         self.fields.push(field);
     }
 
-    /// Those whose names stand in an expression: planning it takes time by its own length, not by the width of the table.
+    /// The columns named in `expr`. This keeps planning time independent of the table's width.
     fn named_in(&self, expr: &sqlparser::ast::Expr) -> Result<DFSchemaRef, DataFusionError> {
         let mut found = BTreeSet::new();
         let _: ControlFlow<()> = walk::expressions(expr, |part| {
@@ -220,7 +220,7 @@ impl Known {
     }
 }
 
-/// Why a watermark expression says nothing about its row: it reads no column, or what changes from call to call.
+/// Why a watermark expression is not a function of its row: it reads no column, or is volatile.
 fn not_of_the_row(expr: &Expr) -> Option<String> {
     let mut volatile = None;
     let mut reads_column = false;
@@ -241,8 +241,7 @@ fn dfschema(fields: &[FieldRef]) -> Result<DFSchemaRef, DataFusionError> {
     unqualified(&Schema::new(fields.to_vec()))
 }
 
-/// Plans one expression over columns, with types coerced.
-/// `what` names the place in errors.
+/// Plans one expression over columns, with types coerced. `what` names the context in errors.
 pub(super) fn plan_expr(
     session: &Session,
     ast: &sqlparser::ast::Expr,
@@ -294,7 +293,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
     let upsert_key = super::upserts::key_of_planned(planned)?;
     upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
-    // The columns that come out of the source node: those read, and the time column.
+    // The columns that the source node emits: those read, and the time column.
     let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
     if let Some((time, expr)) = &planned.watermark {
         wanted.push(*time);
@@ -304,7 +303,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     }
     wanted.sort_unstable();
     wanted.dedup();
-    // What the connector has to build for that.
+    // The columns that the connector must decode to produce them.
     let mut read: BTreeMap<usize, ColumnUsage> = BTreeMap::new();
     let mut add = |column: usize, usage: ColumnUsage| match read.get_mut(&column) {
         Some(all) => all.add(usage),
@@ -329,7 +328,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     })?;
     let read: Vec<(usize, ColumnUsage)> = read.into_iter().collect();
     let policy = planned.on_error.as_ref().map_or(builder.policy, OnError::policy);
-    // Behind the table's own columns, for rows that are refused later.
+    // Appended after the table's columns, to locate rows that are rejected later.
     let places = if policy == RowPolicy::DeadLetter { place_columns(spec) } else { Vec::new() };
     let mut source_fields: Vec<FieldRef> =
         read.iter().map(|(at, usage)| narrowed(&planned.schema.fields()[*at], usage)).collect();
@@ -386,7 +385,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
         source = restricted;
     }
     let base = unqualified(&source.schema()).map_err(|e| diagnose(&e, span))?;
-    // Values come with the digits of a second that their column declares; connectors that have no more say so.
+    // Truncate times to their column's declared precision, unless the connector's precision is no higher.
     let finest = source.time_digits();
     let by_name: HashMap<&str, &FieldRef> = base.fields().iter().map(|field| (field.name().as_str(), field)).collect();
     let cut = |name: &str| {
@@ -409,7 +408,7 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
         .map(|done| done.data)
         .map_err(|e| diagnose(&e, span))
     };
-    // Computed columns, then only what is wanted.
+    // Evaluate computed columns, then keep only the wanted ones.
     let exprs: Vec<Expr> = wanted
         .iter()
         .map(|at| {
@@ -491,14 +490,14 @@ pub(super) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     if let Some(policy) = policy {
         builder.graph.nodes[place].policy = policy;
     }
-    // As all columns of the table, so that scans find theirs by name.
+    // Use the table's column names, so that scans find their columns by name.
     let stream = Stream::behind(node, out, roles, changes, has_watermark);
     let Some(key) = upsert_key else { return Ok(stream) };
     let key = key.iter().filter_map(|column| wanted.iter().position(|at| at == column)).collect();
     Ok(super::upserts::normalize(builder, stream, key))
 }
 
-/// The hidden columns that say where a row comes from, with the connector's names for them; none if it doesn't know.
+/// The hidden columns that give a row's origin, with their metadata keys. Empty if the connector doesn't provide them.
 fn place_columns(spec: &ConnectorSpec) -> Vec<(FieldRef, &'static str)> {
     if !spec.metadata.iter().any(|(key, _)| *key == "file.line") {
         return Vec::new();
@@ -556,7 +555,7 @@ fn connector_names(def: &TableDef) -> String {
     def.options.connectors().specs().map(|c| c.name).collect::<Vec<_>>().join(", ")
 }
 
-/// An error of a connector, with the table's name and place.
+/// Adds the table's name and span to a connector error.
 pub(super) fn in_table(error: Diagnostic, name: &str, span: crate::error::Span) -> Diagnostic {
     let place = error.span.unwrap_or(span);
     let known = format!("table `{name}`: ");

@@ -14,8 +14,7 @@ use crate::functions::{
 use crate::sql::interval;
 use crate::sql::types::{data_type_name, sql_name};
 
-/// What the columns of a schema are called by the user: one text a column. A column of a computed value that has no name of its own
-/// is called by its expression.
+/// The user-facing name of each column of a schema. An unnamed computed column is shown as its expression.
 #[derive(Clone, Copy)]
 pub(super) struct Names<'a> {
     pub schema: &'a DFSchema,
@@ -26,7 +25,7 @@ impl Names<'_> {
     fn column(&self, column: &Column) -> (String, u8) {
         let shown = self.schema.maybe_index_of_column(column).and_then(|at| self.shown.get(at));
         match shown {
-            // A computed value may stand inside another expression: it keeps together.
+            // A computed value may appear inside another expression, where it needs parentheses.
             Some(text) if is_compound(text) => (text.clone(), LOWEST),
             Some(text) => (text.clone(), ATOM),
             None => (column.name.clone(), ATOM),
@@ -51,7 +50,7 @@ fn is_compound(text: &str) -> bool {
     false
 }
 
-/// The names of a schema's columns, where they are the user's.
+/// The user-given names of a schema's columns.
 pub(super) fn own_names(schema: &DFSchema) -> Vec<String> {
     schema.fields().iter().map(|field| field.name().clone()).collect()
 }
@@ -89,12 +88,12 @@ fn precedence(op: Operator) -> u8 {
     }
 }
 
-/// An expression over the columns of `names`.
+/// Formats an expression over the columns of `names`.
 pub(super) fn spell(expr: &Expr, names: Names<'_>) -> String {
     text(expr, names).0
 }
 
-/// Several, with commas.
+/// Formats a comma-separated list of expressions.
 pub(super) fn spell_all<'e>(exprs: impl IntoIterator<Item = &'e Expr>, names: Names<'_>) -> String {
     exprs.into_iter().map(|expr| spell(expr, names)).collect::<Vec<_>>().join(", ")
 }
@@ -176,7 +175,7 @@ fn text(expr: &Expr, names: Names<'_>) -> (String, u8) {
                 let unit = unit.try_as_str().flatten().unwrap_or_default().to_ascii_uppercase();
                 (format!("{word}({} TO {unit})", spell(time, names)), ATOM)
             }
-            // The check of a NOT NULL column of the sink: nobody wrote it.
+            // Hide the generated check for a NOT NULL sink column.
             ("not_null", [inner]) => text(inner, names),
             ("current_date" | "current_timestamp" | "localtimestamp", []) => (function.name().to_ascii_uppercase(), ATOM),
             (name, args) => call(name, spell_all(args, names)),
@@ -191,7 +190,7 @@ fn operation(left: &Expr, op: Operator, right: &Expr, names: Names<'_>) -> (Stri
     let own = precedence(op);
     // Comparisons don't chain; others group to the left.
     let left_least = if own == COMPARISON { own + 1 } else { own };
-    // These give the same however they are grouped, and long chains are grouped anew.
+    // These operators are associative, and long chains of them get rebalanced.
     let is_associative = matches!(op, Operator::And | Operator::Or | Operator::StringConcat);
     let right_least = if is_associative { own } else { own + 1 };
     (format!("{} {op} {}", within(left, names, left_least), within(right, names, right_least)), own)
@@ -218,12 +217,12 @@ fn case_text(case: &Case, names: Names<'_>) -> String {
     out + " END"
 }
 
-/// A conversion; one between types that SQL has one name for is none.
+/// Formats a cast, omitting it if both types have the same SQL name.
 fn converted(word: &str, inner: &Expr, field: &arrow::datatypes::Field, names: Names<'_>) -> (String, u8) {
     let wanted = sql_name(field);
     let keeps_value = inner.get_type(names.schema).is_ok_and(|from| {
         data_type_name(&from) == wanted || is_wider(&from, field.data_type())
-            // A number that is written out is what it is, whatever it is computed with.
+            // Casts of numeric literals are omitted too.
             || (matches!(inner, Expr::Literal(..)) && from.is_numeric() && field.data_type().is_numeric())
     });
     if keeps_value {
@@ -232,7 +231,7 @@ fn converted(word: &str, inner: &Expr, field: &arrow::datatypes::Field, names: N
     (format!("{word}({} AS {wanted})", spell(inner, names)), ATOM)
 }
 
-/// Whether the planner may bring one number to the other's type unasked, and each value stays what it is.
+/// Whether this is a lossless numeric widening that the planner may insert implicitly.
 fn is_wider(from: &DataType, to: &DataType) -> bool {
     let digits = |t: &DataType| match t {
         DataType::Int8 | DataType::UInt8 => Some(3),
@@ -279,7 +278,7 @@ pub(super) fn sorted(sort: &Sort, names: Names<'_>) -> String {
     if !sort.asc {
         out += " DESC";
     }
-    // PostgreSQL's default: NULL is larger than all.
+    // PostgreSQL's default: NULL sorts above all values.
     if sort.nulls_first == sort.asc {
         out += if sort.nulls_first { " NULLS FIRST" } else { " NULLS LAST" };
     }
@@ -305,7 +304,7 @@ fn literal(value: &ScalarValue) -> (String, u8) {
         }
         ScalarValue::Decimal128(Some(unscaled), precision, scale) => {
             let digits = arrow::datatypes::Decimal128Type::format_decimal(*unscaled, *precision, *scale);
-            // Comparing with a DECIMAL(10, 2) makes 10.00 of a 10.
+            // Comparing with a DECIMAL(10, 2) turns 10 into 10.00.
             if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.').to_owned() } else { digits }
         }
         ScalarValue::List(list) => match list.values().len() {
@@ -333,7 +332,7 @@ fn literal(value: &ScalarValue) -> (String, u8) {
         }
         other => other.to_string(),
     };
-    // A negative number binds like a minus before it.
+    // A negative number binds like a unary minus.
     let precedence = if text.starts_with('-') { UNARY } else { ATOM };
     (text, precedence)
 }
@@ -380,7 +379,7 @@ mod tests {
             "date_format(ts, 'yyyy-MM-dd')",
             "ts > TIMESTAMP '2024-01-02 03:04:05'",
         ] {
-            // Simplification may turn an expression round; these it leaves alone.
+            // Simplification may reorder an expression, but leaves these unchanged.
             assert_eq!(shown(sql), sql);
         }
     }

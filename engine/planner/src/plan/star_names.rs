@@ -1,5 +1,5 @@
-//! `SELECT *, id FROM t`: what `*` stands for is only known with the table. Where a column would be called like one before it, it gets a
-//! number (`id_1`), as columns that are written out do (`sql::unique_names`).
+//! Resolves duplicate names in `SELECT *, id FROM t`, which requires the table's schema. A repeated name gets a suffix (`id_1`),
+//! as explicitly listed columns do (`sql::unique_names`).
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ use crate::sql::unnest::series_as_unnest;
 use crate::sql::walk;
 use crate::sql::window::{WINDOW_COLUMNS, as_window_call};
 
-/// Gives names to the columns of `query`, and of the queries that it reads, where `*` would give one twice.
+/// Renames the columns of `query` and its subqueries where `*` would produce a duplicate name.
 pub(super) fn make(query: &mut Query, session: &Session) {
     make_with(query, &|name| Some(session.get_table_source(TableReference::bare(name)).ok()?.schema()));
 }
@@ -39,13 +39,13 @@ type Columns = Option<Vec<String>>;
 
 struct Names<'s> {
     schema_of: &'s dyn Fn(&str) -> Option<SchemaRef>,
-    /// What WITH has named so far.
+    /// The CTEs defined so far.
     with: Vec<(String, Columns)>,
     /// The FROM of each SELECT whose expressions are being visited, the innermost last.
     scopes: Vec<Scope>,
 }
 
-/// What FROM offers.
+/// The names that FROM brings into scope.
 #[derive(Default)]
 struct Scope {
     relations: Vec<Relation>,
@@ -53,11 +53,11 @@ struct Scope {
     joined: Vec<using::Column>,
 }
 
-/// Goes into the subqueries of a clause.
+/// Visits the subqueries of a clause.
 struct Clause<'n, 's> {
     names: &'n mut Names<'s>,
     depth: usize,
-    /// Whether a name alone is a column of FROM, and none that SELECT gives.
+    /// Whether an unqualified name refers to a column of FROM rather than a SELECT alias.
     reads_from: bool,
 }
 
@@ -85,15 +85,15 @@ impl VisitorMut for Clause<'_, '_> {
     }
 }
 
-/// What stands in FROM.
+/// An item of FROM.
 struct Relation {
     name: Option<String>,
     columns: Columns,
 }
 
 impl Names<'_> {
-    /// Writes a name inside a subquery so that the planner finds it in an outer query, too: in the spelling of its definition, which
-    /// `plan::names` can't see there; a column of USING as its value; and `row.field` as `(row).field`.
+    /// Rewrites a name inside a subquery so that the planner can resolve it in an outer query: in the spelling of its definition,
+    /// which `plan::names` can't see there; a column of USING as its value; and `row.field` as `(row).field`.
     fn resolve(&self, expr: &mut Expr) {
         let mut parts = match expr {
             Expr::Identifier(name) => vec![name.clone()],
@@ -105,7 +105,7 @@ impl Names<'_> {
             }
             _ => return,
         };
-        // `table.column` in any scope comes before `column.field`.
+        // `table.column` in any scope takes precedence over `column.field`.
         for length in (1..=parts.len().min(2)).rev() {
             for (level, scope) in self.scopes.iter().rev().enumerate() {
                 if let Some(value) = using::value_of(expr, &scope.joined) {
@@ -178,7 +178,7 @@ impl Names<'_> {
         }
     }
 
-    /// Goes through FROM.
+    /// Builds the scope of the FROM clause.
     fn scope(&mut self, select: &mut Select) -> Scope {
         let mut scope = Scope::default();
         for factor in select.from.iter_mut().flat_map(using::relations) {
@@ -229,13 +229,13 @@ impl Names<'_> {
         let all: HashSet<&String> = items.iter().flatten().collect();
         let count = items.iter().map(Vec::len).sum::<usize>();
         if all.len() == count {
-            // Written out, a long list can be planned by parts.
+            // Once expanded, a long list can be planned in chunks.
             if count > WIDE && relations.len() == 1 {
                 write_out(select, &items);
             }
             return Some(items.concat());
         }
-        // The elements of a list stand under the name that they were given, which other clauses may use.
+        // Unnested elements keep their given name, which other clauses may use.
         let is_unnest = |item: &SelectItem| {
             matches!(item, SelectItem::UnnamedExpr(Expr::Function(call)) | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }
                 if call.name.to_string().eq_ignore_ascii_case("unnest"))
@@ -320,7 +320,7 @@ impl Names<'_> {
         }
     }
 
-    /// The columns of what a window function reads.
+    /// The columns of a window function's input.
     fn value(&mut self, input: &mut Expr) -> Columns {
         match input {
             Expr::Nested(inner) => self.value(inner),
@@ -353,7 +353,7 @@ fn with_fields(column: Expr, fields: Vec<Ident>) -> Expr {
     }
 }
 
-/// Puts the names of the columns in the place of `*`.
+/// Expands `*` to column names.
 fn write_out(select: &mut Select, items: &[Vec<String>]) {
     let projection = std::mem::take(&mut select.projection).into_iter().zip(items);
     select.projection = projection
@@ -400,7 +400,7 @@ fn renamed(columns: Columns, alias: Option<&TableAlias>) -> Columns {
     if given.is_empty() { columns } else { Some(given.iter().map(|column| column.name.value.clone()).collect()) }
 }
 
-/// Whether `star`, which is `*` or `name.*`, stands for the columns of that relation, too.
+/// Whether `star`, which is `*` or `name.*`, includes the columns of `relation`.
 fn is_of(star: &SelectItem, relation: &Relation) -> bool {
     match star {
         SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
@@ -411,7 +411,7 @@ fn is_of(star: &SelectItem, relation: &Relation) -> bool {
     }
 }
 
-/// What the columns of an item are called.
+/// The column names of a select item.
 fn names_of(item: &SelectItem, relations: &[Relation]) -> Columns {
     match item {
         SelectItem::ExprWithAlias { alias, .. } => Some(vec![alias.value.clone()]),

@@ -1,10 +1,11 @@
 //! Splits deep expressions into steps.
 //!
-//! The planner, the optimizer and the compiler process an expression at each of its levels together with everything below. So the work
-//! grows with depth × length, and evaluation takes stack for each level. An expression deeper than [`DEPTH_MAX`] is therefore cut into
-//! steps of [`STEP_DEPTH`] levels, small expressions over columns and earlier steps. In the plan it becomes one function of the columns
-//! that it reads ([`Stepwise`]). Each step is analyzed, simplified and compiled like any expression. A part that is only computed for some
-//! rows (a branch of CASE, the right side of AND) stays inside the step that decides about it.
+//! The planner, the optimizer and the compiler process an expression at each of its levels together with everything below. So the
+//! work grows with depth × length, and evaluation takes stack for each level. An expression deeper than [`DEPTH_MAX`] is
+//! therefore cut into steps of [`STEP_DEPTH`] levels, small expressions over columns and earlier steps. In the plan it becomes
+//! one function of the columns that it reads ([`Stepwise`]). Each step is analyzed, simplified and compiled like any expression.
+//! A part that is only computed for some rows (a branch of CASE, the right side of AND) stays inside the step that evaluates its
+//! condition.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -40,12 +41,12 @@ const DEPTH_MAX: usize = 64;
 const STEP_DEPTH: usize = 32;
 /// Chains of `||` up to this length are planned as they are.
 const CHAIN_MAX: usize = 32;
-/// The most parts of an expression that is put in place of a computed column's name, wherever that stands.
+/// The maximum node count of a computed column's expression that is inlined at each use.
 const INLINED_MAX: usize = 256;
 /// The relation that the values of steps belong to.
 const STEPS: &str = "\u{1}steps";
 
-/// Settles the types and times of a plan, and cuts its deep expressions.
+/// Resolves the types and times of a plan, and splits its deep expressions.
 pub(super) fn analyze(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<LogicalPlan> {
     optimizer::analyze(cut(plan, config, zone)?, config, zone)
 }
@@ -75,7 +76,7 @@ fn cut(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<Log
     Ok(done.data)
 }
 
-/// `expr` over the columns of `schema`, with its types settled, as it is put into others: as one step when it is large.
+/// Prepares the typed `expr` over `schema` for inlining. A large expression becomes a single step.
 pub(super) fn to_be_inlined(expr: Expr, schema: &DFSchema, config: &Arc<ConfigOptions>, zone: Zone) -> Result<Expr> {
     let mut parts = 0;
     expr.apply(|_| {
@@ -88,7 +89,7 @@ pub(super) fn to_be_inlined(expr: Expr, schema: &DFSchema, config: &Arc<ConfigOp
     Cutter { schema, config, zone, is_settled: true }.step(expr)
 }
 
-/// Whether `expr` has more than so many levels.
+/// Whether `expr` is deeper than `levels`.
 fn is_deeper(expr: &Expr, levels: usize) -> bool {
     if levels == 0 {
         return true;
@@ -101,10 +102,10 @@ fn is_deeper(expr: &Expr, levels: usize) -> bool {
     found
 }
 
-/// Whether a node of an expression has a value that follows from its parts, whenever and wherever it is computed.
+/// Whether an expression node is a pure function of its children.
 fn is_plain(expr: &Expr) -> bool {
     match expr {
-        // What has no arguments may be the present time.
+        // A function without arguments may return the current time.
         Expr::ScalarFunction(call) => {
             call.func.signature().volatility == Volatility::Immutable && (!call.args.is_empty() || stepwise(expr).is_some())
         }
@@ -137,7 +138,7 @@ struct Cutter<'c> {
     schema: &'c DFSchema,
     config: &'c Arc<ConfigOptions>,
     zone: Zone,
-    /// Whether types and times were settled before.
+    /// Whether types and times are already resolved.
     is_settled: bool,
 }
 
@@ -164,7 +165,7 @@ impl Cutter<'_> {
         self.settled(Cut { expr: done.data, depth: depth + 1, is_plain })
     }
 
-    /// `cut`, as a step if it has become deep enough.
+    /// Turns `cut` into a step if it is deep enough.
     fn settled(&self, cut: Cut) -> Result<Cut> {
         if cut.depth < STEP_DEPTH || !cut.is_plain || matches!(cut.expr, Expr::Alias(_)) {
             return Ok(cut);
@@ -172,7 +173,7 @@ impl Cutter<'_> {
         Ok(Cut { expr: self.step(cut.expr)?, depth: 1, is_plain: true })
     }
 
-    /// `a || b || …`: texts are joined by pairs, so that no text is copied once for each that is added to it.
+    /// Concatenates `a || b || …` pairwise, to avoid quadratic copying.
     fn concatenation(&self, terms: Vec<Expr>) -> Result<Cut> {
         let terms = terms.into_iter().map(|term| self.cut(term)).collect::<Result<Vec<_>>>()?;
         let pair = |left: Cut, right: Cut| Cut {
@@ -192,7 +193,7 @@ impl Cutter<'_> {
         whole.map_or_else(|| Err(DataFusionError::Internal("a chain without terms".into())), |whole| self.settled(whole))
     }
 
-    /// `expr` as one step, behind those that its parts have become.
+    /// Turns `expr` into a step that follows the steps of its subexpressions.
     fn step(&self, expr: Expr) -> Result<Expr> {
         let mut before = Before::default();
         let expr = before.take(expr)?;
@@ -220,7 +221,7 @@ impl Cutter<'_> {
         Ok(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(ScalarUDF::new_from_impl(function)), args)))
     }
 
-    /// `expr` with its types settled, and what comes out.
+    /// Resolves the types in `expr`, and returns it with its output field.
     fn settle(&self, expr: Expr, schema: &DFSchemaRef) -> Result<(Expr, FieldRef)> {
         if self.is_settled {
             let field = expr.to_field(schema.as_ref())?.1;
@@ -242,7 +243,7 @@ impl Cutter<'_> {
     fn compiled(&self, expr: Expr, reads: Vec<Column>, schema: &DFSchemaRef) -> Result<Step> {
         let (expr, planned) = self.settle(expr, schema)?;
         super::constants::check_expr(&expr, schema, &sqlparser::ast::Expr::Value(sqlparser::ast::Value::Null.with_empty_span()))?;
-        // `IS NULL` reads a column that is declared NOT NULL, too: it is not answered from the declaration.
+        // `IS NULL` must read even a NOT NULL column, rather than be folded from the declaration.
         let nullable = schema.iter().map(|(q, f)| (q.cloned(), Arc::new(f.as_ref().clone().with_nullable(true)))).collect();
         let nullable = Arc::new(DFSchema::new_with_metadata(nullable, HashMap::new())?);
         let context = SimplifyContext::builder().with_schema(nullable.clone()).with_config_options(self.config.clone()).build();
@@ -312,7 +313,7 @@ impl Before {
         }
     }
 
-    /// Takes the steps out of those parts of `expr` that are computed for every row; their values are columns there.
+    /// Hoists the steps out of the unconditionally evaluated parts of `expr`, replacing them with columns.
     fn take(&mut self, expr: Expr) -> Result<Expr> {
         if let Some((function, call)) = stepwise(&expr) {
             let is_over_columns =
@@ -350,7 +351,7 @@ impl Before {
 /// One step of a deep expression.
 #[derive(Debug)]
 struct Step {
-    /// What its value is called in later steps: a digest of all that it is made of.
+    /// The name of the step's value in later steps: a digest of its definition.
     column: Column,
     expr: Expr,
     /// The columns and steps that it reads, in the order of `schema`.
@@ -366,21 +367,21 @@ struct Stepwise {
     steps: Vec<Arc<Step>>,
     /// Its arguments.
     inputs: Vec<(Column, FieldRef)>,
-    /// For each step where its columns are among the arguments and, behind them, the values of steps.
+    /// For each step, the indexes of its columns in the list of arguments followed by step values.
     places: OnceLock<Vec<Vec<usize>>>,
     signature: Signature,
 }
 
-/// The call that `expr` is, if it is one of a [`Stepwise`].
+/// Downcasts `expr` to a call of a [`Stepwise`].
 fn stepwise(expr: &Expr) -> Option<(&Stepwise, &ScalarFunction)> {
     let Expr::ScalarFunction(call) = expr else { return None };
     call.func.inner().downcast_ref::<Stepwise>().map(|function| (function, call))
 }
 
-/// The most parts of an expression that is shown as a whole.
+/// The maximum node count of an expression that is displayed in full.
 const SHOWN_MAX: usize = 20_000;
 
-/// The expression that a call stands for, as a whole, if it is one that was cut; `Err`: what it reads, for it is too long to be shown.
+/// Reassembles a split expression. Returns `Err` with its inputs if it is too long to display.
 pub(super) fn written_out(expr: &Expr) -> Option<Result<Expr, &[Expr]>> {
     let (function, call) = stepwise(expr)?;
     let mut sizes: HashMap<&Column, usize> = HashMap::new();
@@ -464,7 +465,7 @@ impl ScalarUDFImpl for Stepwise {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // Constants alone have one value for all rows.
+        // With only constant arguments, the result is the same for all rows.
         let is_constant = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if is_constant { 1 } else { args.number_rows };
         let mut values: Vec<ArrayRef> = Vec::with_capacity(args.args.len() + self.steps.len());

@@ -1,4 +1,4 @@
-//! Facts about a stream at a place in the plan: its changes, time columns, keys, and stateless steps that are not yet nodes.
+//! Properties of a stream at a point in the plan: its changes, time columns, keys, and stateless steps that are not yet nodes.
 
 use datafusion::common::{DFSchemaRef, Result};
 use datafusion::logical_expr::Expr;
@@ -9,12 +9,12 @@ use crate::ids::NodeId;
 use crate::operators::Port;
 use crate::operators::window::WindowSpec;
 
-/// The role of a column in time.
+/// The time attribute of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum TimeRole {
-    /// Nothing.
+    /// Not a time attribute.
     None,
-    /// Event time: a watermark runs with it.
+    /// Event time, with a watermark.
     Event,
     /// `PROCTIME()`.
     Processing,
@@ -26,16 +26,16 @@ pub(super) enum TimeRole {
     WindowTime(WindowId),
 }
 
-/// A window function's place in the job.
+/// Identifies a window function within the job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct WindowId {
-    /// Counts the window functions of a job.
+    /// The window function's sequence number.
     pub number: u32,
-    /// Whether it goes by `PROCTIME()`.
+    /// Whether it uses `PROCTIME()`.
     pub is_processing: bool,
-    /// Whether several windows begin at one instant, so that the start alone doesn't name a window.
+    /// Whether several windows begin at one instant, so that the start alone doesn't identify a window.
     pub is_cumulative: bool,
-    /// The length of its windows, if all have the same.
+    /// The window length, if it is fixed.
     pub length_us: Option<i64>,
     /// Whether its windows are sessions.
     pub session: Option<Session>,
@@ -68,11 +68,11 @@ impl ChangeKind {
 /// What bounds the state of a node, for EXPLAIN and `state.require_bound`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StateBound {
-    /// It keeps nothing.
+    /// The node is stateless.
     None,
-    /// The watermark lets it forget.
+    /// State is dropped as the watermark advances.
     Watermark(String),
-    /// So much, whatever comes.
+    /// A fixed amount, regardless of input.
     Fixed(String),
     /// One entry for each group: bounded only if the keys are.
     Keys(String),
@@ -83,20 +83,20 @@ pub(super) enum StateBound {
 pub(super) struct PendingWindow {
     pub id: WindowId,
     pub spec: WindowSpec,
-    /// The steps before the window; after them stand `input`'s columns.
+    /// The steps before the window, which produce the columns of `input`.
     pub before: Vec<LogicalStep>,
     /// The columns before the window.
     pub input: DFSchemaRef,
     /// The time column in `input`.
     pub time: usize,
-    /// The columns behind the window: `input`'s, then start, end and time.
+    /// The columns after the window: `input`'s, then start, end and time.
     pub output: DFSchemaRef,
-    /// What `before` does, in words, and what the columns of `input` are called.
+    /// Descriptions of `before`, and the display names of the columns of `input`.
     pub notes: Vec<String>,
     pub shown: Vec<String>,
 }
 
-/// A place in the plan that further nodes read.
+/// A point in the plan that downstream nodes read.
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     /// The node whose output it is, before `steps`.
@@ -109,25 +109,25 @@ pub(super) struct Stream {
     pub window: Option<PendingWindow>,
     /// Stateless steps to be fused into the next chain.
     pub steps: Vec<LogicalStep>,
-    /// The columns behind `steps`.
+    /// The columns after `steps`.
     pub schema: DFSchemaRef,
     /// One for each column of `schema`.
     pub roles: Vec<TimeRole>,
     pub kind: ChangeKind,
-    /// Whether a watermark runs through it.
+    /// Whether the stream has a watermark.
     pub has_watermark: bool,
-    /// Sets of columns of `schema` that name a row.
+    /// Sets of columns of `schema` that uniquely identify a row.
     pub unique_keys: Vec<Vec<usize>>,
-    /// A node, and the columns of `schema` by which its rows are spread over the cores. Says nothing behind a further exchange.
+    /// A node, and the columns of `schema` by which its rows are spread over the cores. Invalid after another exchange.
     pub partitioned_at: Option<(NodeId, Vec<usize>)>,
-    /// What the columns of `schema` are called in EXPLAIN: their names, or the expressions of those that the user gave none.
+    /// The display names of the columns in EXPLAIN. Unnamed columns are shown as their expression.
     pub shown: Vec<String>,
-    /// What `steps` do, in words for EXPLAIN.
+    /// Descriptions of `steps` for EXPLAIN.
     pub notes: Vec<String>,
 }
 
 impl Stream {
-    /// A stream right behind a node.
+    /// The direct output of a node.
     pub(super) fn behind(node: NodeId, schema: DFSchemaRef, roles: Vec<TimeRole>, kind: ChangeKind, has_watermark: bool) -> Self {
         debug_assert_eq!(schema.fields().len(), roles.len());
         let shown = own_names(&schema);
@@ -199,7 +199,7 @@ impl Stream {
                 }
             }
         }
-        // What the optimizer computes ahead stands inside what reads it.
+        // Expressions that the optimizer hoisted are displayed inline where they are used.
         let is_ahead = |at: &usize| {
             let name = schema.field(*at).name();
             origin[*at].is_some() || name.starts_with("__common_expr") || name.starts_with("__datafusion")
@@ -221,7 +221,7 @@ impl Stream {
     }
 }
 
-/// The column that an expression is, through aliases.
+/// The column that `expr` refers to, looking through aliases.
 pub(super) fn plain_column(expr: &Expr) -> Option<&datafusion::common::Column> {
     match expr {
         Expr::Column(column) => Some(column),
@@ -230,7 +230,7 @@ pub(super) fn plain_column(expr: &Expr) -> Option<&datafusion::common::Column> {
     }
 }
 
-/// Whether the name of a computed column is the planner's, or one that DataFusion made of the expression, and not the user's.
+/// Whether a computed column's name was generated, by our planner or by DataFusion.
 fn is_made(expr: &Expr, name: &str) -> bool {
     let unnamed = match expr {
         Expr::Alias(alias) => alias.expr.as_ref(),

@@ -12,7 +12,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::sql::ast::CreateTable;
 use crate::sql::{closest_name, span_of};
 
-/// Refuses metadata that the connector has not, and `PARTITIONED BY` where it means nothing.
+/// Rejects metadata that the connector doesn't provide, and `PARTITIONED BY` where it has no effect.
 pub(super) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &ConnectorSpec) -> Result<()> {
     for column in &def.columns {
         let ColumnSource::Metadata { key, .. } = &column.source else { continue };
@@ -49,7 +49,8 @@ pub(super) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &Co
     Ok(())
 }
 
-/// Refuses what is not a value of one row: aggregates, OVER windows, subqueries. `what` names the place, as in "the computed column `a`".
+/// Rejects expressions that need more than one row: aggregates, OVER windows, subqueries. `what` names the context, as in "the
+/// computed column `a`".
 pub(super) fn of_one_row(expr: &Expr, what: &str) -> Result<(), DataFusionError> {
     expr.apply(|part| {
         let (code, found) = match part {

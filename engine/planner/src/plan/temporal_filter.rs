@@ -1,4 +1,4 @@
-//! Plans filters. Each condition that compares a row with the present becomes an operator.
+//! Plans filters. Each condition that compares a row with the current time becomes an operator.
 
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
@@ -17,7 +17,7 @@ use crate::functions::{AT_TIME_ZONE, DATE_ADD, DATE_SUBTRACT, TIME_CUT};
 use crate::operators::chain::{EPOCH_TIME_COLUMN, time_fields};
 use crate::operators::temporal_filter::{TemporalFilter, TemporalFilterPlan};
 
-/// Functions whose value grows with their time argument, and its place.
+/// Functions that are monotonic in their time argument, with that argument's index.
 const GROWING: &[(&str, usize)] = &[
     (AT_TIME_ZONE, 0),
     (DATE_ADD, 0),
@@ -56,12 +56,12 @@ pub(super) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
         };
         all.extend(found);
     }
-    // Rows wait to enter before they wait to leave, so none is kept twice.
+    // Apply entry conditions before expiry conditions, so that no row is stored twice.
     all.sort_by_key(|(_, op, _)| matches!(op, Operator::Gt | Operator::GtEq));
     all.into_iter().try_fold(stream, |stream, comparison| compare(builder, stream, comparison))
 }
 
-/// A value of the row, `<`, `<=`, `>` or `>=`, and a value that grows with the present.
+/// A value of the row, `<`, `<=`, `>` or `>=`, and a value that grows with the current time.
 type Comparison<'e> = (&'e Expr, Operator, &'e Expr);
 
 fn comparisons(condition: &Expr) -> Option<Vec<Comparison<'_>>> {
@@ -88,7 +88,7 @@ fn is_ordinal(kind: &DataType) -> bool {
     matches!(kind, DataType::Timestamp(..) | DataType::Date32 | DataType::Int64)
 }
 
-/// Whether an expression is made of the present and constants, and doesn't fall as time passes.
+/// Whether an expression depends only on the current time and constants, and never decreases.
 fn grows(expr: &Expr) -> bool {
     match expr {
         Expr::Alias(alias) => grows(&alias.expr),
@@ -99,7 +99,7 @@ fn grows(expr: &Expr) -> bool {
             (Some(_), Operator::Plus, _) => grows(right),
             _ => false,
         },
-        // The time of day begins anew.
+        // The time of day wraps at midnight.
         Expr::ScalarFunction(call) if call.args.is_empty() => has_present(expr) && call.name() != "current_time",
         Expr::ScalarFunction(call) => GROWING.iter().any(|(name, time)| {
             *name == call.name()
@@ -115,7 +115,7 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
         .and_then(|times| physical(&bind_time(present.clone(), &times)?, &times))
         .map_err(|e| builder.refuse(&e))?;
     let mut rows = Partitioned::new(builder, input, std::slice::from_ref(value), &[], &[])?;
-    // The delete of a row that never came would come back as that row when its time has passed.
+    // A delete of a row that was never inserted would turn into an insert when it expires.
     rows.stream = super::known_rows::checked(builder, rows.stream)?;
     let (expires, passes_equal) = (matches!(op, Operator::Gt | Operator::GtEq), matches!(op, Operator::Gt | Operator::LtEq));
     let plan = TemporalFilterPlan { input: rows.by.input.clone(), column: rows.by.keys[0], present, expires, passes_equal };

@@ -1,13 +1,14 @@
-//! The one rule for zones and digits of times, put into plans once their types are known.
+//! The rules for time zones and time precision, applied to plans once their types are known.
 //!
-//! A TIMESTAMP is what a clock shows, a TIMESTAMP_LTZ an instant. Whatever looks at the parts of an instant (`HOUR`, `EXTRACT`,
-//! `DATE_FORMAT`, casts to STRING, DATE, TIME and TIMESTAMP, and back) does so on the clock of the session's zone, `table.local-time-zone`:
-//! the argument becomes `x AT TIME ZONE 'zone'`. What gives an instant again (`date_trunc`, `FLOOR … TO`, an instant and an INTERVAL of days
-//! or months) must know which of two equal readings it came from: it takes the zone as its last argument. In UTC nothing is put in.
+//! A TIMESTAMP is a local time, a TIMESTAMP_LTZ an instant. Anything that reads the fields of an instant (`HOUR`, `EXTRACT`,
+//! `DATE_FORMAT`, casts to STRING, DATE, TIME and TIMESTAMP, and back) does so in the session's zone, `table.local-time-zone`:
+//! the argument becomes `x AT TIME ZONE 'zone'`. An operation that returns an instant (`date_trunc`, `FLOOR … TO`, an instant
+//! plus an INTERVAL of days or months) must disambiguate repeated local times, so it takes the zone as its last argument. In UTC
+//! nothing is inserted.
 //!
-//! Times carry the digits of a second that they were declared with (`sql::types::time_digits`): casts to fewer digits cut, and
-//! `CAST(time AS STRING)` writes as many. Expressions over times keep digits as in Flink; what is known of no digits is written as short
-//! as it can be.
+//! Times carry their declared precision (`sql::types::time_digits`): casts to a lower precision truncate, and
+//! `CAST(time AS STRING)` prints that many digits. Expressions propagate precision as in Flink. A time of unknown precision is
+//! printed in its shortest form.
 
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ use crate::functions::{
 use crate::sql::types::{PRECISION_METADATA, TIME_DIGITS_MAX, UTC, time_digits, timestamp, timestamp_ltz};
 use crate::time::Zone;
 
-/// Functions that look at the parts of a time and give something else.
+/// Functions that read the fields of a time and return another type.
 const LOOK_AT_PARTS: &[&str] = &[
     "year",
     "quarter",
@@ -52,14 +53,14 @@ const LOOK_AT_PARTS: &[&str] = &[
     "date_part",
     "timestampdiff",
 ];
-/// Functions that give an instant for one, and take the zone on whose clock they do so as their last argument; with the place of the instant.
+/// Functions from instant to instant that take a zone as their last argument, with the index of the instant.
 const MOVE_ON_CLOCK: &[(&str, usize)] =
     &[("date_trunc", 1), ("floor_time", 1), ("ceil_time", 1), ("date_bin", 1), (DATE_ADD, 0), (DATE_SUBTRACT, 0)];
-/// Functions that read or write a time and take the zone as their last argument, behind a pattern.
+/// Functions that parse or format a time and take the zone as their last argument, after a pattern.
 const TAKE_ZONE: &[&str] = &["from_unixtime", "unix_timestamp", "to_timestamp_ltz"];
 /// Functions whose value is one of their arguments.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "greatest", "least", "nullif"];
-/// Functions whose value is epoch time, which has milliseconds.
+/// Functions whose value is epoch time, which has millisecond precision.
 const PRESENT: &[&str] = &["now", "proctime", "localtimestamp", "current_timestamp", "current_row_timestamp"];
 
 /// The rule, for a session in `zone`.
@@ -99,11 +100,12 @@ impl TimeRules {
             Edition::First => done,
             _ => done.map_data(|plan| group_by_length(plan, &schema))?,
         };
-        // Digits of the columns below may have become known, too.
+        // The precision of input columns may have become known too.
         done.map_data(LogicalPlan::recompute_schema)
     }
 
-    /// As [`Self::expr`] for state of the first edition: what it was made with, and rows that may be retracted, keep their types and values.
+    /// As [`Self::expr`] for state of the first edition: the expressions that produced it, and rows that may be retracted, keep
+    /// their types and values.
     fn expr_of_first(self, expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         match expr {
             Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_) | Expr::SimilarTo(_) | Expr::AggregateFunction(_) => {
@@ -188,7 +190,7 @@ impl TimeRules {
             let moved = self.at_zone(reading, &self.zone.to_string())?;
             return Ok(Transformed::yes(cut_to(moved, have, &field)));
         }
-        // Digits that the target has not are cut; behind the cut nothing is left to be told.
+        // Truncate to the target's precision. The inner cast then needn't declare it.
         let is_cut = cuts_times(&field) && !(time_digits(&field).is_some() && have <= time_digits(&field) && have.is_some());
         if is_cut && source != &DataType::Null {
             return Ok(Transformed::yes(time_cut(cast(inner, plain(&field)), &field)));
@@ -196,7 +198,7 @@ impl TimeRules {
         Ok(Transformed::no(cast(inner, field)))
     }
 
-    /// A text that becomes a TIMESTAMP or a DATE is read as it is written: what it says of a zone is left out.
+    /// A string cast to TIMESTAMP or DATE is taken literally, ignoring any zone in it.
     fn texts_as_written(self, expr: Expr, schema: &DFSchema) -> Result<Expr> {
         let (Expr::Cast(Cast { expr: inner, field }) | Expr::TryCast(TryCast { expr: inner, field })) = &expr else {
             return Ok(expr);
@@ -207,7 +209,7 @@ impl TimeRules {
             _ => return Ok(expr),
         };
         let is_done = matches!(inner.as_ref(), Expr::ScalarFunction(call) if call.func.name() == WRITTEN_TIME);
-        // In another zone than UTC instants have a reader of their own.
+        // Outside UTC, instants have their own parser.
         if is_done || keeps_zone && !self.zone.is_utc() || !is_text(&inner.get_type(schema)?) {
             return Ok(expr);
         }
@@ -230,7 +232,7 @@ impl TimeRules {
         let name = name.as_str();
         if name == "to_local_time" && call.args.len() == 1 {
             let kind = call.args[0].get_type(schema)?;
-            // It knows zones of types; the session's it does not.
+            // `to_local_time` uses the type's zone and doesn't know the session's.
             if zone_of(&kind) == Some(UTC) && !self.zone.is_utc() {
                 let [time] = <[Expr; 1]>::try_from(call.args)
                     .map_err(|_| external(Diagnostic::new(Code::Internal, "to_local_time lost its argument")))?;
@@ -294,7 +296,7 @@ impl TimeRules {
         Expr::Literal(ScalarValue::Utf8View(Some(self.zone.to_string())), None)
     }
 
-    /// A function that gives an instant for the one at `at`, counted on the session's clock unless the call names another.
+    /// Makes a function of the instant at index `at` use the session zone, unless the call names another.
     fn on_its_clock(self, call: ScalarFunction, at: usize, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let is_instant = match call.args.get(at) {
             Some(time) => zone_of(&time.get_type(schema)?).is_some(),
@@ -312,9 +314,9 @@ impl TimeRules {
         Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))))
     }
 
-    /// An instant and an INTERVAL: its months and days are counted on the clock. What is time alone is added as it is.
+    /// Adds an INTERVAL to an instant. Months and days are applied in local time; a time-only interval is added directly.
     fn moved(self, binary: BinaryExpr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-        // The type of a long sum is dear to find: the side that is none is asked first.
+        // Typing a long sum is expensive, so check the other side first.
         let short = if matches!(*binary.right, Expr::BinaryExpr(_)) { &binary.left } else { &binary.right };
         if !matches!(short.get_type(schema)?, DataType::Interval(_) | DataType::Timestamp(..)) {
             return Ok(Transformed::no(Expr::BinaryExpr(binary)));
@@ -352,10 +354,10 @@ impl TimeRules {
         Ok(Transformed::yes(cast(&moved, kind.clone(), is_micros)))
     }
 
-    /// A function that looks at the parts of a time: instants become what the clock shows.
+    /// Converts instants to local time for a function that reads a time's fields.
     fn look(self, call: ScalarFunction, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let unit = call.args.first().and_then(literal).and_then(|unit| unit.try_as_str().flatten());
-        // Seconds since 1970 are the same on every clock.
+        // Seconds since 1970 are the same in every zone.
         if call.func.name() == "date_part" && unit.is_some_and(|unit| unit.eq_ignore_ascii_case("epoch")) {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
@@ -382,7 +384,7 @@ impl TimeRules {
         Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))))
     }
 
-    /// `timestampdiff` in hours and shorter units: between two instants, if one of both times is one.
+    /// `timestampdiff` in hours and shorter units compares instants if either argument is an instant.
     fn time_between(self, call: ScalarFunction, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let kinds = call.args.iter().skip(1).map(|time| time.get_type(schema)).collect::<Result<Vec<_>>>()?;
         let instants = kinds.iter().filter(|kind| zone_of(kind).is_some()).count();
@@ -398,18 +400,18 @@ impl TimeRules {
         Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))))
     }
 
-    /// What the clock shows now.
+    /// The current local time.
     fn present(self) -> Result<Expr> {
         let now = builtin("now")?.call(Vec::new());
         self.at_zone(now, &self.zone.to_string())
     }
 
-    /// What the clock shows at an instant, as TIMESTAMP. Of a zone of its own, if the type has another than UTC; of the session's otherwise.
+    /// Converts an instant to a local TIMESTAMP, in the type's zone if that isn't UTC and otherwise in the session's.
     fn on_clock(self, time: Expr, kind: &DataType) -> Result<Expr> {
         match zone_of(kind) {
             None => Ok(time),
             Some(UTC) if self.zone.is_utc() => Ok(time),
-            // DataFusion brings the arguments of some functions to another unit.
+            // DataFusion coerces the arguments of some functions to another unit.
             Some(UTC) if *kind != timestamp_ltz() => {
                 let micros = Expr::Cast(Cast::new(Box::new(time), timestamp_ltz()));
                 self.at_zone(micros, &self.zone.to_string())
@@ -422,7 +424,7 @@ impl TimeRules {
         }
     }
 
-    /// A TIMESTAMP beside a TIMESTAMP_LTZ is the instant at which the session's clock shows it.
+    /// A TIMESTAMP combined with a TIMESTAMP_LTZ is interpreted in the session zone.
     fn instant(self, time: Expr, kind: &DataType) -> Result<Expr> {
         let wanted = if zone_of(kind).is_some() { timestamp_ltz() } else { timestamp() };
         let micros = if *kind == wanted { time } else { Expr::Cast(Cast::new(Box::new(time), wanted)) };
@@ -434,7 +436,7 @@ impl TimeRules {
         Ok(builtin(AT_TIME_ZONE)?.call(vec![time, zone]))
     }
 
-    /// `value`, a column of `from`, as a column of `to`: a cast under the rule, with the digits that `to` declares.
+    /// Casts `value` to `to` under these rules, with the precision that `to` declares.
     pub(super) fn convert(self, value: Expr, to: &FieldRef, schema: &DFSchema) -> Result<Expr> {
         let from = value.to_field(schema)?.1;
         if from.data_type() == to.data_type() && !cuts_times(to) {
@@ -444,7 +446,7 @@ impl TimeRules {
         if from.data_type() == to.data_type() {
             let have = digits(&value, schema);
             let fits = time_digits(to).is_some_and(|digits| have.is_some_and(|have| have <= digits));
-            // A ROW whose type is the same has the same digits inside.
+            // ROWs of the same type have the same nested precisions.
             let is_nested = time_digits(to).is_none();
             return Ok(if fits || is_nested { value } else { time_cut(value, &field) });
         }
@@ -453,7 +455,7 @@ impl TimeRules {
     }
 }
 
-/// A call whose type has changed since the first edition, with the type that it had.
+/// Restores the result type that a call had in the first edition.
 fn type_of_first(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::ScalarFunction(call) = &expr else { return Ok(Transformed::no(expr)) };
     let in_nanoseconds = |kind: DataType| match kind {
@@ -477,13 +479,13 @@ fn type_of_first(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     })
 }
 
-/// Whether a part of a time has a fraction that it had not.
+/// Whether a time field has gained a fraction since the first edition.
 fn is_second(part: &str) -> bool {
     let part = part.to_ascii_lowercase();
     part.starts_with("sec") || part.starts_with("milli") || part.starts_with("ms")
 }
 
-/// Operators that compare.
+/// Comparison operators.
 const COMPARE: &[Operator] = &[
     Operator::Eq,
     Operator::NotEq,
@@ -499,7 +501,7 @@ fn is_interval(kind: &DataType) -> bool {
     matches!(kind, DataType::Interval(_) | DataType::Duration(_))
 }
 
-/// The length of an interval, by which it is compared; anything else as it is.
+/// The length of an interval, by which it is compared. Other types are unchanged.
 fn length(side: Expr, schema: &DFSchema) -> Result<Expr> {
     if is_interval(&side.get_type(schema)?) { Ok(builtin(INTERVAL_LENGTH)?.call(vec![side])) } else { Ok(side) }
 }
@@ -516,7 +518,7 @@ fn group_by_length(plan: LogicalPlan, schema: &DFSchema) -> Result<LogicalPlan> 
     Ok(LogicalPlan::Aggregate(group))
 }
 
-/// Intervals in the form by which equal lengths are equal values, and longer ones greater; anything else as it is.
+/// Normalizes intervals so that they compare by length. Other types are unchanged.
 fn justified(args: Vec<Expr>, schema: &DFSchema) -> Result<Vec<Expr>> {
     let one = |arg: Expr| match arg.get_type(schema)? {
         DataType::Interval(_) => Ok(builtin(JUSTIFY_INTERVAL)?.call(vec![arg])),
@@ -535,7 +537,7 @@ fn compared_by_length(binary: BinaryExpr, schema: &DFSchema) -> Result<Transform
     Ok(Transformed::yes(Expr::BinaryExpr(BinaryExpr { left, op: binary.op, right })))
 }
 
-/// SIMILAR TO is the standard's, not a search for a regular expression.
+/// SIMILAR TO follows the SQL standard; it is not a regex search.
 fn similar_to(like: Like) -> Result<Transformed<Expr>> {
     let mut args = vec![*like.expr, *like.pattern];
     if let Some(escape) = like.escape_char {
@@ -556,7 +558,7 @@ fn zone_of(kind: &DataType) -> Option<&str> {
     }
 }
 
-/// The field of a cast that says the type alone.
+/// A cast's target field, reduced to its type.
 fn plain(field: &FieldRef) -> FieldRef {
     Arc::new(Field::new("", field.data_type().clone(), true))
 }
@@ -584,7 +586,7 @@ fn refuse_zone_pattern(function: &str, pattern: Option<&Expr>) -> Result<()> {
     ))
 }
 
-/// How many digits of a second the times of an expression have; `None` when nothing tells.
+/// The time precision of an expression, or `None` if unknown.
 pub(super) fn digits(expr: &Expr, schema: &dyn ExprSchema) -> Option<u8> {
     let field = expr.to_field(schema).ok()?.1;
     if !matches!(field.data_type(), DataType::Timestamp(..) | DataType::Time64(_)) {
@@ -647,7 +649,7 @@ pub(super) fn digits(expr: &Expr, schema: &dyn ExprSchema) -> Option<u8> {
     }
 }
 
-/// Whether an interval is written out and has neither months nor days.
+/// Whether an interval is a literal with neither months nor days.
 fn is_time_alone(interval: &Expr) -> bool {
     match literal(interval) {
         Some(ScalarValue::IntervalMonthDayNano(Some(span))) => span.months == 0 && span.days == 0,
@@ -656,7 +658,7 @@ fn is_time_alone(interval: &Expr) -> bool {
     }
 }
 
-/// The digits of a second of an interval that is written out.
+/// The fractional-second precision of an interval literal.
 fn interval_digits(expr: &Expr) -> Option<u8> {
     let nanos = match literal(expr)? {
         ScalarValue::IntervalMonthDayNano(Some(span)) => span.nanoseconds,
@@ -667,7 +669,7 @@ fn interval_digits(expr: &Expr) -> Option<u8> {
     (0..=TIME_DIGITS_MAX).find(|digits| nanos % 10i64.pow(9 - u32::from(*digits)) == 0)
 }
 
-/// A projected time whose digits only its expression tells has them told by its name, for what is above.
+/// Records a projected expression's time precision in its alias metadata, for parent nodes to see.
 fn declare_digits(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     if matches!(expr, Expr::Column(_)) {
         return Ok(Transformed::no(expr));

@@ -1,4 +1,4 @@
-//! DataFusion takes the keys of an UNNEST's input for keys of its output, and would leave out a DISTINCT or a column of GROUP BY by that.
+//! DataFusion assumes that UNNEST preserves unique keys, and would wrongly eliminate a DISTINCT or a GROUP BY column.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 const READ_KEYS: [&str; 4] =
     ["replace_distinct_aggregate", "eliminate_join", "eliminate_duplicated_expr", "optimize_projections"];
 
-/// Has those keys forgotten before each rule that reads them: any other rule may bring them back.
+/// Clears those keys before each rule that reads them: any other rule may bring them back.
 pub(super) fn guarded(rules: Vec<Rule>) -> Vec<Rule> {
     let guard = |rule: &Rule| READ_KEYS.contains(&rule.name()).then(|| Arc::new(ForgetKeys) as Rule);
     rules.into_iter().flat_map(|rule| guard(&rule).into_iter().chain([rule])).collect()

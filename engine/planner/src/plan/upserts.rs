@@ -1,4 +1,4 @@
-//! Tables whose source gives upserts: the node that makes changes of them.
+//! The node that converts a source's upserts into a changelog.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::operators::Operator;
 use crate::operators::upsert_normalize::UpsertNormalize;
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 
-/// The primary key of a table whose source gives upserts; `None` for other tables.
+/// The primary key of a table whose source emits upserts; `None` for other tables.
 pub(super) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
     let connector = def.options.text("connector").and_then(|name| def.options.connectors().connector(name));
     let Some(connector) = connector.filter(|connector| connector.gives_upserts(&def.options)) else { return Ok(None) };
@@ -26,7 +26,7 @@ pub(super) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
     Ok(Some(&def.primary_key))
 }
 
-/// The same, also of a table whose changes may come twice: read as upserts, a repeated change does no harm.
+/// Like `key_of`, but includes tables that may deliver duplicate changes, which are harmless when read as upserts.
 pub(super) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
     let (def, all) = (&table.def, table.def.options.connectors());
     let has_changes = |name: &str| all.format(name).is_some_and(|format| !format.spec.is_append_only);
@@ -46,7 +46,7 @@ pub(super) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
     Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span))
 }
 
-/// The changes that the upserts of `source` mean. `key`: its columns that are the primary key.
+/// Converts the upserts of `source` into a changelog. `key` lists the primary key columns.
 pub(super) fn normalize(builder: &mut Builder<'_>, source: Stream, key: Vec<usize>) -> Stream {
     let schema: SchemaRef = Arc::new(source.base.as_arrow().clone());
     let (node, columns, by) = (NodeId(builder.graph.nodes.len() as u32), schema.clone(), key.clone());

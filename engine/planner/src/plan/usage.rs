@@ -9,17 +9,18 @@ use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableSca
 use super::session::Leaf;
 use super::views::View;
 
-/// What is read of one table, over all its readers.
+/// The usage of one table, across all its readers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableUsage {
-    /// The columns, by index in the table's schema, with what is read of each.
+    /// The columns, by index in the table's schema, with the usage of each.
     pub columns: BTreeMap<usize, ColumnUsage>,
-    /// For each reader that has one: the column and the values that it keeps (`event_type = 2`); `None` once a reader wants all rows.
+    /// For each reader with an equality filter: the column and the values that it keeps (`event_type = 2`); `None` once a reader
+    /// wants all rows.
     pub only: Option<Vec<(usize, Vec<ScalarValue>)>>,
     readers: usize,
 }
 
-/// What is read of a column.
+/// The part of a column that is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ColumnUsage {
     /// All of it.
@@ -39,7 +40,7 @@ impl ColumnUsage {
 }
 
 impl TableUsage {
-    /// All of a table with so many columns, and all rows.
+    /// Marks all columns and all rows as read.
     pub(super) fn want_all(&mut self, columns: usize) {
         self.columns = (0..columns).map(|column| (column, ColumnUsage::Whole)).collect();
         self.only = None;
@@ -55,13 +56,13 @@ impl TableUsage {
     }
 }
 
-/// Adds what `plan` reads of each table, by the leaf's name.
+/// Adds `plan`'s usage of each table, by the leaf's name.
 pub(super) fn collect(plan: &LogicalPlan, usages: &mut BTreeMap<String, TableUsage>) -> Result<()> {
-    // The stateless nodes between a scan and the first projection above it decide; walk down with them in hand.
+    // The stateless nodes between a scan and the first projection above it determine the usage, so collect them on the way down.
     walk(plan, &mut Vec::new(), usages)
 }
 
-/// Whether `plan` reads the leaf of that name, itself or through views.
+/// Whether `plan` reads the leaf of that name, directly or through views.
 pub(super) fn reads(plan: &LogicalPlan, name: &str) -> bool {
     fn search(plan: &LogicalPlan, name: &str, seen: &mut HashSet<*const View>) -> bool {
         let mut found = false;
@@ -74,7 +75,7 @@ pub(super) fn reads(plan: &LogicalPlan, name: &str) -> bool {
             }
             Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         });
-        // A walk that can't be done tells nothing: better to say that it is read.
+        // If the walk fails, conservatively assume that the leaf is read.
         found || walked.is_err()
     }
     search(plan, name, &mut HashSet::new())
@@ -93,7 +94,8 @@ fn walk<'p>(plan: &'p LogicalPlan, above: &mut Vec<&'p LogicalPlan>, usages: &mu
             above.pop();
         }
         LogicalPlan::SubqueryAlias(_) => {
-            // Columns change their qualifier: what stands above can't be read against the scan. Projections below still can.
+            // Columns change their qualifier, so expressions above can't be resolved against the scan. Projections below still
+            // can.
             for input in plan.inputs() {
                 walk(input, &mut Vec::new(), usages)?;
             }

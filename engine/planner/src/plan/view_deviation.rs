@@ -1,5 +1,5 @@
-//! Variances and standard deviations of queries over materialized views, exact as a job's are. DataFusion would convert whole numbers and
-//! decimals to doubles, which makes large ones that lie close together equal.
+//! Variances and standard deviations of queries over materialized views, exact as a job's are. DataFusion would convert integers
+//! and decimals to doubles, which makes large, nearby values equal.
 
 use std::collections::HashMap;
 
@@ -78,7 +78,7 @@ struct Moments {
     function: AggregateFunction,
     of: Numeric,
     sums: Exact<true>,
-    /// Each different value and how often it came, if only different ones count.
+    /// For DISTINCT, each value and its count.
     distinct: Option<HashMap<i128, i64>>,
 }
 
@@ -101,7 +101,7 @@ impl Moments {
 
     fn add_all(&mut self, values: &ArrayRef, weight: i64) {
         match self.of {
-            // There is one zero.
+            // Normalize -0.0 to 0.0.
             Numeric::Float => {
                 values.as_primitive::<Float64Type>().iter().flatten().for_each(|v| self.add((v + 0.0).to_bits().into(), weight));
             }
@@ -126,7 +126,7 @@ impl Accumulator for Moments {
         true
     }
 
-    /// Of different values all of them, 16 bytes each, else their sums.
+    /// For DISTINCT, all values at 16 bytes each; otherwise the sums.
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let mut bytes = Vec::new();
         match &self.distinct {

@@ -1,9 +1,10 @@
 //! Computes expressions of queries over materialized views as a job does.
 //!
-//! DataFusion's arithmetic wraps, and some of its functions panic or make values without a limit. A job's expressions are compiled with
-//! checks ([`super::compile::physical`]), but a query runs on DataFusion's plans, which have no place for them. So each call and each
-//! arithmetic expression becomes a function of the columns that it reads, which evaluates the compiled expression. What reads columns of an
-//! outer query (a correlated subquery) isn't checked until DataFusion's planner has resolved the subquery.
+//! DataFusion's arithmetic wraps, and some of its functions panic or allocate without bound. A job's expressions are compiled
+//! with checks ([`super::compile::physical`]), but a query runs on DataFusion's plans, which lack them. So each call and each
+//! arithmetic expression becomes a function of the columns that it reads, which evaluates the compiled expression. An expression
+//! that reads columns of an outer query (a correlated subquery) isn't checked until DataFusion's planner has resolved the
+//! subquery.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use super::diagnose::external;
 use super::kept_names::keep_names;
 use crate::error::{Code, Diagnostic};
 
-/// The rule that puts compiled expressions into a query's plan. It goes behind all others: types are known, and times are on their clocks.
+/// The rule that puts compiled expressions into a query's plan. It runs last, once types and time zones are resolved.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CheckedExpressions;
 
@@ -61,7 +62,7 @@ impl AnalyzerRule for CheckedExpressions {
     }
 }
 
-/// `coalesce` and its like as the CASE that they are short for: DataFusion can't compute them otherwise.
+/// Expands `coalesce` and similar functions to CASE, since DataFusion can't evaluate them directly.
 fn as_case(expr: Expr) -> Transformed<Expr> {
     let Expr::ScalarFunction(call) = expr else { return Transformed::no(expr) };
     let branch = |when: &Expr, then: Expr| (Box::new(Expr::IsNotNull(Box::new(when.clone()))), Box::new(then));
@@ -76,7 +77,7 @@ fn as_case(expr: Expr) -> Transformed<Expr> {
     Transformed::yes(Expr::Case(Case::new(None, branches, Some(Box::new(last)))))
 }
 
-/// Whether `expr` itself is one that is compiled with a check.
+/// Whether the root of `expr` is compiled with a check.
 fn computes(expr: &Expr) -> bool {
     match expr {
         Expr::BinaryExpr(binary) => matches!(
@@ -89,7 +90,7 @@ fn computes(expr: &Expr) -> bool {
     }
 }
 
-/// Whether the value of `expr` follows from columns of its input alone.
+/// Whether `expr` depends only on its input columns.
 fn is_of_columns(expr: &Expr) -> Result<bool> {
     let is_other = expr.exists(|part| {
         Ok(match part {
@@ -133,7 +134,7 @@ impl CompiledExpression {
         let read = DFSchema::new_with_metadata(fields, std::collections::HashMap::new())?;
         let function = Self {
             compiled: physical(expr, &read)?,
-            // A planner that asks what comes of a NULL gives one for any column.
+            // The planner may pass NULL for any column to test how NULLs propagate.
             columns: Arc::new(Schema::new(
                 read.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>(),
             )),

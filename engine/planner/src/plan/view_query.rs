@@ -1,6 +1,6 @@
-//! `SELECT … FROM v`: a batch query over what materialized views hold at one epoch each.
+//! `SELECT … FROM v`: a batch query over materialized views, each read at a single epoch.
 //!
-//! The whole of DataFusion's SQL is at hand here, ORDER BY, LIMIT and joins too: the rows are all there.
+//! All of DataFusion's SQL is available, including ORDER BY, LIMIT and joins, because the input is bounded.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,10 +26,10 @@ use crate::sql::walk;
 use crate::sql::{self, StatementKind};
 use crate::time::Zone;
 
-/// The longest query that is read.
+/// The maximum query length.
 const QUERY_BYTES_MAX: usize = 1 << 20;
 
-/// A checked query over materialized views; it can be asked again and again.
+/// A checked query over materialized views; it can be run repeatedly.
 #[derive(Clone, Debug)]
 pub struct ViewQuery {
     statement: Statement,
@@ -38,7 +38,7 @@ pub struct ViewQuery {
 }
 
 impl ViewQuery {
-    /// Checks that `sql` is one query, over `views` alone, and can be planned. Instants are read on the clock of `zone`.
+    /// Checks that `sql` is one query, over `views` alone, and can be planned. Instants are interpreted in `zone`.
     pub fn plan(views: &BTreeMap<String, ViewHandle>, zone: Zone, sql: &str) -> Result<Self> {
         if sql.len() > QUERY_BYTES_MAX {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("the query is longer than {QUERY_BYTES_MAX} bytes")));
@@ -55,13 +55,13 @@ impl ViewQuery {
         Ok(query)
     }
 
-    /// The zone on whose clock instants are read.
+    /// The time zone in which instants are interpreted.
     #[must_use]
     pub fn zone(&self) -> Zone {
         self.zone
     }
 
-    /// Asks: the rows of the answer, in its order. Each view is taken at one epoch, for which it is waited at most `patience`.
+    /// Runs the query and returns its rows in order. Each view is read at a single epoch, waiting at most `patience` for it.
     pub fn run(&self, patience: Duration) -> Result<RecordBatch> {
         let runtime = runtime()?;
         let context = self.context(|view| view.snapshot(patience).map(|(_, batches)| batches))?;
@@ -87,7 +87,7 @@ impl ViewQuery {
     }
 }
 
-/// The one query of `sql`, read and rewritten as those of a job are.
+/// Parses the single query in `sql` and rewrites it like a job's query.
 fn parse(sql: &str) -> Result<Box<Query>> {
     let script = sql::parse(sql, &BTreeMap::new()).map_err(|errors| {
         let first = errors.0.into_iter().next().unwrap_or_else(|| Diagnostic::new(Code::Syntax, "it can't be read"));
@@ -113,7 +113,7 @@ fn tell(error: &DataFusionError, sql: &str) -> Diagnostic {
     Diagnostic { span: None, message: format!("the query '{sql}': {}", told.message), ..told }
 }
 
-/// Gives the names of views the spelling they were created with; those that are read.
+/// Respells view names as they were created. Returns the views that are read.
 fn spell_views(statement: &mut Statement, views: &BTreeMap<String, ViewHandle>) -> Result<Vec<String>> {
     let mut named_here: Vec<String> = Vec::new();
     if let Statement::Query(query) = &*statement {
@@ -163,7 +163,7 @@ mod tests {
     use arrow::array::{Int64Array, StringArray};
     use arrow::datatypes::{DataType, Field, Schema};
 
-    /// `name`: names are given out once in a process, and tests run side by side.
+    /// `name` must be unique within the process, since tests run concurrently.
     fn finished(name: &str) -> BTreeMap<String, ViewHandle> {
         let schema = Arc::new(Schema::new(vec![Field::new("k", DataType::Utf8, true), Field::new("v", DataType::Int64, true)]));
         let keys = StringArray::from(vec!["a", "b", "a", "c", "b", "a"]);
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(ask("WITH x AS (SELECT * FROM totals) SELECT count(*) FROM x WHERE k <> 'a'"), [2]);
     }
 
-    /// What a job says of the same expressions, a query says too; no value wraps, none is made without a limit, nothing panics.
+    /// A query reports the same errors as a job: no wrapping, no unbounded values, no panics.
     #[test]
     fn numbers_that_have_no_room_are_errors_as_in_a_job() {
         let views = finished("view-query-overflow");

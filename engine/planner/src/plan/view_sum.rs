@@ -1,5 +1,5 @@
-//! `sum` and `avg` of a query over materialized views, with the types and values that they have in a job: a total that its type has no room for
-//! is an error (DataFusion's wraps), and the average of whole numbers is a DECIMAL.
+//! `sum` and `avg` of a query over materialized views, with the types and values that they have in a job: overflow is an error
+//! (DataFusion's wraps), and the average of integers is a DECIMAL.
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -20,7 +20,7 @@ use crate::functions::average;
 use crate::operators::aggregate::AggregateFunction;
 use crate::operators::aggregate::exact::Exact;
 
-/// `sum` or `avg`: whole numbers and DECIMALs are added up in 256 bits and brought back at the end; all others are left to DataFusion's.
+/// `sum` or `avg`: integers and DECIMALs are added up in 256 bits and narrowed at the end; all others are left to DataFusion.
 #[derive(Debug, Default)]
 pub(super) struct ExactTotal {
     is_average: bool,
@@ -34,12 +34,12 @@ fn is_exact(kind: &DataType) -> bool {
     matches!(kind, DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..))
 }
 
-/// The digits behind the point of a total of type `kind`.
+/// The scale of a total of type `kind`.
 fn scale(kind: &DataType) -> i8 {
     if let DataType::Decimal128(_, scale) = kind { *scale } else { 0 }
 }
 
-/// The type in which values with so many digits behind the point are added up. No number of rows that a machine holds fills it.
+/// The accumulator type for this scale. No realistic number of rows overflows it.
 fn wide(scale: i8) -> DataType {
     DataType::Decimal256(DECIMAL256_MAX_PRECISION, scale)
 }
@@ -82,7 +82,7 @@ impl AggregateUDFImpl for ExactTotal {
         &self.aliases
     }
 
-    /// That of `sum` for both: DataFusion's `avg` makes doubles of whole numbers.
+    /// Both use the signature of `sum`, because DataFusion's `avg` casts integers to doubles.
     fn signature(&self) -> &Signature {
         self.sum.signature()
     }
@@ -141,7 +141,7 @@ impl AggregateUDFImpl for ExactTotal {
     }
 }
 
-/// The total of the doubles in a frame. Subtracting a large one that leaves it would lose the small ones.
+/// The total of the doubles in a frame. Subtracting a large value as it leaves the frame would lose the small ones.
 #[derive(Debug)]
 struct SlidingTotal {
     is_average: bool,
@@ -195,13 +195,13 @@ impl Accumulator for SlidingTotal {
 struct Total {
     /// The result's type.
     kind: DataType,
-    /// The digits behind the point of what is added up.
+    /// The scale of the input values.
     scale: i8,
     is_average: bool,
     sum: i256,
-    /// How many values are in it: of none the sum is NULL.
+    /// The number of values. The sum of zero values is NULL.
     count: u64,
-    /// Each different value and how often it came, if only different ones count.
+    /// For DISTINCT, each value and its count.
     distinct: Option<HashMap<i256, u64>>,
 }
 
@@ -254,7 +254,7 @@ impl Accumulator for Total {
         true
     }
 
-    /// Of different values all of them, else their sum: a list in both cases, empty if there is none; then how many it counts for.
+    /// A list of all values for DISTINCT, or else of their sum (empty without values), followed by the count.
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let wide = wide(self.scale);
         let scalar = |value: i256| ScalarValue::Decimal256(Some(value), DECIMAL256_MAX_PRECISION, self.scale);

@@ -1,8 +1,8 @@
 //! Plain views: each is planned once, however many queries and other views read it.
 //!
-//! A query that reads a view is planned and analyzed over the view's columns, as over a table's ([`View`] is what the planner finds under the
-//! name). Only what is run is put together: each view's own plan takes the place of its name ([`expanded`]), and the whole is optimized. So a
-//! tower of views takes time by its height, not by its square.
+//! A query that reads a view is planned and analyzed over the view's columns, as over a table's ([`View`] is what the planner
+//! finds under the name). Views are expanded only in queries that run: each view's own plan replaces its name ([`expanded`]), and
+//! the whole is optimized. Planning nested views thus takes linear rather than quadratic time.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,21 +19,21 @@ use super::stepwise::analyze;
 use crate::error::{Code, Diagnostic, Span};
 use crate::time::Zone;
 
-/// The most steps that a query may have with all the views that it reads. A view that two others read is there twice.
+/// The maximum number of steps in a query after view expansion. A view that is read twice counts twice.
 pub(super) const STEPS_MAX: usize = 30_000;
 
 /// A view as other queries read it.
 #[derive(Debug)]
 pub(super) struct View {
-    /// As it was written, over the columns of what it reads. Times are brought under the rule of the session that reads it.
+    /// The plan as written, over the columns of its inputs. Time rules are applied by the session that reads the view.
     plan: LogicalPlan,
-    /// With types and times settled for the zone in which it was created.
+    /// With types and times resolved for the zone in which it was created.
     analyzed: LogicalPlan,
     pub zone: Zone,
     schema: SchemaRef,
     /// The statement that created it.
     pub span: Span,
-    /// With the views in it put in their places, for each zone that was asked for; and how many steps it has.
+    /// The expanded plan and its step count, cached per zone.
     expanded: Mutex<Vec<(Zone, Arc<LogicalPlan>, usize)>>,
     is_proven: AtomicBool,
 }
@@ -50,29 +50,29 @@ impl View {
         Self { plan, analyzed, zone, schema, span, expanded: Mutex::default(), is_proven: AtomicBool::new(false) }
     }
 
-    /// As it was written.
+    /// The plan as written.
     pub(super) fn plan(&self) -> &LogicalPlan {
         &self.plan
     }
 
-    /// With types and times settled for its own zone.
+    /// The plan as analyzed for the view's own zone.
     pub(super) fn analyzed(&self) -> &LogicalPlan {
         &self.analyzed
     }
 
-    /// Whether a plan that holds it was found to be right.
+    /// Whether a plan that contains the view has been validated.
     pub(super) fn is_proven(&self) -> bool {
         self.is_proven.load(Ordering::Relaxed)
     }
 
-    /// Says that it and all that it reads are right.
+    /// Marks this view and all views that it reads as valid.
     pub(super) fn prove(&self) {
         if !self.is_proven.swap(true, Ordering::Relaxed) {
             prove(&self.plan);
         }
     }
 
-    /// What it stands for in a session of `zone`, and how many steps that has.
+    /// The expanded plan for a session in `zone`, and its step count.
     pub(super) fn expanded(&self, config: &Arc<ConfigOptions>, zone: Zone) -> Result<(Arc<LogicalPlan>, usize)> {
         let known = self.expanded.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, plan, steps)) = known.iter().find(|(of, ..)| *of == zone) {
@@ -87,7 +87,7 @@ impl View {
     }
 }
 
-/// The views that a plan reads itself, not through others.
+/// The views that a plan reads directly.
 pub(super) fn read_by(plan: &LogicalPlan, mut each: impl FnMut(&View)) {
     let _always_walks = plan.apply_with_subqueries(|node| {
         if let LogicalPlan::TableScan(scan) = node
@@ -99,12 +99,12 @@ pub(super) fn read_by(plan: &LogicalPlan, mut each: impl FnMut(&View)) {
     });
 }
 
-/// Says that all views that a plan reads are right.
+/// Marks all views that a plan reads as valid.
 pub(super) fn prove(plan: &LogicalPlan) {
     read_by(plan, View::prove);
 }
 
-/// Calls `each` for all views that a plan reads and that no plan has proven, those first that others read; until it gives something.
+/// Calls `each` on the unvalidated views that a plan reads, dependencies first, until it returns `Some`.
 pub(super) fn first_unproven<T>(plan: &LogicalPlan, each: &mut impl FnMut(&View) -> Option<T>) -> Option<T> {
     fn search<T>(plan: &LogicalPlan, seen: &mut HashSet<*const View>, each: &mut impl FnMut(&View) -> Option<T>) -> Option<T> {
         let mut found = None;
@@ -118,7 +118,7 @@ pub(super) fn first_unproven<T>(plan: &LogicalPlan, each: &mut impl FnMut(&View)
     search(plan, &mut HashSet::new(), each)
 }
 
-/// An analyzed plan with each view's own in the place of its name.
+/// Replaces each view reference in an analyzed plan with the view's plan.
 pub(super) fn expanded(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<LogicalPlan> {
     expand(plan, config, zone).map(|(plan, _)| plan)
 }

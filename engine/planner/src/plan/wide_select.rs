@@ -1,8 +1,8 @@
-//! A SELECT of very many columns, planned some at a time.
+//! Plans a very wide SELECT in chunks.
 //!
-//! DataFusion's SQL planner compares each column of a SELECT with all others, several times over. So a long list is planned in parts of
-//! [`PART`] columns, each a SELECT of its own over the same FROM, WHERE and GROUP BY, and the parts are put side by side again. What can't be
-//! taken apart (DISTINCT, HAVING, ORDER BY, UNNEST, …) is planned as a whole.
+//! DataFusion's SQL planner compares each column of a SELECT with all others, several times over. So a long list is planned in
+//! parts of [`PART`] columns, each a SELECT of its own over the same FROM, WHERE and GROUP BY, and the parts are then merged. A
+//! query that can't be split (DISTINCT, HAVING, ORDER BY, UNNEST, …) is planned as a whole.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use crate::sql::walk;
 
 /// How many columns are planned at a time.
 const PART: usize = 64;
-/// What stands around the columns is planned once for each part, so it may not be longer.
+/// The size limit for the rest of the query, which is planned once per part.
 const FRAME_BYTES_MAX: usize = 2000;
 /// Lists up to this length are planned as a whole.
 pub(super) const WIDE: usize = 128;
 
-/// Plans `query` by `whole`, or by parts.
+/// Plans `query` with `whole`, either at once or in parts.
 pub(super) fn plan(query: Query, whole: impl Fn(Query) -> Result<LogicalPlan>) -> Result<LogicalPlan> {
     let Some(parts) = parts(&query) else { return whole(query) };
     let plans = parts.into_iter().map(&whole).collect::<Result<Vec<_>>>();
-    // What is wrong with a part is told of the whole.
+    // If a part fails, plan the whole query to report the error.
     match plans.ok().and_then(side_by_side) {
         Some(plan) => Ok(plan),
         None => whole(query),
@@ -50,7 +50,7 @@ fn parts(query: &Query) -> Option<Vec<Query>> {
     if !select.projection.iter().all(is_value) {
         return None;
     }
-    // All but the columns, once for each part.
+    // The query without its select list, repeated for each part.
     let mut frame = query.clone();
     if let SetExpr::Select(select) = frame.body.as_mut() {
         select.projection = Vec::new();
@@ -68,7 +68,7 @@ fn parts(query: &Query) -> Option<Vec<Query>> {
     Some(select.projection.chunks(PART).map(part).collect())
 }
 
-/// Whether GROUP BY names columns alone: not places in the list, nor what only the list gives a name.
+/// Whether GROUP BY only names columns, not positions or select aliases.
 fn groups_by_columns(select: &Select) -> bool {
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
     let is_given = |name: &ast::Ident| {
@@ -103,7 +103,7 @@ fn spreads(expr: &ast::Expr) -> bool {
     found
 }
 
-/// The columns of plans that differ in nothing else, in one; `None` if they do.
+/// Merges plans that differ only in their columns; `None` if they differ otherwise.
 fn side_by_side(plans: Vec<LogicalPlan>) -> Option<LogicalPlan> {
     let mut exprs: Vec<Expr> = Vec::new();
     let mut input: Option<Arc<LogicalPlan>> = None;

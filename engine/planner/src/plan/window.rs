@@ -52,7 +52,7 @@ fn bound_of(input: &Stream, expr: &Expr) -> Option<(WindowId, Bound)> {
 pub(super) fn group_window(builder: &Builder<'_>, input: &Stream, keys: &[Expr]) -> Result<Option<GroupWindow>> {
     let found: Vec<Option<(WindowId, Bound)>> = keys.iter().map(|key| bound_of(input, key)).collect();
     let Some((id, _)) = found.iter().flatten().next().copied() else { return Ok(None) };
-    // Behind a window join, the other side's bounds are keys like any other.
+    // After a window join, the other side's bounds are keys like any other.
     let bounds: Vec<Option<Bound>> = found.into_iter().map(|f| f.filter(|(other, _)| *other == id).map(|(_, b)| b)).collect();
     let has = |b| bounds.contains(&Some(b));
     if id.is_cumulative && has(Bound::Start) && !has(Bound::End) && !has(Bound::Time) {
@@ -80,8 +80,8 @@ pub(super) fn assign(builder: &mut Builder<'_>, placed: &Stream, window: &Pendin
 /// The name of the time column that a fused aggregation carries along.
 const TIME_SOURCE: &str = "__window_source_time";
 
-/// The steps behind a pending window without its columns, if they only pass those on; the time column comes along instead, called
-/// [`TIME_SOURCE`]. `None`: some step computes with the window's columns.
+/// Rewrites the steps after a pending window to carry the time column, as [`TIME_SOURCE`], instead of the window's columns.
+/// Returns `None` if a step does more than pass the window's columns through.
 fn without_window(window: &PendingWindow, steps: &[LogicalStep]) -> Result<Option<Vec<LogicalStep>>, DataFusionError> {
     let width = window.input.fields().len();
     let mut bounds: BTreeSet<usize> = (width..width + 3).collect();
@@ -147,7 +147,8 @@ pub(super) fn aggregate(
     emission: &Emission,
 ) -> Result<Stream> {
     let (kind, has_watermark) = (input.kind, input.has_watermark);
-    // KnownRows knows rows by all their columns, and its checkpoints have those of late rows only at a statement's last step.
+    // KnownRows identifies rows by all their columns, and its checkpoints include late-row columns only at a statement's last
+    // step.
     let is_checked = kind == ChangeKind::Retract && builder.consistency == crate::state::Consistency::Lenient;
     let emission = &if is_checked { builder.late.written(emission) } else { emission.clone() };
     let plain: Vec<&Expr> = keys.iter().zip(&window.bounds).filter(|(_, b)| b.is_none()).map(|(k, _)| k).collect();
@@ -246,7 +247,7 @@ pub(super) fn aggregate(
     };
 
     let placed = super::known_rows::checked(builder, placed)?;
-    // Late rows keep the names of the input's columns, which would stand there twice.
+    // Late rows keep the names of the input's columns, which would otherwise appear twice.
     let names: &[String] = if emission.wants_late { &[] } else { &key_names };
     let columns = with_names(placed.base.as_arrow(), names);
     let shows_open = emission.mode.shows_open_windows();
@@ -263,7 +264,7 @@ pub(super) fn aggregate(
     plan.check().map_err(|e| e.at(builder.statement))?;
     let changes = if plan.emits_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     let output = plan.output_schema().map_err(|e| e.at(builder.statement))?;
-    // A row goes where its key is; without keys, where its window is: core 0 holds them all.
+    // Rows are routed by key. Without keys, core 0 holds all windows.
     let route = if key_count == 0 { Route::Single } else { Route::Hash((0..key_count).collect()) };
     let node = NodeId(builder.graph.nodes.len() as u32);
     let factory: OperatorFactory = {
@@ -297,7 +298,7 @@ pub(super) fn aggregate(
         let schema = plan.late_schema().map_err(|e| e.at(builder.statement))?;
         builder.late_outputs.push((node, schema));
     }
-    // keys, start, end, time, results → the aggregate's own order, with all three bounds kept for what is above.
+    // keys, start, end, time, results → the aggregate's own order, with all three bounds kept for parent nodes.
     let base = super::compile::unqualified(&Schema::new(unique_names(&output))).map_err(|e| builder.refuse(&e))?;
     let base = with_types(&base, &output).map_err(|e| builder.refuse(&e))?;
     let mut roles = vec![TimeRole::None; base.fields().len()];
@@ -327,13 +328,13 @@ pub(super) fn aggregate(
         .collect();
     order.extend((key_count + 3..base.fields().len()).map(|at| column_at(&base, at)));
     if key_count > 0 && !window.bounds.contains(&Some(Bound::Start)) {
-        // The end names the window as well as the start does.
+        // The end identifies the window as well as the start does.
         stream.unique_keys.push((0..key_count).chain([key_count + 1]).collect());
     }
     stream.project(&order, schema).map_err(|e| builder.refuse(&e))
 }
 
-/// The start and end of each row's window. One that `input` lacks follows from its other bounds.
+/// The start and end of each row's window. A bound missing from `input` is derived from the others.
 fn attached_bounds(input: &Stream, id: WindowId) -> Option<[Expr; 2]> {
     let column = |role| input.roles.iter().rposition(|own| *own == role).map(|at| column_at(&input.schema, at));
     let span = |us: i64| Some(lit(ScalarValue::new_interval_mdn(0, 0, us.checked_mul(1000)?)));
@@ -341,11 +342,11 @@ fn attached_bounds(input: &Stream, id: WindowId) -> Option<[Expr; 2]> {
     let end = column(TimeRole::WindowEnd(id))
         .or_else(|| Some(column(TimeRole::WindowTime(id))? + span(WINDOW_TIME_BEFORE_END_US)?))
         .or_else(|| Some(start.clone()? + span(id.length_us?)?))?;
-    // The end alone names a window, and nothing reads a start that the input hasn't.
+    // The end alone identifies a window, and nothing reads a start that the input lacks.
     Some([start.or_else(|| Some(end.clone() - span(id.length_us.unwrap_or(1))?))?, end])
 }
 
-/// The keys and arguments that are no plain columns, as the chain computes them.
+/// The keys and arguments that are not plain columns, as the chain computes them.
 fn exprs_computed(key_names: &[String], arg_names: &[String], keys: &[&Expr], args: &[Expr]) -> Vec<String> {
     let exprs = keys.iter().copied().chain(args);
     exprs
@@ -366,7 +367,7 @@ pub(super) fn late_columns(input: &Stream, exprs: &mut Vec<Expr>, names: &mut Ve
     }
 }
 
-/// Fields whose names differ, for a schema that only goes by position.
+/// Fields with unique names, for a schema that is only accessed by position.
 fn unique_names(schema: &SchemaRef) -> Vec<arrow::datatypes::Field> {
     schema.fields().iter().enumerate().map(|(at, f)| f.as_ref().clone().with_name(format!("__w{at}"))).collect()
 }

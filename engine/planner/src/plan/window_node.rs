@@ -26,10 +26,10 @@ pub(super) struct WindowTvf {
     pub input: LogicalPlan,
     /// The time column of `input`.
     pub time: Expr,
-    /// As the user knows it.
+    /// The time column's user-facing name.
     pub time_name: String,
     pub spec: WindowSpec,
-    /// Where the call stands.
+    /// The span of the call.
     pub span: Option<Span>,
     schema: DFSchemaRef,
 }
@@ -41,7 +41,7 @@ impl WindowTvf {
         };
         let kind = input.schema().field_from_column(column)?.data_type().clone();
         let mut fields: Vec<_> = input.schema().iter().map(|(q, f)| (q.cloned(), f.clone())).collect();
-        // As in Flink; finer bounds only where the window's own lengths are.
+        // Millisecond precision as in Flink, unless the window's lengths are finer.
         let digits = if spec.is_whole_milliseconds() { 3 } else { TIME_DIGITS_MAX };
         for field in window_fields(&kind) {
             fields.push((None, Arc::new(with_time_digits(field, digits))));
@@ -119,7 +119,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
 /// Plans the table functions TUMBLE, HOP, CUMULATE and SESSION.
 #[derive(Debug)]
 pub(super) struct WindowTvfPlanner {
-    /// On whose clock windows over a TIMESTAMP_LTZ begin.
+    /// The zone to which windows over a TIMESTAMP_LTZ are aligned.
     pub zone: Zone,
 }
 
@@ -138,7 +138,7 @@ impl RelationPlanner for WindowTvfPlanner {
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, call.alias.clone()))));
         }
         let kind = input.schema().field_from_column(&time)?.data_type().clone();
-        // A TIMESTAMP is on a clock already.
+        // A TIMESTAMP is already in local time.
         let zone = if matches!(kind, DataType::Timestamp(_, Some(_))) { self.zone } else { Zone::UTC };
         let spec = window_spec(&call, zone).map_err(external)?;
         let node = WindowTvf::new(input, Expr::Column(time), time_name, spec, call.span)?;
@@ -147,7 +147,8 @@ impl RelationPlanner for WindowTvfPlanner {
     }
 }
 
-/// The input with numbers behind the names that the window's own columns take: `window_start_1` is the start of the window before.
+/// Adds a suffix to input columns that clash with the window's own: `window_start_1` is the start from the previous window
+/// function.
 fn with_free_names(input: LogicalPlan, time: Column) -> Result<(LogicalPlan, Column)> {
     let schema = input.schema().clone();
     let is_taken = |name: &str| schema.fields().iter().any(|field| field.name() == name);
@@ -213,7 +214,7 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
     Ok(column)
 }
 
-/// The window of a call, on the clock of `zone`.
+/// The window of a call, aligned to `zone`.
 fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec> {
     let lengths = match call.kind {
         CallKind::Tumble { size } => vec![size],
@@ -240,7 +241,7 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
     let clock = match zone {
         Zone::Named(zone) if in_days => zone,
         _ => {
-            // From one boundary to the next but one; what the clock is ahead by, beyond that, makes no difference.
+            // The period at which windows start. The zone offset only matters modulo this period.
             let period_us = match call.kind {
                 CallKind::Cumulate { size, .. } => size.micros,
                 CallKind::Hop { slide, .. } => slide.micros,

@@ -1,4 +1,4 @@
-//! What a job says, statement by statement. Queries and expressions are sqlparser's; everything around them is ours.
+//! The syntax tree of a job's statements. Queries and expressions are sqlparser's; everything around them is ours.
 
 use std::fmt;
 
@@ -18,13 +18,13 @@ pub struct Script {
 /// One statement.
 #[derive(Clone, Debug)]
 pub struct Statement {
-    /// What it says.
+    /// The statement's kind and contents.
     pub kind: StatementKind,
     /// From its first to its last word, without the `;`.
     pub span: Span,
 }
 
-/// What a statement says.
+/// The kinds of statement.
 #[derive(Clone, Debug)]
 pub enum StatementKind {
     /// `CREATE TABLE`, `CREATE SOURCE`, or `CREATE SINK` with columns.
@@ -39,7 +39,7 @@ pub enum StatementKind {
     Insert(Insert),
     /// `EXECUTE STATEMENT SET BEGIN … END`: several `INSERT`s that are one job. (So are all `INSERT`s of a script.)
     StatementSet(Vec<Insert>),
-    /// A bare query: prints.
+    /// A bare query, whose result is printed.
     Query(StreamQuery),
     /// `SET`.
     Set(Set),
@@ -55,7 +55,7 @@ pub enum StatementKind {
     Explain(Explain),
 }
 
-/// Which words created a table, and so what may be done with it.
+/// The keyword that created a table, which determines how it may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TableRole {
     /// `CREATE TABLE`: source or sink, as it is used.
@@ -71,7 +71,7 @@ pub enum TableRole {
 pub struct CreateTable {
     /// Its name.
     pub name: ObjectName,
-    /// Which word created it.
+    /// The keyword that created it.
     pub role: TableRole,
     /// `IF NOT EXISTS`.
     pub if_not_exists: bool,
@@ -79,7 +79,7 @@ pub struct CreateTable {
     pub or_replace: bool,
     /// Its columns, in order.
     pub columns: Vec<ColumnDef>,
-    /// The columns of `PRIMARY KEY (…) NOT ENFORCED`, also when written at a column. Empty without one.
+    /// The columns of `PRIMARY KEY (…) NOT ENFORCED`, including when declared inline on a column. Empty without one.
     pub primary_key: Vec<Ident>,
     /// `WATERMARK FOR`.
     pub watermark: Option<Watermark>,
@@ -102,7 +102,7 @@ pub struct ColumnDef {
     pub kind: ColumnKind,
     /// `COMMENT '…'`.
     pub comment: Option<String>,
-    /// Name to last word.
+    /// The span of the whole definition.
     pub span: Span,
 }
 
@@ -118,7 +118,7 @@ pub enum ColumnKind {
     },
     /// `name AS expr`: computed from other columns.
     Computed(Expr),
-    /// `name type METADATA [FROM 'key'] [VIRTUAL]`: from beside the record.
+    /// `name type METADATA [FROM 'key'] [VIRTUAL]`: from the record's metadata.
     Metadata {
         /// The declared type.
         data_type: DataType,
@@ -126,7 +126,7 @@ pub enum ColumnKind {
         not_null: bool,
         /// The connector's name for it; the column's own name when `FROM` is left out.
         key: String,
-        /// `VIRTUAL`: read only, no column of the sink.
+        /// `VIRTUAL`: read-only, omitted when writing.
         is_virtual: bool,
     },
 }
@@ -136,7 +136,7 @@ pub enum ColumnKind {
 pub struct Watermark {
     /// The time column.
     pub column: Ident,
-    /// What the watermark is, row by row.
+    /// The watermark expression, evaluated per row.
     pub expr: Expr,
     /// From `WATERMARK` to the expression's end.
     pub span: Span,
@@ -151,26 +151,26 @@ pub struct CreateSink {
     pub if_not_exists: bool,
     /// `OR REPLACE`.
     pub or_replace: bool,
-    /// `PRIMARY KEY (…) NOT ENFORCED`, when given in parentheses behind the name.
+    /// `PRIMARY KEY (…) NOT ENFORCED`, when given in parentheses after the name.
     pub primary_key: Vec<Ident>,
     /// `PARTITIONED BY (…)`.
     pub partitioned_by: Vec<Ident>,
     /// `WITH (…)`.
     pub options: Options,
-    /// What is written into it; for `FROM name`, `SELECT * FROM name`.
+    /// The query that fills the sink; for `FROM name`, `SELECT * FROM name`.
     pub query: StreamQuery,
     /// The whole statement.
     pub span: Span,
 }
 
-/// What a view is.
+/// The kinds of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ViewKind {
     /// `CREATE VIEW`: a name for a query.
     View,
     /// `CREATE STREAM`: a name for a query that is run once for all its readers.
     Stream,
-    /// `CREATE MATERIALIZED VIEW`: run once, its rows are kept and can be asked for.
+    /// `CREATE MATERIALIZED VIEW`: run once, its rows are kept and can be queried.
     Materialized,
 }
 
@@ -179,7 +179,7 @@ pub enum ViewKind {
 pub struct CreateView {
     /// Its name.
     pub name: ObjectName,
-    /// What it is.
+    /// The kind of view.
     pub kind: ViewKind,
     /// `IF NOT EXISTS`.
     pub if_not_exists: bool,
@@ -217,20 +217,20 @@ pub struct Insert {
     pub table: ObjectName,
     /// The target's columns in the order of the query's; empty: all, in their order.
     pub columns: Vec<Ident>,
-    /// What is inserted.
+    /// The query to insert from.
     pub query: StreamQuery,
     /// The whole statement.
     pub span: Span,
 }
 
-/// A query and how its result comes out.
+/// A query and how its result is emitted.
 #[derive(Clone, Debug)]
 pub struct StreamQuery {
     /// The query. Old window forms are rewritten to table functions ([`super::window::as_window_call`]).
     pub query: Box<Query>,
-    /// What is said about the output; [`Emit::default`] when nothing is.
+    /// The output clauses; [`Emit::default`] if there are none.
     pub emit: Emit,
-    /// The query's words, without the EMIT clause.
+    /// The query's span, without the EMIT clause.
     pub span: Span,
 }
 
@@ -245,7 +245,7 @@ pub struct Emit {
     pub late_data_to: Option<Spanned<ObjectName>>,
 }
 
-/// When rows come out.
+/// When rows are emitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EmitMode {
     /// `EMIT ON WINDOW CLOSE`
@@ -272,12 +272,12 @@ impl fmt::Display for EmitMode {
     }
 }
 
-/// A value and where it stands.
+/// A value and its source span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spanned<T> {
     /// The value.
     pub value: T,
-    /// Its place.
+    /// Its span.
     pub span: Span,
 }
 
@@ -288,13 +288,13 @@ pub struct Set {
     pub key: String,
     /// The value, as written, without quotes; empty for RESET.
     pub value: String,
-    /// Where the key stands.
+    /// The key's span.
     pub key_span: Span,
-    /// Where the value stands.
+    /// The value's span.
     pub value_span: Span,
 }
 
-/// What a `DROP` takes away.
+/// The kind of object that a `DROP` removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropKind {
     /// A table, source or sink.
@@ -308,7 +308,7 @@ pub enum DropKind {
 /// `DROP kind [IF EXISTS] name`.
 #[derive(Clone, Debug)]
 pub struct DropObject {
-    /// What.
+    /// The kind of object.
     pub kind: DropKind,
     /// `IF EXISTS`.
     pub if_exists: bool,
@@ -339,13 +339,13 @@ pub enum Show {
     Columns(ObjectName),
 }
 
-/// In which form a plan is shown.
+/// The output format of a plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExplainFormat {
-    /// A tree, for people.
+    /// A human-readable tree.
     #[default]
     Text,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
     /// For Graphviz.
     Dot,
@@ -354,14 +354,14 @@ pub enum ExplainFormat {
 /// `EXPLAIN [ANALYZE] [CHANGELOG] [STATE] [JSON | DOT] [PLAN FOR] statement`; also `EXPLAIN (FORMAT JSON, STATE) …`.
 #[derive(Clone, Debug)]
 pub struct Explain {
-    /// The form.
+    /// The output format.
     pub format: ExplainFormat,
     /// Show the kinds of change (they are always part of the JSON form).
     pub changelog: bool,
-    /// Show what each node keeps.
+    /// Show each node's state.
     pub state: bool,
     /// Run it for a while, and show what each node did.
     pub analyze: bool,
-    /// What is explained: a query, an INSERT, a statement set, a CREATE of a view or sink.
+    /// The explained statement: a query, an INSERT, a statement set, a CREATE of a view or sink.
     pub statement: Box<Statement>,
 }

@@ -1,15 +1,15 @@
-//! Long chains of AND, OR and UNION, grouped by pairs.
+//! Rebalances long chains of AND, OR and UNION.
 //!
-//! The parser groups `a OR b OR c OR …` to the left: a tree as deep as the chain is long. Planners look at each part of a tree together with
-//! all that is below it, which takes time by depth × length. These operators give the same however they are grouped, so long chains become
-//! trees that are as flat as can be. The order of the parts stays, and with it which of them is computed first.
+//! The parser builds `a OR b OR c OR …` as a left-deep tree. Planners process each node together with its subtree, which takes
+//! O(depth × length). These operators are associative, so long chains are rebuilt as balanced trees. Operand order, and thus
+//! evaluation order, is preserved.
 
 use sqlparser::ast::{BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuantifier, Value};
 
-/// Chains up to this length stay as they were parsed. A tree of pairs is never so deep.
+/// Chains up to this length stay as they were parsed. A balanced tree is never this deep.
 const CHAIN_MAX: usize = 32;
 
-/// Groups `expr` anew when it begins a long chain of AND or of OR.
+/// Rebalances `expr` when it begins a long chain of AND or of OR.
 pub(super) fn expression(expr: &mut Expr) {
     let Expr::BinaryOp { op: op @ (BinaryOperator::And | BinaryOperator::Or), .. } = expr else { return };
     let op = op.clone();
@@ -46,7 +46,7 @@ pub(super) fn expression(expr: &mut Expr) {
     }
 }
 
-/// Groups the branches of `query` anew when they are a long chain of UNION ALL or of UNION.
+/// Rebalances the branches of `query` when they are a long chain of UNION ALL or of UNION.
 pub(super) fn branches(query: &mut Query) {
     chain(&mut query.body);
 }
@@ -77,7 +77,7 @@ fn chain(body: &mut SetExpr) {
                 rest = *left;
             }
             mut first => {
-                // What is joined by another operator may be a chain of its own.
+                // An operand that uses another operator may be a chain of its own.
                 chain(&mut first);
                 parts.push(first);
                 break;
@@ -97,7 +97,7 @@ fn chain(body: &mut SetExpr) {
     }
 }
 
-/// `parts` joined two by two until one is left; `None` without parts.
+/// Combines `parts` pairwise until one is left; `None` if empty.
 pub(crate) fn in_pairs<T>(mut parts: Vec<T>, pair: impl Fn(T, T) -> T) -> Option<T> {
     while parts.len() > 1 {
         let mut rest = parts.into_iter();

@@ -1,4 +1,4 @@
-//! Our dialect of sqlparser: PostgreSQL's expressions, backticks beside double quotes, and words that are no aliases.
+//! Our dialect of sqlparser: PostgreSQL's expressions, backticks as well as double quotes, and keywords that can't be aliases.
 
 use std::any::TypeId;
 
@@ -10,11 +10,11 @@ use sqlparser::tokenizer::Token;
 
 use super::keyword::is_word;
 
-/// PostgreSQL with backticks, Flink's table versions, and `EMIT`, `ALLOW LATENESS`, `LATE DATA` behind a query.
+/// PostgreSQL with backticks, Flink's table versions, and `EMIT`, `ALLOW LATENESS`, `LATE DATA` after a query.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct TideraceDialect;
 
-/// `parser` has just taken the word that may become an alias: whether it begins one of our clauses instead.
+/// Whether the word just consumed begins one of our clauses, rather than being an alias.
 fn begins_clause(parser: &Parser<'_>) -> bool {
     let word = &parser.get_current_token().token;
     let next = &parser.peek_token_ref().token;
@@ -65,7 +65,7 @@ impl Dialect for TideraceDialect {
     }
 
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
-        // PostgreSQL's, but for one word: `x NOTNULL` is kept, and `k EMIT …` never is an operator.
+        // PostgreSQL's precedence: `x NOTNULL` is an operator, and `k EMIT …` never is.
         PostgreSqlDialect {}.get_next_precedence(parser)
     }
 

@@ -12,7 +12,7 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
     let Some(Distinct::On(keys)) = &mut select.distinct else { return Ok(()) };
     for key in keys {
         let Expr::Value(ValueWithSpan { value: Value::Number(position, _), span }) = &*key else { continue };
-        // Positions behind a `*` aren't known yet.
+        // Positions after a `*` aren't known yet.
         let mut columns = select.projection.iter().map_while(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
             _ => None,

@@ -1,4 +1,4 @@
-//! `EMIT …`, `ALLOW LATENESS …`, `LATE DATA TO …` behind a query, in any order, each once.
+//! `EMIT …`, `ALLOW LATENESS …`, `LATE DATA TO …` after a query, in any order, each once.
 
 use sqlparser::parser::Parser;
 
@@ -8,7 +8,7 @@ use super::keyword::closest;
 use super::parser::{Parsed, expect_word, next_span, span_since, take_word, take_words};
 use crate::error::{Code, Diagnostic, Span};
 
-/// The clauses that stand here, if any do.
+/// Parses any of these clauses at the current position.
 pub(super) fn parse(parser: &mut Parser<'_>) -> Parsed<Emit> {
     let mut emit = Emit::default();
     loop {
@@ -68,7 +68,7 @@ fn mode(parser: &mut Parser<'_>) -> Parsed<EmitMode> {
     .into())
 }
 
-/// A constant interval, longer than nothing and without months.
+/// Parses a positive constant interval without months.
 fn length(parser: &mut Parser<'_>) -> Parsed<Interval> {
     let span = next_span(parser);
     let expr = parser.parse_expr()?;

@@ -53,14 +53,14 @@ fn with_ties(query: &mut Query, count: Expr) -> Option<()> {
             continue;
         }
         let Expr::Value(position) = &by.expr else { continue };
-        // Positions behind a `*` aren't known yet.
+        // Positions after a `*` aren't known yet.
         let mut columns = select.projection.iter().map_while(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr.clone()),
             _ => None,
         });
         by.expr = columns.nth(position.to_string().parse::<usize>().ok()?.checked_sub(1)?)?;
     }
-    // In QUALIFY, a name that SELECT gives would hide the column of a subquery without a name.
+    // In QUALIFY, a SELECT alias would shadow a column of an unnamed subquery.
     let relations = select
         .from
         .iter_mut()

@@ -162,7 +162,7 @@ fn select(select: &mut Select) -> Result<Option<GroupWindow>> {
         match item {
             SelectItem::ExprWithAlias { expr, .. } => takes_time |= replace(expr, call)?,
             SelectItem::UnnamedExpr(expr) => {
-                // A name for what has none of its own.
+                // Generate an alias for an unnamed window call.
                 let alias = as_group_window(expr).map(|call| Ident { value: call.name.to_ascii_lowercase(), ..call.ident });
                 takes_time |= replace(expr, call)?;
                 if let Some(alias) = alias {
@@ -187,7 +187,7 @@ fn select(select: &mut Select) -> Result<Option<GroupWindow>> {
     Ok(found)
 }
 
-/// The window's time is a key beside its end, which it follows from.
+/// Adds the window's time as a group key. It is determined by the window's end.
 fn group_by_time(exprs: &mut Vec<Expr>, window: &GroupWindow) {
     let [_, end] = window.keys();
     if let Some(at) = exprs.iter().position(|expr| *expr == end) {
@@ -240,7 +240,7 @@ fn keys(exprs: Vec<Expr>, projection: &[SelectItem], found: &mut Option<GroupWin
     Ok(out)
 }
 
-/// Puts the window's columns where `expr` says TUMBLE_START, TUMBLE and so on; says whether the window's time is among them.
+/// Replaces TUMBLE_START, TUMBLE and so on in `expr` with the window's columns. Returns whether the window's time is used.
 fn replace(expr: &mut Expr, window: Option<&GroupWindow>) -> Result<bool> {
     let mut replacer = Replacer { window, error: None, depth: 0, takes_time: false };
     let _ = walk::tree_mut(expr, &mut replacer);
@@ -250,9 +250,9 @@ fn replace(expr: &mut Expr, window: Option<&GroupWindow>) -> Result<bool> {
 struct Replacer<'w> {
     window: Option<&'w GroupWindow>,
     error: Option<Diagnostic>,
-    /// How many subqueries deep; they have windows of their own.
+    /// The subquery depth. Subqueries have their own windows.
     depth: usize,
-    /// Whether TUMBLE_ROWTIME was met.
+    /// Whether TUMBLE_ROWTIME was seen.
     takes_time: bool,
 }
 
@@ -378,7 +378,7 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
         sample: None,
         index_hints: Vec::new(),
     };
-    // Wrong lengths are told here, where the user wrote them.
+    // Invalid lengths are reported here, where the user wrote them.
     match window::as_window_call(&from.relation) {
         Some(Err(error)) => Err(error.at(place)),
         _ => Ok(()),

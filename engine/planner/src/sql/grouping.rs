@@ -1,11 +1,11 @@
-//! `ROLLUP`, `CUBE` and `GROUPING SETS` as people write them, as sets that the planner knows: `ROLLUP ((a, b), c)`,
+//! Normalizes `ROLLUP`, `CUBE` and `GROUPING SETS` into sets that the planner supports. Handles `ROLLUP ((a, b), c)`,
 //! `GROUPING SETS (ROLLUP (a), CUBE (b))`, `ROLLUP (1, 2)`, `GROUP BY ()`.
 
 use sqlparser::ast::{Expr, GroupByExpr, Query, Select, SelectItem, SetExpr, Value};
 
 use super::group_window::plain_call;
 
-/// PostgreSQL's most columns of a CUBE; longer ones stay as they are written.
+/// PostgreSQL's column limit for a CUBE; longer ones stay as they are written.
 const CUBE_MAX: usize = 12;
 
 /// Rewrites each SELECT of `query`, not those of its subqueries.
@@ -47,7 +47,7 @@ fn in_select(select: &mut Select) {
         };
     }
     let is_total = |expr: &Expr| matches!(expr, Expr::Tuple(keys) if keys.is_empty());
-    // Beside other keys it says nothing; alone it is one group, also of no rows.
+    // `()` has no effect next to other keys. Alone it forms one group, even for empty input.
     if exprs.iter().all(is_total) {
         exprs.truncate(1);
         exprs.iter_mut().for_each(|expr| *expr = Expr::GroupingSets(vec![Vec::new()]));
@@ -56,14 +56,14 @@ fn in_select(select: &mut Select) {
     }
 }
 
-/// What stands at that place of the SELECT list, if `key` is a number.
+/// The expression at that position of the SELECT list, if `key` is a number.
 fn numbered<'p>(key: &Expr, projection: &'p [SelectItem]) -> Option<&'p Expr> {
     let Expr::Value(value) = key else { return None };
     let Value::Number(number, _) = &value.value else { return None };
     let at = number.parse::<usize>().ok()?.checked_sub(1)?;
     let mut place = None;
     for item in projection.get(..=at)? {
-        // A star has places of its own.
+        // A star expands to an unknown number of positions.
         let (SelectItem::ExprWithAlias { expr, .. } | SelectItem::UnnamedExpr(expr)) = item else { return None };
         place = Some(expr);
     }
@@ -74,7 +74,7 @@ fn repeats(parts: &[Vec<Expr>]) -> bool {
     parts.iter().enumerate().any(|(at, part)| parts[..at].contains(part))
 }
 
-/// The keys of some parts together, each once.
+/// The distinct keys of all `parts`.
 fn set<'p>(parts: impl Iterator<Item = &'p Vec<Expr>>) -> Vec<Expr> {
     let mut keys = Vec::new();
     for key in parts.flatten() {
@@ -98,7 +98,7 @@ fn cube(parts: &[Vec<Expr>]) -> Vec<Vec<Expr>> {
         .collect()
 }
 
-/// The sets that one of GROUPING SETS stands for.
+/// Expands one element of GROUPING SETS.
 fn nested(one: Vec<Expr>) -> Vec<Vec<Expr>> {
     let call = match one.as_slice() {
         [expr] => plain_call(expr),

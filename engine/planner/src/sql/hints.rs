@@ -1,5 +1,5 @@
-//! Hints, `/*+ NAME(…) */` behind SELECT: each that is known elsewhere is refused by its name as long as nothing here heeds it, others as unknown.
-//! None is skipped: a hint that is ignored is a promise that is not kept.
+//! Checks hints, `/*+ NAME(…) */` after SELECT. Known but unsupported hints are rejected by name, and others as unknown. No hint
+//! is silently ignored, since the user would assume that it applies.
 
 use sqlparser::ast::{OptimizerHint, Query, SetExpr};
 
@@ -7,7 +7,7 @@ use super::keyword::closest;
 use super::tokens::span_of_node;
 use crate::error::{Code, Diagnostic};
 
-/// Hints of this language and of Flink, and why there is nothing for them to do.
+/// Hints of this language and of Flink, and why they don't apply.
 const KNOWN: &[(&str, &str)] = &[
     ("BROADCAST", "it names no table"),
     ("LOOKUP", "it names no table"),
@@ -21,7 +21,7 @@ const KNOWN: &[(&str, &str)] = &[
     ("UID", "state is kept by what an operator does"),
 ];
 
-/// What is wrong with the hints of `query`, of itself and not of its subqueries.
+/// Checks the hints of `query`, excluding its subqueries.
 pub(super) fn check(query: &Query, errors: &mut Vec<Diagnostic>) {
     body(&query.body, errors);
 }
@@ -43,7 +43,7 @@ fn body(set: &SetExpr, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// The words that begin each hint of `A(…), B(…) C`.
+/// The hint names in `A(…), B(…) C`.
 fn names(hint: &OptimizerHint) -> Vec<String> {
     let (mut found, mut depth) = (Vec::new(), 0usize);
     let mut word = String::new();

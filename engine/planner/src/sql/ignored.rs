@@ -1,4 +1,4 @@
-//! Clauses that the parser knows and nothing here heeds. Each is refused by its name: what is skipped in silence is a promise that is not kept.
+//! Clauses that parse but would have no effect. Each is rejected by name, since the user would otherwise assume that it applies.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use super::tokens::span_of_node;
 use super::walk;
 use crate::error::{Code, Diagnostic, Span};
 
-/// What of `query` itself, not of its subqueries, would have no effect.
+/// Reports the clauses of `query` that would have no effect, excluding its subqueries.
 pub(super) fn check(query: &Query, errors: &mut Vec<Diagnostic>) {
     let place = span_of_node(query);
     let mut refuse = |what: &str, hint: &str| errors.push(refusal(what, hint, place));
@@ -45,7 +45,7 @@ fn body(set: &SetExpr, place: Option<Span>, errors: &mut Vec<Diagnostic>) {
             errors.push(refusal("a statement that changes rows can't stand inside a query", hint, place));
         }
         SetExpr::Table(_) => errors.push(refusal("TABLE name can't be run as a query", "write SELECT * FROM name", place)),
-        // A query in parentheses is visited by itself.
+        // A query in parentheses is visited separately.
         SetExpr::Query(_) | SetExpr::Values(_) => {}
     }
 }
@@ -171,7 +171,7 @@ fn relation(relation: &TableFactor, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// What of one expression, not of the parts of it, has no meaning here.
+/// Reports unsupported syntax in one expression, excluding its children.
 pub(super) fn check_expr(expr: &Expr, errors: &mut Vec<Diagnostic>) {
     if let Expr::Function(function @ Function { over: Some(_), args: FunctionArguments::List(list), .. }) = expr
         && (!function.within_group.is_empty() || list.clauses.iter().any(|it| matches!(it, FunctionArgumentClause::OrderBy(_))))

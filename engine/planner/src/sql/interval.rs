@@ -10,12 +10,12 @@ pub use crate::time::interval_literal::literal;
 use crate::time::interval_literal::text;
 pub use crate::time::{DAY_US, SECOND_US};
 
-/// A length of time. Days are 24 hours; months have no fixed length and stand for themselves.
+/// A length of time. Days are 24 hours; months have no fixed length and are kept separately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Interval {
     /// Calendar months.
     pub months: i32,
-    /// Microseconds, days and weeks among them.
+    /// Microseconds, including days and weeks.
     pub micros: i64,
 }
 
@@ -26,7 +26,7 @@ impl Interval {
         Self { months: 0, micros }
     }
 
-    /// Whether it is longer than nothing and no part of it is negative.
+    /// Whether the interval is non-zero and has no negative part.
     #[must_use]
     pub fn is_positive(self) -> bool {
         self.months >= 0 && self.micros >= 0 && self != Self::default()
@@ -34,7 +34,7 @@ impl Interval {
 }
 
 impl fmt::Display for Interval {
-    /// As a literal that means the same: `INTERVAL '10 seconds'`.
+    /// Formats as an equivalent literal: `INTERVAL '10 seconds'`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "INTERVAL '{}'", text(self.months, self.micros / DAY_US, self.micros % DAY_US))
     }
@@ -48,7 +48,7 @@ struct Parts {
     micros: i64,
 }
 
-/// The length that an expression says, which must be a literal: an INTERVAL, negated perhaps.
+/// Evaluates an INTERVAL literal, which may be negated.
 pub fn constant(expr: &Expr) -> Result<Interval> {
     let parts = match expr {
         Expr::Interval(interval) => parts(interval)?,
@@ -75,13 +75,13 @@ fn out_of_range(node: &impl fmt::Display) -> Diagnostic {
     Diagnostic::new(Code::InvalidArgument, format!("`{node}` is longer than an interval can be"))
 }
 
-/// Brings a literal into the one form that DataFusion plans: a text with units, and no qualifier behind it.
+/// Normalizes a literal to the form that DataFusion plans: a string with units and no trailing qualifier.
 ///
-/// An interval of something that is no literal (`INTERVAL x DAY`) is refused.
+/// A non-literal interval (`INTERVAL x DAY`) is refused.
 pub(super) fn normalize(interval: &mut SqlInterval) -> Result<()> {
     let parts = parts(interval)?;
     let months = i32::try_from(parts.months).map_err(|_| out_of_range(interval))?;
-    // Nanoseconds have room for 292 years; longer ones are days.
+    // Nanoseconds overflow at 292 years, so longer intervals use days.
     let fits = parts.micros.checked_mul(1000).is_some();
     let (days, micros) = if fits { (0, parts.micros) } else { (parts.micros / DAY_US, parts.micros % DAY_US) };
     let canonical = text(months, parts.days.saturating_add(days), micros);
@@ -137,7 +137,7 @@ fn parts(interval: &SqlInterval) -> Result<Parts> {
             true => scaled(text, &field.to_string()),
             false => free(text),
         },
-        // PostgreSQL takes seconds; so `INTERVAL '5' MINUTS` would be 5 seconds, called MINUTS.
+        // PostgreSQL assumes seconds; so `INTERVAL '5' MINUTS` would be 5 seconds, aliased as MINUTS.
         (None, _) if text.parse::<f64>().is_ok_and(|number| number != 0.0) => return Err(bad("a number alone has no unit")),
         (None, _) => free(text),
     };
@@ -164,7 +164,7 @@ fn scaled(number: &str, unit_name: &str) -> Option<Parts> {
     if !fraction.is_empty() && fraction.bytes().any(|b| b != b'0') {
         let numerator: i128 = is_number.then(|| fraction.parse().ok())??;
         let denominator = 10i128.pow(fraction.len() as u32);
-        // Half a month has no length; half a year has.
+        // Half a month has no exact length, but half a year does.
         let exact = |unit: i64| -> Option<i64> {
             let product = numerator * i128::from(unit);
             (product % denominator == 0).then(|| i64::try_from(product / denominator).ok()).flatten()

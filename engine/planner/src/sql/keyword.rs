@@ -1,4 +1,4 @@
-//! Words that are ours, and which of them a misspelled one may mean.
+//! Our keywords, and suggestions for misspelled ones.
 
 use sqlparser::tokenizer::Token;
 pub use tiderace_base::closest::closest;

@@ -16,18 +16,18 @@ const RETRY: [&str; 4] = ["retry-predicate", "retry-strategy", "fixed-delay", "m
 /// The greatest `capacity` and `max-attempts`.
 const COUNT_MAX: u64 = 1_000_000;
 
-/// What the hint says.
+/// The parsed hint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LookupHint {
     pub table: String,
     /// Whether all rows of a key go to one core.
     pub shuffles: bool,
-    /// `None`: marks wait for the answers, as without a hint.
+    /// `None`: marks wait for the lookup results, as without a hint.
     pub deferral: Option<Deferral>,
 }
 
 impl LookupHint {
-    /// From the text between its parentheses.
+    /// Parses the text between the hint's parentheses.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let wrong = |what: &str| Diagnostic::new(Code::InvalidArgument, format!("the hint LOOKUP {what}")).hint(FORM);
         let mut options = options(text).ok_or_else(|| wrong("takes options with values, each once"))?;

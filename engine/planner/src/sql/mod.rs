@@ -7,8 +7,8 @@
 //!                                                                               ▼
 //!                                        rewrite: group windows ─▶ window table functions, INTERVAL literals ─▶ one form
 //! ```
-//! Every place in the syntax tree, sqlparser's own nodes included, is an offset in the text that the user wrote: [`span_of`] turns the
-//! one into the other, with no table beside it. So an error of the planner, too, points at the right character, whatever `${…}` stood before it.
+//! Every position in the syntax tree, including sqlparser's own nodes, encodes an offset in the user's text, which [`span_of`]
+//! decodes without a side table. Planner errors therefore point at the right character even after a `${…}` substitution.
 
 pub mod ast;
 pub(crate) mod balance;
@@ -62,10 +62,10 @@ pub use tokens::{span_of, span_of_node};
 
 use crate::error::Diagnostics;
 
-/// The longest job text that is read, after substitution.
+/// The maximum length of a job's SQL, after substitution.
 pub const SCRIPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// As [`parse`], for who can go on with the right statements to find what is wrong with those, too.
+/// Like [`parse`], but also returns the valid statements, so that the caller can check them for further errors.
 pub fn parse_partial(text: &str, variables: &BTreeMap<String, String>) -> Partial {
     parser::parse_what_can_be(text, variables)
 }
@@ -77,7 +77,7 @@ pub(crate) fn parse_nested(text: &str, variables: &BTreeMap<String, String>) -> 
 
 /// Parses all statements of a job. `${name}` is replaced by `variables[name]` first.
 ///
-/// Either every statement is right, or all errors that could be found come back: after a broken statement it goes on behind the next `;`.
+/// Returns either all statements or all errors found. After an invalid statement, parsing resumes at the next `;`.
 pub fn parse(text: &str, variables: &BTreeMap<String, String>) -> Result<Script, Diagnostics> {
     parser::parse_script(text, variables)
 }

@@ -1,4 +1,4 @@
-//! `WINDOW w AS (…)`: each `OVER` gets its whole window written out. DataFusion ignores the name in `OVER (w ORDER BY …)`.
+//! `WINDOW w AS (…)`: inlines the window definition into each `OVER`. DataFusion ignores the name in `OVER (w ORDER BY …)`.
 
 use std::ops::ControlFlow;
 
@@ -27,7 +27,7 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
     write_out(&mut select.qualify, &select.named_window)
 }
 
-/// The same for ORDER BY, which sees the windows of its SELECT.
+/// Like `rewrite`, for ORDER BY, which sees the windows of its SELECT.
 pub(super) fn rewrite_order(query: &mut Query) -> Result<()> {
     let windows = if let SetExpr::Select(select) = query.body.as_ref() { select.named_window.as_slice() } else { &[] };
     write_out(&mut query.order_by, windows)
@@ -41,7 +41,7 @@ fn write_out(node: &mut impl VisitMut, windows: &[NamedWindowDefinition]) -> Res
             Some(WindowType::WindowSpec(spec)) => extended(spec, windows)?,
             None => return Ok(()),
         };
-        // DataFusion would take ROWS where it holds the order for unique, as it wrongly does behind UNNEST.
+        // DataFusion would default to ROWS if it considers the order unique, as it wrongly does after UNNEST.
         if !spec.order_by.is_empty() && !WITHOUT_FRAME.contains(&names::last(&function.name).to_lowercase().as_str()) {
             spec.window_frame.get_or_insert_with(WindowFrame::default);
         }

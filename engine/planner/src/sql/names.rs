@@ -17,7 +17,7 @@ pub fn last_ident(name: &ObjectName) -> Option<&Ident> {
     name.0.iter().rev().find_map(ObjectNamePart::as_ident)
 }
 
-/// Where a name stands.
+/// The span of a name.
 #[must_use]
 pub fn span(name: &ObjectName) -> Option<Span> {
     let mut spans = name.0.iter().filter_map(ObjectNamePart::as_ident).filter_map(|ident| span_of(ident.span));
@@ -31,8 +31,7 @@ pub fn matches(ident: &Ident, name: &str) -> bool {
     ident.value == name || (ident.quote_style.is_none() && ident.value.to_lowercase() == name.to_lowercase())
 }
 
-/// Which of `names` an identifier means: the one spelled exactly so, else the only one that differs in case alone. `None` when there is
-/// none, or more than one.
+/// Resolves an identifier in `names`: the exact match, or else the only case-insensitive one. `None` if missing or ambiguous.
 pub fn position<'n>(ident: &Ident, names: impl IntoIterator<Item = &'n str>) -> Option<usize> {
     resolve(ident, names).ok().flatten()
 }

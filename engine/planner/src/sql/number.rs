@@ -1,4 +1,4 @@
-//! Numbers that are written out and that the planner can't read by itself: those that only a DOUBLE holds, such as 1e-300, and 0x1f.
+//! Numeric literals that the planner can't parse: those that only a DOUBLE holds, such as 1e-300, and 0x1f.
 
 use std::ops::ControlFlow;
 
@@ -10,15 +10,15 @@ use super::tokens::span_of;
 use super::walk;
 use crate::error::{Code, Diagnostic, Result};
 
-/// The most digits, and zeros behind them, that the planner reads.
+/// The maximum number of digits, including trailing zeros, that the planner parses.
 const DIGITS_MAX: i64 = 76;
 const ZEROS_MAX: i64 = 127;
 
-/// Makes a DOUBLE of a number that has more digits than the planner reads, and a BIGINT of 0x1f; leaves all others alone.
+/// Turns a literal with too many digits into a DOUBLE, and 0x1f into a BIGINT. Leaves others unchanged.
 pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     let Expr::Value(value) = expr else { return Ok(()) };
     if let Value::HexStringLiteral(digits) = &value.value {
-        // The bytes X'1f' are the same to the parser, and one character longer.
+        // The binary literal X'1f' parses to the same node, but is one character longer.
         let is_number = span_of(value.span).is_some_and(|span| span.end - span.start == digits.len() + 2);
         if is_number && let Ok(number) = u64::from_str_radix(&digits.replace('_', ""), 16) {
             value.value = Value::Number(number.to_string(), false);
@@ -30,7 +30,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     if !is_long(&text) {
         return Ok(());
     }
-    // What is nearer to 0 than any DOUBLE is 0.
+    // Underflow gives 0.
     if !text.parse::<f64>().is_ok_and(f64::is_finite) {
         return Err(Diagnostic::new(Code::InvalidArgument, format!("{written} is out of the range of DOUBLE"))
             .at(span_of(value.span))
@@ -51,8 +51,8 @@ fn double(text: String, value: &ValueWithSpan) -> Expr {
     }
 }
 
-/// Writes the numbers of a statement out: 1.5e3 as 1500, with a point, as the planner makes a DECIMAL of it that nothing can be computed with
-/// otherwise. What 38 digits don't hold is a DOUBLE.
+/// Expands exponents in a statement's literals: 1.5e3 becomes 1500 with a decimal point. Otherwise the planner would give it an
+/// unusable DECIMAL type. Literals of more than 38 digits become DOUBLE.
 pub fn write_out_numbers(statement: &mut Statement) {
     match &mut statement.kind {
         StatementKind::CreateTable(table) => {
@@ -77,7 +77,7 @@ pub fn write_out_numbers(statement: &mut Statement) {
     }
 }
 
-/// The same of one query.
+/// Like `write_out_numbers`, for one query.
 pub fn write_out_numbers_of(query: &mut Query) {
     let _all = walk::expressions_mut(query, written_out);
 }

@@ -10,7 +10,8 @@ use super::parser::{Parsed, last_span, next_span, span_since};
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic};
 
-/// The options in parentheses, from the `(`. Keys are texts or words with dots and dashes between; values are texts, numbers, words.
+/// Parses the options, starting at `(`. Keys are strings, or words joined by dots and dashes. Values are strings, numbers or
+/// words.
 pub(super) fn parse(parser: &mut Parser<'_>) -> Parsed<Options> {
     parser.expect_token(&Token::LParen)?;
     let mut seen = BTreeSet::new();
@@ -64,7 +65,7 @@ pub(super) fn key(parser: &mut Parser<'_>) -> Result<String, ParserError> {
     }
 }
 
-/// A text, a number with a sign, `true`, `false`, or a word.
+/// A string, a signed number, `true`, `false`, or a word.
 fn value(parser: &mut Parser<'_>) -> Result<String, ParserError> {
     let token = parser.next_token();
     match token.token {
@@ -79,7 +80,7 @@ fn value(parser: &mut Parser<'_>) -> Result<String, ParserError> {
     }
 }
 
-/// The rest of a statement as the value of SET: one text, or words and numbers up to the end.
+/// The rest of a statement as the value of SET: one string, or words and numbers up to the end.
 pub(super) fn set_value(parser: &mut Parser<'_>) -> Result<String, ParserError> {
     let mut text = value(parser)?;
     let mut end = last_span(parser).map(|span| span.end);

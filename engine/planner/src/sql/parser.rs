@@ -1,7 +1,7 @@
 //! The statement loop: splits a script into statements, parses each by itself, collects all errors.
 //!
-//! Each statement gets a parser of its own over its own tokens. An open parenthesis can't swallow the statements behind it, and "the
-//! statement ends here" is said at its end.
+//! Each statement gets its own parser and tokens. An unclosed parenthesis thus can't swallow later statements, and "the statement
+//! ends here" is reported at the right position.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use super::tokens::{StatementTokens, span_of, split};
 use super::{SCRIPT_BYTES_MAX, rewrite, statement, syntax_error, text};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 
-/// What stops the parsing of a statement: sqlparser's error, or one of ours.
+/// A parse error, either sqlparser's or ours.
 #[derive(Debug)]
 pub(super) enum Stop {
     /// From sqlparser.
     Syntax(ParserError),
-    /// Ours, with its place.
+    /// Ours, with its span.
     Known(Box<Diagnostic>),
 }
 
@@ -39,9 +39,9 @@ impl From<Diagnostic> for Stop {
 /// The result of our own rules.
 pub(super) type Parsed<T> = std::result::Result<T, Stop>;
 
-/// How deep functions, CASE, parentheses and subqueries may stand in each other in a job. Each level takes stack.
+/// The maximum nesting depth of functions, CASE, parentheses and subqueries in a job. Each level uses stack.
 const NESTING_MAX: usize = 250;
-/// The same where the stack is a usual one.
+/// The maximum nesting depth on a normal-sized stack.
 const SHALLOW_MAX: usize = 50;
 
 /// See [`super::parse`].
@@ -50,16 +50,16 @@ pub(super) fn parse_script(source: &str, variables: &BTreeMap<String, String>) -
     if parsed.errors.is_empty() { Ok(parsed.script) } else { Err(Diagnostics(parsed.errors)) }
 }
 
-/// The right statements of a text, and what is wrong with the others.
+/// The valid statements of a script, and the errors in the others.
 #[derive(Debug)]
 pub struct Partial {
-    /// The statements that are right.
+    /// The valid statements.
     pub script: Script,
-    /// What is wrong with the others, by place.
+    /// The errors, ordered by position.
     pub errors: Vec<Diagnostic>,
     /// The names that broken CREATE statements would have defined.
     pub broken: Vec<String>,
-    /// Whether the right statements mean what the user meant: not when a `${variable}` has no value, or a quote is left open.
+    /// Whether the valid statements can be trusted. False if a `${variable}` has no value, or a quote is left open.
     pub is_whole: bool,
 }
 
@@ -73,13 +73,13 @@ pub(super) fn parse_nested(source: &str, variables: &BTreeMap<String, String>) -
     parse_up_to(source, variables, NESTING_MAX, |tokens| tokens)
 }
 
-/// As [`super::parse`], with the [short forms](super::shorthand) of questions about files.
+/// As [`super::parse`], with the [short forms](super::shorthand) of batch queries.
 pub(crate) fn parse_questions(source: &str) -> Result<Script, Diagnostics> {
     let parsed = parse_up_to(source, &BTreeMap::new(), SHALLOW_MAX, super::shorthand::write_out);
     if parsed.errors.is_empty() { Ok(parsed.script) } else { Err(Diagnostics(parsed.errors)) }
 }
 
-/// An expression of ours that stands in for the user's text at `place`.
+/// Parses a generated expression that stands in for the user's text at `place`.
 pub(crate) fn expression_at(text: &str, place: sqlparser::tokenizer::Span) -> Result<sqlparser::ast::Expr> {
     let internal = |error: ParserError| Diagnostic::new(Code::Internal, format!("{error}: {text}"));
     let tokens = Tokenizer::new(&TideraceDialect, text).tokenize().map_err(|error| internal(error.into()))?;
@@ -112,7 +112,7 @@ fn parse_up_to(
     script.finish(is_whole)
 }
 
-/// The name that a CREATE statement would define: behind its kind and IF NOT EXISTS.
+/// The name that a CREATE statement would define, which follows its kind and IF NOT EXISTS.
 fn created_name(tokens: &[TokenWithSpan]) -> Option<String> {
     const BEFORE: &[&str] = &[
         "CREATE",
@@ -260,13 +260,13 @@ impl Loop {
     }
 }
 
-/// Nothing may be left of the statement.
+/// Fails if the statement has tokens left.
 pub(super) fn expect_end(parser: &Parser<'_>) -> Result<(), ParserError> {
     let next = parser.peek_token_ref();
     if is_end(&next.token) { Ok(()) } else { parser.expected_ref("end of statement", next) }
 }
 
-/// Takes the next token when it is that word.
+/// Consumes the next token if it is `word`.
 pub(super) fn take_word(parser: &mut Parser<'_>, word: &str) -> bool {
     let found = is_word(&parser.peek_token_ref().token, word);
     if found {
@@ -275,7 +275,7 @@ pub(super) fn take_word(parser: &mut Parser<'_>, word: &str) -> bool {
     found
 }
 
-/// Takes the next tokens when they are those words; none when not all are.
+/// Consumes `words` if they all match, and otherwise nothing.
 pub(super) fn take_words(parser: &mut Parser<'_>, words: &[&str]) -> bool {
     let found = words.iter().enumerate().all(|(n, word)| is_word(&parser.peek_nth_token_ref(n).token, word));
     if found {
@@ -286,17 +286,17 @@ pub(super) fn take_words(parser: &mut Parser<'_>, words: &[&str]) -> bool {
     found
 }
 
-/// Takes that word, or says that it should stand here.
+/// Consumes `word`, or reports that it was expected.
 pub(super) fn expect_word(parser: &mut Parser<'_>, word: &str) -> Result<(), ParserError> {
     if take_word(parser, word) { Ok(()) } else { parser.expected_ref(word, parser.peek_token_ref()) }
 }
 
-/// The place of the next token; at the end, the place behind the last.
+/// The span of the next token or, at the end, the position after the last one.
 pub(super) fn next_span(parser: &Parser<'_>) -> Option<Span> {
     span_of(parser.peek_token_ref().span)
 }
 
-/// The place of the token that was taken last.
+/// The span of the last consumed token.
 pub(super) fn last_span(parser: &Parser<'_>) -> Option<Span> {
     let mut index = parser.index();
     while index > 0 {
@@ -309,7 +309,7 @@ pub(super) fn last_span(parser: &Parser<'_>) -> Option<Span> {
     None
 }
 
-/// From `start` to the token that was taken last.
+/// The span from `start` to the last consumed token.
 pub(super) fn span_since(parser: &Parser<'_>, start: Option<Span>) -> Option<Span> {
     let start = start?;
     Some(last_span(parser).map_or(start, |last| start.to(last)))

@@ -31,7 +31,7 @@ pub(super) fn parse(parser: &mut Parser<'_>) -> Parsed<StreamQuery> {
     Ok(StreamQuery { query, emit, span })
 }
 
-/// A query that may not say how it is emitted: `what` is the thing that holds it.
+/// Parses a query that may not have an EMIT clause. `what` names the enclosing construct.
 pub(super) fn parse_without_emit(parser: &mut Parser<'_>, what: &str) -> Parsed<StreamQuery> {
     let query = parse(parser)?;
     let clause = query.emit.mode.as_ref().map(|m| m.span).or(query.emit.lateness.map(|l| l.span));

@@ -1,6 +1,6 @@
-//! What is done to a statement's syntax tree right after parsing, so that the planner sees one form of each thing:
-//! `INTERVAL` literals become texts with units; old group windows become window table functions; functions that are only another
-//! spelling of an expression become that expression.
+//! Normalizes a statement's syntax tree right after parsing, so that the planner sees one form of each construct: `INTERVAL`
+//! literals become strings with units; old group windows become window table functions; functions that are only another spelling
+//! of an expression become that expression.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use super::walk;
 use super::{balance, fetch, group_window, grouping, hints, ignored, interval, number, spelling, unique_names, unnest};
 use crate::error::Diagnostic;
 
-/// Rewrites every query and expression of `statement`. All errors found come back; the statement is only good without.
+/// Rewrites every query and expression of `statement`. Returns all errors found; the statement is usable only if there are none.
 pub(super) fn statement(statement: &mut Statement) -> Vec<Diagnostic> {
     let mut errors = Vec::new();
     match &mut statement.kind {
@@ -42,7 +42,7 @@ pub(super) fn statement(statement: &mut Statement) -> Vec<Diagnostic> {
         | StatementKind::Show(_)
         | StatementKind::Describe(_) => {}
     }
-    // Some nodes of the tree know no place.
+    // Some nodes of the tree have no span.
     errors.into_iter().map(|error| if error.span.is_some() { error } else { error.at(statement.span) }).collect()
 }
 

@@ -1,5 +1,5 @@
-//! `(a, b) = (x, y)`, `(a, b) IN (…)` and their like compare member by member, so a NULL member may make them NULL. DataFusion would compare
-//! two ROWs, in which NULL equals NULL.
+//! `(a, b) = (x, y)`, `(a, b) IN (…)` and similar forms compare member by member, so a NULL member may make them NULL. DataFusion
+//! would compare two ROWs, in which NULL equals NULL.
 
 use std::ops::ControlFlow;
 
@@ -19,10 +19,10 @@ use super::query::select_all;
 use super::tokens::span_of_node;
 use crate::error::{Code, Diagnostic, Result};
 
-/// The most text that a comparison may repeat. Comparisons inside each other would else grow without end.
+/// The size limit for text that a comparison duplicates. Nested comparisons would otherwise grow without bound.
 const REPEATED_BYTES_MAX: usize = 1 << 20;
 
-/// Rewrites the conditions of WHERE and ON, where NULL is as good as false. Comes before [`rewrite`].
+/// Rewrites the conditions of WHERE and ON, where NULL counts as false. Runs before [`rewrite`].
 pub(super) fn rewrite_conditions(select: &mut Select) {
     use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
     let mut open: Vec<&mut Expr> = select.selection.iter_mut().collect();
@@ -40,7 +40,7 @@ pub(super) fn rewrite_conditions(select: &mut Select) {
         {
             *condition = Members::new(values, subquery).has_equal();
         }
-        // Its parts would move below a join, whose checkpoints have the unfiltered rows.
+        // Otherwise the conjuncts would be pushed below a join, whose checkpoints hold the unfiltered rows.
         if compares_with_constants(condition) {
             *condition = Expr::IsTrue(Box::new(Expr::Nested(Box::new(condition.clone()))));
         }
@@ -48,7 +48,7 @@ pub(super) fn rewrite_conditions(select: &mut Select) {
             Expr::Nested(inner) => open.push(inner),
             Expr::BinaryOp { left, op, right } => match (op, columns(left), columns(right)) {
                 (And | Or, ..) => open.extend([&mut **left, &mut **right]),
-                // The rows stay one key of a join, as checkpoints have it.
+                // Keep the row as a single join key, for compatibility with checkpoints.
                 (Eq, Some(values), Some(_)) => **left = unless_null(&values, left.as_ref().clone()),
                 _ => {}
             },
@@ -74,7 +74,7 @@ fn compares_with_constants(condition: &Expr) -> bool {
     }
 }
 
-/// Rewrites `whole` itself, not its parts.
+/// Rewrites `whole` itself, not its children.
 pub(super) fn rewrite(whole: &mut Expr) -> Result<()> {
     let (new, is_negated) = match whole {
         Expr::BinaryOp { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right } => {
@@ -158,7 +158,8 @@ impl<'e> Members<'e> {
         Expr::Exists { subquery: self.select(None, condition), negated: false }
     }
 
-    /// True, false or NULL. The pairs that make it NULL have no key, so they are sought twice: each time one side is only its rows with a NULL.
+    /// True, false or NULL. The pairs that make it NULL have no key, so they are searched for twice, each time restricting one
+    /// side to its rows with a NULL.
     fn value(&self) -> Expr {
         let number = |digits: &str| Expr::value(Value::Number(digits.to_owned(), false));
         let unknown = [self.values, &self.columns].map(|side| {
@@ -171,7 +172,7 @@ impl<'e> Members<'e> {
     }
 }
 
-/// Of `(a, b)` and `ROW(a, b)`.
+/// The members of `(a, b)` or `ROW(a, b)`.
 fn members(row: &Expr) -> Option<Vec<Expr>> {
     match row {
         Expr::Tuple(values) => Some(values.clone()),
@@ -184,7 +185,7 @@ fn members(row: &Expr) -> Option<Vec<Expr>> {
 /// The members of a row that may be a join's key.
 fn columns(row: &Expr) -> Option<Vec<Expr>> {
     let is_column = |value: &Expr| matches!(value, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
-    // DataFusion takes no other tuples.
+    // DataFusion accepts no other tuples.
     let is_planned = |first: &Expr| is_column(first) || matches!(first, Expr::Value(_)) || matches!(row, Expr::Function(_));
     let is_flat = |value: &Expr| {
         super::walk::expressions(value, |part| match part {
@@ -222,7 +223,7 @@ fn equal(left: &[Expr], right: &[Expr]) -> Expr {
     joined(left.iter().zip(right).map(|(a, b)| binary(a.clone(), Eq, b.clone())).collect(), &And)
 }
 
-/// The first members that differ decide.
+/// Compares lexicographically.
 fn ordered(left: &[Expr], op: &BinaryOperator, right: &[Expr]) -> Expr {
     if let ([a], [b]) = (left, right) {
         return binary(a.clone(), op.clone(), b.clone());

@@ -1,4 +1,4 @@
-//! Short forms that people know from DuckDB's shell, written out token by token. Only questions about files have them.
+//! DuckDB's shorthand syntax, expanded at the token level. Only available in batch queries.
 
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -12,7 +12,7 @@ pub(crate) const SUMMARIZE: &str = "summarize_query";
 const SET_OPERATORS: &[&str] = &["UNION", "INTERSECT", "EXCEPT"];
 const CLAUSES_AFTER_FROM: &[&str] = &["WHERE", "GROUP", "HAVING", "WINDOW", "QUALIFY", "ORDER", "LIMIT", "OFFSET", "FETCH"];
 
-/// One statement without its short forms. Added tokens have the place of the token that they explain.
+/// Expands the shorthand in one statement. Inserted tokens take the span of the token that they expand.
 pub(super) fn write_out(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     // Hints are comments, and have to stay.
     tokens.retain(|token| !matches!(&token.token, Token::Whitespace(space) if !space.to_string().starts_with("/*+")));
@@ -68,7 +68,7 @@ fn missing_words(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 
 /// `FROM t` is `SELECT * FROM t`, and `FROM t SELECT a` is `SELECT a FROM t`.
 fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    /// What is known inside one pair of parentheses; numbers are places in `out`.
+    /// The state inside one pair of parentheses; numbers are indexes into `out`.
     #[derive(Default)]
     struct Level {
         begun: bool,

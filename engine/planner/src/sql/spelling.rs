@@ -13,7 +13,7 @@ use super::group_window::call;
 use super::tokens::span_of;
 use crate::error::{Code, Diagnostic, Result};
 
-/// Brings `expr` into the spelling that is planned; leaves all others alone.
+/// Rewrites an alternative spelling to its canonical form. Leaves other expressions unchanged.
 pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Function(function) => {
@@ -47,7 +47,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
             let args = vec![timestamp.as_ref().clone(), time_zone.as_ref().clone()];
             *expr = call(crate::functions::AT_TIME_ZONE, TokenSpan::empty(), args);
         }
-        // A time that is written out has the digits that are written.
+        // A time literal takes its precision from its digits.
         Expr::TypedString(literal) => {
             if let (DataType::Timestamp(precision @ None, _), Value::SingleQuotedString(text)) =
                 (&mut literal.data_type, &literal.value.value)
@@ -56,7 +56,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
                 *precision = Some(written.min(6) as u64);
             }
         }
-        // The planner takes the name of a field as a text, unless it may belong to the name before.
+        // The planner expects a field name as a string, unless it may be part of the preceding identifier.
         Expr::CompoundFieldAccess { root, access_chain } => {
             let mut is_name = matches!(root.as_ref(), Expr::Identifier(_));
             for access in access_chain {
@@ -70,7 +70,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
                 }
             }
         }
-        // The standard cuts what is too long, and so says the length something.
+        // The standard truncates overlong values, so the declared length matters.
         Expr::Cast { kind: CastKind::Cast | CastKind::DoubleColon | CastKind::TryCast, data_type, .. } => {
             let (DataType::Varchar(length)
             | DataType::CharacterVarying(length)
@@ -114,7 +114,7 @@ fn plain(function: &Function) -> Option<(Ident, &[FunctionArg])> {
     is_plain.then(|| (name.clone(), list.args.as_slice()))
 }
 
-/// What a function that makes JSON gives goes into another as it is; a text becomes a JSON string.
+/// The result of a JSON constructor is embedded verbatim in another; plain text becomes a JSON string.
 fn embedded(expr: &Expr) -> Expr {
     let Expr::Function(function) = expr else { return expr.clone() };
     const MAKE_JSON: &[&str] =
@@ -164,7 +164,7 @@ fn json(function: &Function) -> Result<Option<Expr>> {
         _ => lower.as_str(),
     };
     let made = call(target, name.span, args);
-    // As the standard's NULL ON ERROR: what is no such value is NULL.
+    // As the standard's NULL ON ERROR: a value that doesn't convert becomes NULL.
     Ok(Some(match returning {
         None => made,
         Some(data_type) => {
@@ -185,7 +185,7 @@ fn text(value: &str, span: TokenSpan) -> Expr {
     Expr::Value(Value::SingleQuotedString(value.to_owned()).with_span(span))
 }
 
-/// LISTAGG's values are separated by commas when nothing else is said, as in Flink; string_agg has no default.
+/// LISTAGG's values are separated by commas by default, as in Flink; string_agg has no default.
 fn separate(function: &mut Function) {
     let is_listagg =
         matches!(function.name.0.as_slice(), [ObjectNamePart::Identifier(name)] if name.value.eq_ignore_ascii_case("listagg"));
@@ -267,7 +267,7 @@ fn function_as_expr(name: &Ident, args: &[FunctionArg]) -> Result<Option<Expr>> 
     })
 }
 
-/// `time + INTERVAL '…'`, or `time + count * INTERVAL '…'` when the count is no number that is written out.
+/// `time + INTERVAL '…'`, or `time + count * INTERVAL '…'` when the count is not a numeric literal.
 fn timestamp_add(count: &Expr, one: &str, time: &Expr) -> Result<Expr> {
     let (sign, literal) = match count {
         Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr } => (-1, expr.as_ref()),

@@ -13,7 +13,7 @@ use crate::error::{Code, Diagnostic, Result};
 
 pub(super) const NAME: &str = "STATE_TTL";
 const ALIAS: &str = "__state_ttl ";
-/// For the only table of a SELECT. The time and the place of the hint follow.
+/// The alias prefix for the only table of a SELECT, followed by the TTL and the hint's position.
 const ALIAS_OF_KEYS: &str = "__key_ttl ";
 
 /// A time to live in µs; 0 is for ever.
@@ -26,7 +26,7 @@ pub(crate) fn of_alias(alias: &str) -> Option<i64> {
     alias.strip_prefix(ALIAS)?.parse().ok()
 }
 
-/// The same where it is for the keys of a grouping, a Top-N or an OVER window.
+/// Like `of_alias`, for the keys of a grouping, a Top-N or an OVER window.
 pub(crate) fn of_keys(alias: &str) -> Option<i64> {
     alias.strip_prefix(ALIAS_OF_KEYS)?.split(' ').next()?.parse().ok()
 }
@@ -93,7 +93,7 @@ fn keeps_rows(join: &sqlparser::ast::Join) -> bool {
         && !matches!(join.relation, TableFactor::Table { version: Some(_), .. } | TableFactor::UNNEST { .. })
 }
 
-/// The tables and times of all STATE_TTL in a comment; `None` if one is malformed.
+/// The tables and TTLs of all STATE_TTL hints in a comment; `None` if one is malformed.
 fn arguments(text: &str) -> Option<Vec<(String, i64)>> {
     let tokens = Tokenizer::new(&TideraceDialect, text).tokenize().ok()?;
     let mut tokens = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_)));

@@ -1,4 +1,4 @@
-//! Which statement it is, by its first words; everything but the insides of `CREATE TABLE` and of queries.
+//! Dispatches on a statement's first words, and parses everything but the bodies of `CREATE TABLE` and queries.
 
 use sqlparser::ast::{Ident, ObjectName, SetExpr};
 use sqlparser::keywords::Keyword;
@@ -19,7 +19,7 @@ use crate::error::{Code, Diagnostic, Span};
 /// Java classes of Nexmark's own user-defined functions, and the built-in function that does the same.
 const JAVA_CLASSES: &[(&str, &str)] = &[("com.github.nexmark.flink.udf.CountChar", "count_char")];
 
-/// Words of statements that are known elsewhere and refused here, with what to do instead.
+/// Keywords of statements from other systems that we reject, each with an alternative.
 const REFUSED: &[(&str, &str)] = &[
     ("ALTER", "write the CREATE statement as it shall be"),
     ("UPDATE", "the rows of a stream change by what its source says; write a query that gives the new rows"),
@@ -37,7 +37,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("COMMIT", "there are no transactions"),
 ];
 
-/// One statement whose place is `span`; its end is not looked at.
+/// Parses the statement at `span`, without checking for trailing tokens.
 pub(super) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
     let first = next_span(parser);
     if query::begins(parser) {
@@ -96,7 +96,7 @@ pub(super) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
     .into())
 }
 
-/// `EXECUTE STATEMENT SET BEGIN`, `BEGIN STATEMENT SET`: takes the words, and whether they stood here.
+/// Consumes `EXECUTE STATEMENT SET BEGIN` or `BEGIN STATEMENT SET`. Returns whether either was present.
 pub(super) fn begin_set(parser: &mut Parser<'_>) -> Parsed<bool> {
     if take_words(parser, &["EXECUTE", "STATEMENT", "SET"]) {
         take_word(parser, "AS");
@@ -106,7 +106,7 @@ pub(super) fn begin_set(parser: &mut Parser<'_>) -> Parsed<bool> {
     Ok(take_words(parser, &["BEGIN", "STATEMENT", "SET"]) || take_words(parser, &["STATEMENT", "SET", "BEGIN"]))
 }
 
-/// What is asked of an EXPLAIN, before its statement is known.
+/// The options of an EXPLAIN, before its statement is known.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ExplainOptions {
     format: ExplainFormat,
@@ -128,7 +128,7 @@ impl ExplainOptions {
     }
 }
 
-/// `EXPLAIN … EXECUTE STATEMENT SET BEGIN`: takes the words when all stand here, and none otherwise.
+/// `EXPLAIN … EXECUTE STATEMENT SET BEGIN`: consumes the words if all are present, and otherwise nothing.
 pub(super) fn explain_set(parser: &mut Parser<'_>) -> Parsed<Option<ExplainOptions>> {
     if !is_word(&parser.peek_token_ref().token, "EXPLAIN") {
         return Ok(None);
@@ -214,7 +214,7 @@ fn explain_option(parser: &mut Parser<'_>, options: &mut ExplainOptions, in_pare
 
 fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
     let or_replace = parser.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
-    // A job's tables and views live as long as the job: TEMPORARY says what is so anyway.
+    // A job's tables and views live as long as the job, so TEMPORARY is redundant.
     let _temporary = take_word(parser, "TEMPORARY") || take_word(parser, "TEMP");
     take_word(parser, "SYSTEM");
     let role = if take_word(parser, "TABLE") {

@@ -1,4 +1,4 @@
-//! sqlparser's errors, told to a person: one sentence, the place, a hint where there is one.
+//! Turns sqlparser's errors into diagnostics: one sentence, a span and possibly a hint.
 
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::ParserError;
@@ -53,7 +53,7 @@ const CLAUSE_WORDS: &[&str] = &[
     "DATA",
 ];
 
-/// The error of one statement whose words are `tokens` and whose place is `span`.
+/// Builds the diagnostic for the statement with these `tokens` and this `span`.
 pub(super) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span) -> Diagnostic {
     if let Some(character) = typography::find(tokens) {
         return character;
@@ -100,7 +100,7 @@ pub(super) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
     }
 }
 
-/// EMIT inside parentheses: where only the outermost query may have it.
+/// Detects EMIT inside parentheses. Only the outermost query may have it.
 fn misplaced_emit(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
     let code: Vec<&TokenWithSpan> = tokens.iter().filter(|t| !is_space(t)).collect();
     let mut depth = 0i32;
@@ -123,7 +123,7 @@ fn misplaced_emit(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
     None
 }
 
-/// The word at `index`, or the one before it, when it is a keyword with a slip.
+/// The word at `index`, or the one before it, when it is a misspelled keyword.
 fn misspelled(tokens: &[TokenWithSpan], index: usize) -> Option<(String, &'static str, Option<Span>)> {
     let before = (0..index).rev().find(|i| !is_space(&tokens[*i]));
     [Some(index), before].into_iter().flatten().find_map(|index| {

@@ -12,17 +12,17 @@ use super::{options, query};
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Span};
 
-/// The most columns that a table may have.
+/// The maximum number of columns that a table may have.
 pub const COLUMNS_MAX: usize = 4096;
 
-/// What stood between CREATE and the table's name.
+/// The words between CREATE and the table's name.
 pub(super) struct Head {
     pub role: TableRole,
     pub or_replace: bool,
     pub span: Span,
 }
 
-/// What stands between the parentheses of a table.
+/// The parenthesized part of a table definition.
 #[derive(Default)]
 struct Body {
     columns: Vec<ColumnDef>,
@@ -30,7 +30,7 @@ struct Body {
     watermark: Option<Watermark>,
 }
 
-/// From the name on.
+/// Parses the statement, starting at the table's name.
 pub(super) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKind> {
     let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
@@ -166,7 +166,7 @@ fn elements(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Par
         if !parser.consume_token(&Token::Comma) {
             parser.expected_ref::<()>("`,` or `)`", parser.peek_token_ref())?;
         }
-        // A comma before the closing parenthesis is let pass, as PostgreSQL's users leave one and nothing else can be meant.
+        // Allow a trailing comma, which is a common slip and unambiguous.
         if parser.consume_token(&Token::RParen) {
             return Ok(());
         }

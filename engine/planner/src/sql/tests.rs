@@ -1,4 +1,4 @@
-//! Statements as users write them, and what becomes of wrong ones.
+//! Parser tests for valid and invalid statements.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn errors(text: &str) -> Diagnostics {
     }
 }
 
-/// Code, text at the place, message of each error.
+/// The code, spanned text and message of each error.
 fn told(text: &str) -> Vec<(Code, &str, String)> {
     errors(text)
         .0

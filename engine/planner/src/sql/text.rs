@@ -1,11 +1,11 @@
-//! `${name}` in a job's text, and where each byte of the result stood before.
+//! Substitutes `${name}` in a job's text, and maps offsets back to the original.
 
 use std::collections::BTreeMap;
 
 use super::keyword::closest;
 use crate::error::{Code, Diagnostic, Span};
 
-/// A text with its variables put in, and the way back.
+/// A text with its variables substituted, and the map back to original offsets.
 #[derive(Debug)]
 pub(super) struct Substituted {
     /// The text that is parsed.
@@ -23,7 +23,7 @@ struct Piece {
 }
 
 impl Substituted {
-    /// Where the bytes from `start` to `end` stood in the user's text. A place inside a value is the place of its whole `${name}`.
+    /// Maps `start..end` to a span in the user's text. A position inside a value maps to its whole `${name}`.
     pub(super) fn original(&self, start: usize, end: usize) -> Span {
         let first = self.place(start);
         let last = self.place(end.max(start + 1) - 1);
@@ -44,7 +44,7 @@ impl Substituted {
     }
 }
 
-/// What surrounds the byte that is looked at.
+/// The lexical context of the current byte.
 #[derive(Clone, Copy, PartialEq)]
 enum Within {
     Code,
@@ -53,8 +53,8 @@ enum Within {
     BlockComment(u32),
 }
 
-/// Replaces each `${name}`, but not in comments. A name is made of letters, digits, `_`, `.` and `-`. A name without a value is an error
-/// (and is replaced by `_`, which may stand nearly anywhere, so that the parser finds the other errors and no more).
+/// Replaces each `${name}`, but not in comments. A name is made of letters, digits, `_`, `.` and `-`. A name without a value is
+/// an error (and is replaced by `_`, which is valid nearly anywhere, so that the parser finds the other errors and no more).
 pub(super) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> (Substituted, Vec<Diagnostic>) {
     let mut out = String::with_capacity(text.len());
     let mut pieces = Vec::new();

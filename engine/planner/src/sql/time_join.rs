@@ -25,15 +25,15 @@ use crate::error::{Code, Diagnostic, Result};
 
 /// The function that marks a join.
 pub(crate) const MARKER: &str = "__time_join";
-/// In place of `temporal`, before the text of a hint LOOKUP.
+/// Replaces `temporal`, and is followed by the text of a LOOKUP hint.
 pub(crate) const LOOKUP: &str = "lookup ";
-/// The most offsets of a probe.
+/// The maximum number of offsets of a probe.
 const OFFSETS_MAX: usize = 1000;
 /// The greatest offset: a hundred years.
 const OFFSET_MS_MAX: u128 = 100 * 366 * 86_400_000;
-/// The most ASOF joins and probes of a statement: each is a pass over its tokens.
+/// The maximum number of ASOF joins and probes in a statement. Each costs a pass over its tokens.
 const JOINS_MAX: usize = 64;
-/// The most tokens of a column's name, with its table.
+/// The maximum number of tokens in a qualified column name.
 const NAME_TOKENS_MAX: usize = 16;
 
 pub(super) const MISPLACED_VERSION: &str = "a table has versions only by FOR SYSTEM_TIME AS OF, on the right side of a JOIN";
@@ -82,7 +82,7 @@ pub(super) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>
     Ok(tokens)
 }
 
-/// A join that is read and written anew.
+/// A join clause being rewritten.
 struct Clause<'t> {
     first: &'t TokenWithSpan,
     rest: &'t [TokenWithSpan],
@@ -98,7 +98,7 @@ impl<'t> Clause<'t> {
         self.rest.first().map_or(&Token::EOF, |next| &next.token)
     }
 
-    /// Takes the next token if it is this word or sign.
+    /// Consumes the next token if it is this word or symbol.
     fn takes(&mut self, text: &str) -> bool {
         let is_it = is(self.peek(), text);
         self.rest = &self.rest[usize::from(is_it)..];
@@ -113,7 +113,7 @@ impl<'t> Clause<'t> {
         if self.takes(text) { Ok(()) } else { Err(self.wrong(format!("expected {text} in this join"))) }
     }
 
-    /// Takes the tokens before the first of `ends` outside of parentheses, or before the end of the join.
+    /// Consumes the tokens before the first of `ends` outside of parentheses, or before the end of the join.
     fn until(&mut self, ends: &[&str]) -> &'t [TokenWithSpan] {
         let (mut depth, mut is_field) = (0usize, false);
         let end = self.rest.iter().position(|TokenWithSpan { token, .. }| {
@@ -140,7 +140,7 @@ impl<'t> Clause<'t> {
         Ok(())
     }
 
-    /// Copies the words up to JOIN; whether there is one.
+    /// Copies the words up to JOIN. Returns whether JOIN was found.
     fn join_words(&mut self) -> Result<bool> {
         for word in ["INNER", "LEFT", "RIGHT", "FULL", "OUTER"] {
             if self.takes(word) {
@@ -253,7 +253,7 @@ fn is(token: &Token, text: &str) -> bool {
     matches!((token, text), (Token::LParen, "(") | (Token::RParen, ")") | (Token::Comma, ",")) || is_word(token, text)
 }
 
-/// Marks the temporal joins and broadcast joins of `query`, not those of its subqueries, and takes their clauses and hints away.
+/// Marks the temporal joins and broadcast joins of `query`, not those of its subqueries, and removes their clauses and hints.
 pub(super) fn rewrite(query: &mut Query) -> Result<()> {
     body(&mut query.body)
 }
@@ -292,7 +292,7 @@ fn misplaced_version() -> Diagnostic {
     Diagnostic::new(Code::Unsupported, MISPLACED_VERSION).hint(TEMPORAL_FORM)
 }
 
-/// Takes the hints of this name away; the text between the parentheses of each.
+/// Removes the hints called `name`, and returns the text between the parentheses of each.
 fn take_hints(select: &mut Select, name: &str) -> Vec<String> {
     let mut found = Vec::new();
     for hint in &mut select.optimizer_hints {

@@ -1,4 +1,5 @@
-//! From text to the tokens of each statement; places become offsets in the user's text; words that sqlparser doesn't know become ones it does.
+//! Tokenizes a script and splits it into statements. Spans become offsets in the user's text, and syntax that sqlparser doesn't
+//! know is translated.
 
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Location, Span as TokenSpan, Token, TokenWithSpan, Tokenizer, Whitespace, Word};
@@ -11,13 +12,13 @@ use crate::error::{Code, Diagnostic, Span};
 /// The tokens of one statement, without its `;`.
 #[derive(Debug)]
 pub(super) struct StatementTokens {
-    /// With white space; places are written as line 1, column offset + 1.
+    /// Includes white space. Positions are encoded as line 1, column offset + 1.
     pub tokens: Vec<TokenWithSpan>,
     /// First to last word.
     pub span: Span,
 }
 
-/// Where a node of the syntax tree stands. `None` for nodes that no text stands for.
+/// Converts a sqlparser span to a source span. `None` for generated nodes.
 #[must_use]
 pub fn span_of(span: TokenSpan) -> Option<Span> {
     if span.start.line == 0 || span.end.line == 0 {
@@ -28,7 +29,7 @@ pub fn span_of(span: TokenSpan) -> Option<Span> {
     Some(Span { start, end: end.max(start) })
 }
 
-/// Where a node of the syntax tree stands.
+/// The source span of a syntax node.
 pub fn span_of_node(node: &impl sqlparser::ast::Spanned) -> Option<Span> {
     span_of(node.span())
 }
@@ -66,7 +67,7 @@ impl Cursor<'_> {
     }
 }
 
-/// The statements of a text. With an error when a quote or comment is left open: the statements before it are still there.
+/// Splits a text into statements. An unclosed quote or comment is an error, but the statements before it are still returned.
 pub(super) fn split(source: &Substituted) -> (Vec<StatementTokens>, Vec<Diagnostic>) {
     let mut raw = Vec::new();
     let mut errors = Vec::new();
@@ -87,7 +88,7 @@ pub(super) fn split(source: &Substituted) -> (Vec<StatementTokens>, Vec<Diagnost
     if let Err(error) = result {
         let at = cursor.offset(error.location);
         errors.push(open_quote(&error.message).at(source.original(at, (at + 1).min(source.text.len()))));
-        // What was read of the broken statement would only give a second error about the same place.
+        // Drop the broken statement's tokens, which would only cause a second error at the same position.
     } else {
         finish(&mut tokens, &mut statements, &mut errors);
     }
@@ -120,7 +121,7 @@ fn finish(tokens: &mut Vec<TokenWithSpan>, statements: &mut Vec<StatementTokens>
     }
 }
 
-/// Hints are kept behind SELECT only; anywhere else the parser would skip them as comments.
+/// Hints are kept after SELECT only; anywhere else the parser would skip them as comments.
 fn check_hints(tokens: &[TokenWithSpan], errors: &mut Vec<Diagnostic>) {
     let mut after_select = false;
     for token in tokens {
@@ -153,7 +154,7 @@ fn word(value: &str, keyword: Keyword) -> Token {
 fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let code: Vec<usize> = (0..tokens.len()).filter(|i| !matches!(tokens[*i].token, Token::Whitespace(_))).collect();
     let at = |position: usize| code.get(position).map_or(&Token::EOF, |index| &tokens[*index].token);
-    // What stands instead of the token at an index.
+    // Replacement tokens, by index.
     let mut replaced: Vec<(usize, Vec<Token>)> = Vec::new();
     let mut angle_depth = 0usize;
     let mut skip_to = 0;
@@ -229,7 +230,7 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     out
 }
 
-/// Where the bracket that opens at `position` closes, if there is a comma between its own values.
+/// Where the bracket that opens at `position` closes, if it contains a top-level comma.
 fn list_end(code: &[usize], tokens: &[TokenWithSpan], position: usize) -> Option<usize> {
     let mut depth = 0usize;
     let mut is_list = false;
@@ -247,7 +248,7 @@ fn list_end(code: &[usize], tokens: &[TokenWithSpan], position: usize) -> Option
     None
 }
 
-/// `TABLE t PARTITION BY a, b, DESCRIPTOR(ts)` at `position`: the keys reach up to the argument that is a call or has a name.
+/// `TABLE t PARTITION BY a, b, DESCRIPTOR(ts)` at `position`: the keys extend to the first argument that is a call or has a name.
 fn partition_keys(code: &[usize], tokens: &[TokenWithSpan], position: usize, replaced: &mut Vec<(usize, Vec<Token>)>) {
     let at = |position: usize| code.get(position).map_or(&Token::EOF, |index| &tokens[*index].token);
     let mut by = position + 1;
@@ -278,11 +279,11 @@ fn partition_keys(code: &[usize], tokens: &[TokenWithSpan], position: usize, rep
     }
 }
 
-/// The members of `JSON_OBJECT(` whose parenthesis stands at `position`: what separates a key from its value becomes a comma.
+/// Turns key-value separators into commas in the `JSON_OBJECT(` whose parenthesis is at `position`.
 fn json_members(code: &[usize], tokens: &[TokenWithSpan], position: usize, replaced: &mut Vec<(usize, Vec<Token>)>) {
     let at = |position: usize| code.get(position).map_or(&Token::EOF, |index| &tokens[*index].token);
     let mut depth = 0usize;
-    // Where the member at hand begins; `None` behind its key.
+    // The start of the current member; `None` once past its key.
     let mut member = None;
     for (here, index) in code.iter().copied().enumerate().skip(position) {
         let token = &tokens[index].token;

@@ -1,11 +1,11 @@
-//! Characters that word processors, chats and input methods write in the place of those that SQL has.
+//! Characters that word processors, chats and input methods substitute for SQL's punctuation.
 
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::span_of;
 use crate::error::{Code, Diagnostic};
 
-/// What a character is called, and what SQL has instead.
+/// A character's name and its SQL equivalent.
 fn instead(c: char) -> Option<(&'static str, &'static str)> {
     Some(match c {
         '‘' | '’' | '‚' | '‛' | '´' | '′' => ("a typographic quote", "write ' around texts"),
@@ -24,7 +24,7 @@ fn instead(c: char) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// An error about the first such character among `tokens`. Inside texts and quoted names they mean themselves, and are no tokens.
+/// An error about the first such character among `tokens`. Inside strings and quoted names they are ordinary content, not tokens.
 pub(super) fn find(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
     tokens.iter().find_map(|token| {
         let Token::Char(c) = token.token else { return None };

@@ -1,11 +1,11 @@
-//! `SELECT id, CAST(id AS STRING)`: two columns that would both be called `id`. The second gets `id_1`, as in DuckDB, because the planner
-//! tells columns apart by their names; in an INSERT, where columns go by their place, nobody sees it.
+//! `SELECT id, CAST(id AS STRING)`: two columns that would both be called `id`. The second gets `id_1`, as in DuckDB, because the
+//! planner tells columns apart by their names; in an INSERT, where columns match by position, the name is never visible.
 
 use std::collections::HashSet;
 
 use sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr};
 
-/// Renames what would be called like a column before it, in `query` itself, not in its subqueries.
+/// Renames duplicate column names in `query`, excluding its subqueries.
 pub(super) fn make(query: &mut Query) {
     body(&mut query.body);
 }
@@ -22,7 +22,7 @@ fn body(set: &mut SetExpr) {
 }
 
 fn select(select: &mut Select) {
-    // The planner would call all subqueries alike.
+    // The planner would give all subqueries the same name.
     for item in &mut select.projection {
         if let SelectItem::UnnamedExpr(expr @ (Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. })) = item {
             *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', of_expr(expr)), expr: expr.clone() };
@@ -51,7 +51,7 @@ pub(crate) fn numbered(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
     (1u64..).map(|number| format!("{name}_{number}")).find(|fresh| !is_taken(fresh)).unwrap_or_else(|| name.to_owned())
 }
 
-/// What an item of a SELECT is called, where that is known without planning; an expression without a name of its own by its text.
+/// The name of a select item, if known without planning. An unnamed expression is named by its text.
 fn name(item: &SelectItem) -> Option<String> {
     match item {
         SelectItem::ExprWithAlias { alias, .. } => Some(alias.value.clone()),
@@ -60,7 +60,7 @@ fn name(item: &SelectItem) -> Option<String> {
     }
 }
 
-/// What a column without a name of its own is called: as the column that it is made of, or by its text.
+/// The default name of an unaliased expression: that of its underlying column, or its text.
 pub(crate) fn of_expr(expr: &Expr) -> String {
     match expr {
         Expr::Identifier(name) => name.value.clone(),

@@ -1,6 +1,6 @@
-//! `FROM t CROSS JOIN UNNEST(t.list) AS u (element)`, and the same with a comma: a row for each element beside its row's columns. It becomes
-//! `FROM (SELECT *, UNNEST(t.list) AS element FROM t) AS t`, and `u.element` becomes `element`. Other forms are lateral joins
-//! (`plan::unnest`).
+//! `FROM t CROSS JOIN UNNEST(t.list) AS u (element)`, and the same with a comma: one row per element, with the input row's
+//! columns. It becomes `FROM (SELECT *, UNNEST(t.list) AS element FROM t) AS t`, and `u.element` becomes `element`. Other forms
+//! are lateral joins (`plan::unnest`).
 
 use std::ops::ControlFlow;
 
@@ -31,10 +31,10 @@ fn body(set: &mut SetExpr) {
 }
 
 fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
-    // A comma is a CROSS JOIN; only such as have an UNNEST behind one relation concern us.
+    // A comma is a CROSS JOIN. Only an UNNEST after a single relation is handled here.
     let is_unnest = |factor: &TableFactor| matches!(factor, TableFactor::UNNEST { .. });
     let is_crossed = |join: &Join| matches!(join.join_operator, JoinOperator::CrossJoin(_)) && element(&join.relation).is_some();
-    // Other joins behind those with UNNEST read their result.
+    // Joins that follow the UNNEST joins read their result.
     let mut later = Vec::new();
     if let [only] = select.from.as_mut_slice()
         && !is_unnest(&only.relation)
@@ -86,11 +86,11 @@ fn in_wildcards(items: &mut [SelectItem], table: Option<Ident>, element: &Elemen
     }
 }
 
-/// What an UNNEST in FROM says.
+/// A parsed UNNEST in FROM.
 struct Element {
     list: Expr,
     column: Ident,
-    /// The name before the column's, `u` in `u.element`.
+    /// The qualifier: `u` in `u.element`.
     table: Option<Ident>,
 }
 
@@ -101,7 +101,7 @@ fn element(factor: &TableFactor) -> Option<Element> {
     let (table, column) = match alias {
         None => (None, Ident::new("unnest")),
         Some(alias) => match alias.columns.as_slice() {
-            // PostgreSQL: the one name is the column's, too.
+            // As in PostgreSQL, a bare alias also names the column.
             [] => (Some(alias.name.clone()), alias.name.clone()),
             [column] => (Some(alias.name.clone()), column.name.clone()),
             _ => return None,

@@ -1,5 +1,5 @@
-//! Walks over syntax trees. sqlparser compiles its walk anew for each type of visitor, half a megabyte each time.
-//! Here all visitors stand behind one type that reads and one that changes. Clippy forbids the direct way.
+//! Syntax tree traversal. sqlparser's traversal is monomorphized per visitor type, at half a megabyte each. Here all visitors are
+//! erased to one read-only and one mutating type. Clippy forbids calling sqlparser's directly.
 #![allow(clippy::disallowed_methods)]
 
 use std::ops::ControlFlow;
@@ -8,7 +8,7 @@ use sqlparser::ast::{
     Expr, ObjectName, Query, Select, Statement, TableFactor, ValueWithSpan, Visit, VisitMut, Visitor, VisitorMut,
 };
 
-/// Shows `node` and all below it to `visitor`, until that breaks.
+/// Visits `node` and its descendants until `visitor` breaks.
 pub(crate) fn tree<V: Visitor>(node: &impl Visit, visitor: &mut V) -> ControlFlow<V::Break> {
     let mut keeper = KeepBreak { visitor, flow: ControlFlow::Continue(()) };
     let _ = node.visit(&mut Erased(&mut keeper as &mut dyn Visitor<Break = ()>));
@@ -22,22 +22,22 @@ pub(crate) fn tree_mut<V: VisitorMut>(node: &mut impl VisitMut, visitor: &mut V)
     keeper.flow
 }
 
-/// Each expression, before its parts.
+/// Visits each expression in pre-order.
 pub(crate) fn expressions<B>(node: &impl Visit, each: impl FnMut(&Expr) -> ControlFlow<B>) -> ControlFlow<B> {
     tree(node, &mut Expressions(each))
 }
 
-/// Each expression, after its parts: what `each` puts in isn't visited.
+/// Visits each expression in post-order, so replacements made by `each` aren't visited.
 pub(crate) fn expressions_mut<B>(node: &mut impl VisitMut, each: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
     tree_mut(node, &mut Expressions(each))
 }
 
-/// Each name of a table.
+/// Visits each table name.
 pub(crate) fn relations<B>(node: &impl Visit, each: impl FnMut(&ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
     tree(node, &mut Relations(each))
 }
 
-/// Each name of a table, to be changed.
+/// Visits each table name mutably.
 pub(crate) fn relations_mut<B>(node: &mut impl VisitMut, each: impl FnMut(&mut ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
     tree_mut(node, &mut Relations(each))
 }
@@ -61,7 +61,7 @@ closure_as_visitor!(VisitorMut for Expressions: post_visit_expr(&mut Expr));
 closure_as_visitor!(Visitor for Relations: pre_visit_relation(&ObjectName));
 closure_as_visitor!(VisitorMut for Relations: post_visit_relation(&mut ObjectName));
 
-/// A visitor of any type.
+/// A type-erased visitor.
 struct Erased<'a, V: ?Sized>(&'a mut V);
 
 /// Keeps the value with which a visitor breaks, so that the walk needn't know its type.

@@ -1,4 +1,4 @@
-//! Window table functions in the FROM clause, in each spelling, as one typed value.
+//! Parses every syntax of window table functions in FROM into one typed value.
 
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
@@ -13,28 +13,29 @@ use crate::error::{Code, Diagnostic, Result, Span};
 /// Which windows a row falls into.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WindowKind {
-    /// One after the other.
+    /// Consecutive, non-overlapping windows.
     Tumble {
-        /// How long each is.
+        /// The window length.
         size: Interval,
     },
-    /// Overlapping. When `size` is no multiple of `slide`, a row lies in either ⌊size/slide⌋ or one more of them, as its time says.
+    /// Overlapping. When `size` is not a multiple of `slide`, a row falls into either ⌊size/slide⌋ or one more of them, depending
+    /// on its time.
     Hop {
-        /// How far the start of one is from the next; at most `size`.
+        /// The distance between window starts; at most `size`.
         slide: Interval,
-        /// How long each is.
+        /// The window length.
         size: Interval,
     },
-    /// Growing by `step` up to `size`, then anew.
+    /// Growing by `step` up to `size`, then starting over.
     Cumulate {
-        /// By how much each is longer than the one before; `size` is a multiple of it.
+        /// The length increment; `size` is a multiple of it.
         step: Interval,
-        /// How long the longest is.
+        /// The maximum window length.
         size: Interval,
     },
-    /// As long as rows of a key come.
+    /// Windows that stay open while a key's rows keep arriving.
     Session {
-        /// How long without a row ends it.
+        /// The period of inactivity that ends a session.
         gap: Interval,
     },
 }
@@ -42,23 +43,23 @@ pub enum WindowKind {
 /// A call of TUMBLE, HOP, CUMULATE or SESSION in a FROM clause. Lengths are positive and have no months.
 #[derive(Clone, Debug)]
 pub struct WindowCall {
-    /// Which windows.
+    /// The window type and lengths.
     pub kind: WindowKind,
-    /// What is added to every window's start and end; may be negative. Zero when left out.
+    /// The offset added to every window's start and end; may be negative. Zero when left out.
     pub offset: Interval,
-    /// What it reads: a name, or a subquery.
+    /// The input: a name, or a subquery.
     pub input: TableFactor,
     /// The time column; `None`: the input's only time attribute (Arroyo's short form).
     pub time_column: Option<Ident>,
     /// SESSION's `PARTITION BY`.
     pub partition_keys: Vec<Expr>,
-    /// The alias behind the call.
+    /// The alias after the call.
     pub alias: Option<TableAlias>,
     /// The call.
     pub span: Option<Span>,
 }
 
-/// The columns that a window table function adds behind its input's, in this order.
+/// The columns that a window table function appends to its input's, in this order.
 pub const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 
 /// The only partition key of a call that was `GROUP BY SESSION(…)`: it stands for the other group keys.
@@ -72,7 +73,7 @@ fn window_name(name: &ObjectName) -> Option<&'static str> {
         .find(|window| ident.quote_style.is_none() && ident.value.eq_ignore_ascii_case(window))
 }
 
-/// `relation` as a window call, if it is one, with all that is wrong with its arguments.
+/// Parses `relation` as a window call and validates its arguments. `None` if it isn't one.
 pub fn as_window_call(relation: &TableFactor) -> Option<Result<WindowCall>> {
     let (name, args, alias) = match relation {
         TableFactor::Table { name, args: Some(args), alias, .. } => (name, args.args.as_slice(), alias),
@@ -247,7 +248,8 @@ fn input(expr: &Expr) -> Result<TableFactor> {
     }
 }
 
-/// A join as the input of a window, whose tables keep their names. An argument can only hold it as a query: one that selects nothing.
+/// Wraps a join as a window's input, preserving its table names. An argument can only hold a query, so the join becomes one with
+/// an empty select list.
 pub(super) fn joined_input(from: Vec<TableWithJoins>) -> TableFactor {
     let joined = from.into_iter().reduce(|mut left, right| {
         let relation = if right.joins.is_empty() { right.relation } else { nested(right) };
@@ -270,7 +272,7 @@ fn nested(join: TableWithJoins) -> TableFactor {
     TableFactor::NestedJoin { table_with_joins: Box::new(join), alias: None }
 }
 
-/// The time column: `DESCRIPTOR(ts)` or `ts`. `DESCRIPTOR()` leaves it open.
+/// The time column: `DESCRIPTOR(ts)` or `ts`. `DESCRIPTOR()` leaves it unspecified.
 fn time_column(expr: &Expr) -> Result<Option<Ident>> {
     let wrong = || {
         Diagnostic::new(Code::InvalidWindow, format!("`{expr}` is no time column"))

@@ -1,4 +1,4 @@
-//! The answer to a question, batch by batch.
+//! The result of a batch query, streamed batch by batch.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::operators::chain::classify;
 use crate::plan::diagnose::{diagnose, external};
 use crate::time::Zone;
 
-/// Rows that come while they are taken.
+/// Result rows, computed as they are consumed.
 pub struct Answer {
-    // Before the runtime that drives it.
+    // Must be dropped before the runtime that drives it.
     stream: SendableRecordBatchStream,
     runtime: tokio::runtime::Runtime,
-    /// The batch that was computed to see whether there is an answer.
+    /// The first batch, computed early to detect errors.
     first: Option<RecordBatch>,
     schema: SchemaRef,
     zone: Zone,
@@ -55,13 +55,13 @@ impl Answer {
         &self.schema
     }
 
-    /// The zone on whose clock instants are read.
+    /// The time zone in which instants are interpreted.
     #[must_use]
     pub fn zone(&self) -> Zone {
         self.zone
     }
 
-    /// What whoever asks should know besides.
+    /// Notes for the user.
     #[must_use]
     pub fn notes(&self) -> &[String] {
         &self.notes
@@ -81,7 +81,7 @@ impl Answer {
                 return Err(Reading::stopped());
             }
             let Self { stream, reading, runtime, .. } = self;
-            // A long computation gives way now and then, and is looked at then.
+            // A long computation yields periodically, which is when cancellation is checked.
             let next = poll_fn(|context| match reading.is_stopped() {
                 true => Poll::Ready(Some(Err(external(Reading::stopped())))),
                 false => stream.poll_next_unpin(context),
@@ -97,7 +97,7 @@ impl Answer {
     }
 }
 
-/// The same columns, each with a name of its own: the second `id` is `id_1`.
+/// Makes column names unique: the second `id` is `id_1`.
 fn with_own_names(schema: &SchemaRef) -> SchemaRef {
     let mut names: Vec<String> = Vec::with_capacity(schema.fields().len());
     let mut fields: Vec<Arc<Field>> = Vec::with_capacity(names.capacity());
@@ -114,7 +114,7 @@ fn with_own_names(schema: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
 }
 
-/// An error of a query that runs, in the user's words.
+/// Translates an execution error into a diagnostic.
 pub(super) fn told(error: &DataFusionError, memory_bytes: usize) -> Diagnostic {
     if let DataFusionError::ResourcesExhausted(_) = error.find_root() {
         let message = format!("the question needs more than the {} MiB of memory that it may use", memory_bytes >> 20);
@@ -123,7 +123,7 @@ pub(super) fn told(error: &DataFusionError, memory_bytes: usize) -> Diagnostic {
     }
     let mut told = diagnose(error, Span { start: 0, end: 0 });
     if told.code == Code::Datafusion {
-        // What the planner has no word for is about a row.
+        // Errors that the planner doesn't recognize are row errors.
         (told.code, told.message) = classify(error);
     }
     Diagnostic { span: told.span.filter(|span| span.end > 0), ..told }

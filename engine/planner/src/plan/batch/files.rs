@@ -1,4 +1,4 @@
-//! What FROM may name: a file, a folder or a glob in quotes, a table, a view; and how each is read.
+//! Resolves the relations in FROM: quoted files, folders and globs, tables and views.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -32,12 +32,12 @@ use crate::plan::names::{schema_error, with_spelling};
 use crate::sql::types::{sql_name, time_digits};
 use crate::sql::{self, StatementKind, names, shorthand};
 
-/// The most views that may stand in each other.
+/// The maximum nesting depth of views.
 const VIEWS_DEEP_MAX: usize = 64;
-/// The most paths in `read_csv([…])`: each has reading threads of its own.
+/// The maximum number of paths in `read_csv([…])`: each has its own reader threads.
 const LISTED_MAX: usize = 100;
 
-/// The tables of one query, under names that no user gives.
+/// The tables of one query, under internal names.
 struct Read<'s> {
     session: &'s BatchSession,
     reading: &'s Arc<Reading>,
@@ -47,7 +47,7 @@ struct Read<'s> {
 }
 
 impl BatchSession {
-    /// Answers a query; the first rows of the answer are there then.
+    /// Starts a query and computes its first rows.
     pub(super) fn ask(&mut self, query: &Query, span: Span, reading: &Arc<Reading>) -> Result<Answer> {
         let mut notes = Vec::new();
         loop {
@@ -56,7 +56,7 @@ impl BatchSession {
                 Ok(()) => return Ok(answer),
                 Err(error) => error,
             };
-            // Nobody has seen a row yet: the columns are found anew, by all of the file.
+            // No row has been returned yet, so infer the schema again from the whole file.
             match reading.take_misjudged() {
                 Some(path) if self.whole_files.insert(path.clone()) => {
                     notes.push(format!(
@@ -118,7 +118,7 @@ impl BatchSession {
         Ok((runtime()?, context, Statement::Query(query), read.notes))
     }
 
-    /// The columns of a file: name and type, separated by a tab, one a line.
+    /// The columns of a file: name and type, separated by a tab, one per line.
     pub(super) fn describe_file(&self, name: &ObjectName) -> Result<String> {
         let query = sql::query::select_all(name.clone()).query;
         let schema = self.schema(&query, Span { start: 0, end: 0 }, &Arc::default())?;
@@ -126,7 +126,7 @@ impl BatchSession {
         Ok(lines.collect::<Vec<_>>().join("\n"))
     }
 
-    /// The path of a file as the system has it.
+    /// Resolves a path as written to a file system path.
     fn path(&self, written: &str) -> Result<String> {
         if matches!(written, "-" | "/dev/stdin") {
             let stdin = self.options.stdin.as_ref().and_then(|path| path.to_str());
@@ -144,7 +144,7 @@ impl BatchSession {
 }
 
 impl Read<'_> {
-    /// Puts what is read in the place of each relation.
+    /// Replaces each relation with the table or subquery that provides its rows.
     fn resolve(&mut self, query: &mut Query) -> Result<()> {
         relations::change(query, |factor| self.relation(factor))
     }
@@ -203,7 +203,7 @@ impl Read<'_> {
         Ok(figures)
     }
 
-    /// The rows of several paths, their columns put together by name.
+    /// Unions several paths, matching columns by name.
     fn files(&mut self, paths: &[String], given: &Given, own: Option<TableAlias>) -> Result<TableFactor> {
         if let [path] = paths {
             return self.file(path, given, own);
@@ -213,7 +213,7 @@ impl Read<'_> {
         Ok(derived(query_of(&all)?, own.unwrap_or_else(|| alias("files"))))
     }
 
-    /// There is no relation of that name, but perhaps a file.
+    /// The error for an unknown relation, which may have been meant as a file.
     fn unknown(&self, name: &str) -> Diagnostic {
         let error = Diagnostic::new(Code::UnknownTable, format!("there is no table or view `{name}`"));
         let here = files_in(Path::new("."));
@@ -313,7 +313,7 @@ fn planned(
     }
 }
 
-/// A join may compute for long between two batches of a file: there it looks up as well.
+/// A join may run for a long time between input batches, so make it interruptible too.
 fn interruptible(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     let done = plan.transform_up(|node| {
         Ok(if node.name().contains("Join") {
@@ -325,7 +325,7 @@ fn interruptible(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>,
     done.map(|done| done.data)
 }
 
-/// The table that a statement of ours defines.
+/// The table that a generated statement defines.
 fn definition(statement: &str) -> Result<TableDef> {
     let internal = |what: String| Diagnostic::new(Code::Internal, format!("{what}: {statement}"));
     let script = sql::parse(statement, &Default::default()).map_err(|errors| internal(errors.to_string()))?;
@@ -337,7 +337,7 @@ fn definition(statement: &str) -> Result<TableDef> {
     def.cloned().ok_or_else(|| internal("this defines nothing".to_owned()))
 }
 
-/// The query that makes all columns of `def` out of those that its connector reads; `None`: they are the same.
+/// The query that derives all columns of `def` from the connector's columns, or `None` if they are the same.
 fn as_declared(def: &TableDef, key: &str) -> Option<String> {
     let is_computed = |source: &ColumnSource| matches!(source, ColumnSource::Computed(_));
     let is_cut = |field: &arrow::datatypes::Field| time_digits(field).is_some_and(|digits| digits < 6);
@@ -352,7 +352,7 @@ fn as_declared(def: &TableDef, key: &str) -> Option<String> {
         if is_cut(&column.field) { format!("CAST({name} AS {}) AS {name}", sql_name(&column.field)) } else { name }
     });
     let mut query = format!("SELECT {} FROM {}", read.collect::<Vec<_>>().join(", "), quoted(key));
-    // One may read those before it.
+    // A computed column may refer to earlier ones.
     for column in &def.columns {
         if let ColumnSource::Computed(expr) = &column.source {
             query = format!("SELECT *, ({expr}) AS {} FROM ({query}) AS t", quoted(column.field.name()));
@@ -370,7 +370,7 @@ fn files_in(folder: &Path) -> Vec<String> {
     names
 }
 
-/// The error with the name that may have been meant.
+/// Adds a similar name to the error as a suggestion.
 fn with_near_name(error: Diagnostic, path: &str) -> Diagnostic {
     if error.code != Code::PathNotFound {
         return error;
@@ -391,7 +391,7 @@ fn with_near_name(error: Diagnostic, path: &str) -> Diagnostic {
     }
 }
 
-/// What `read_csv('a.csv', header = false)` and its like say: the paths and the options. `None`: it is another function.
+/// Extracts the paths and options from a call like `read_csv('a.csv', header = false)`. `None` for other functions.
 fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(Vec<String>, Given)>> {
     let function = names::last(name).to_ascii_lowercase();
     let format = match function.as_str() {
@@ -440,7 +440,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             Some("compression") => given.with("compression", &text),
             Some("ignore_errors") => given.with("on_error", if text == "true" { "skip" } else { "fail" }),
             Some("sample_size") if text == "-1" => given.looking_at_all(true),
-            // So it is without being asked.
+            // Already the default.
             Some("auto_detect" | "union_by_name" | "hive_partitioning") if text == "true" => given,
             other => {
                 let what = other.map_or_else(|| text.clone(), |key| format!("{key} = {text}"));

@@ -1,6 +1,7 @@
 //! The rows of a source in the order of its splits, read by several threads.
 //!
-//! Each thread reads its share ahead, up to a bound, so that folders of files and row groups keep all cores busy while rows come out in order.
+//! Each thread reads its share ahead, up to a bound, so that folders of files and row groups keep all cores busy while rows are
+//! returned in order.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,30 +16,30 @@ use crate::runtime::panicked;
 
 use super::reading::Reading;
 
-/// Rows that a reader hands out at once, about.
+/// The approximate number of rows per poll.
 const POLL_ROWS: usize = 8192;
-/// How many bytes of rows all readers of a source hold ready.
+/// The read-ahead budget in bytes, across all readers of a source.
 const AHEAD_BYTES: usize = 128 << 20;
-/// How often a wait looks whether the question was given up.
+/// How often a waiting thread checks for cancellation.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What one thread has read and nobody has taken.
+/// One thread's unconsumed output.
 #[derive(Default)]
 struct Share {
     events: VecDeque<SourceEvent>,
     bytes: usize,
     /// The splits are announced.
     has_begun: bool,
-    /// What the thread said last.
+    /// The thread's final result.
     end: Option<Result<()>>,
-    /// Nobody wants more.
+    /// The consumer wants no more rows.
     is_closed: bool,
 }
 
 #[derive(Default)]
 struct Lane {
     share: Mutex<Share>,
-    /// Something came, or was taken.
+    /// Signalled when output is added or consumed.
     change: Condvar,
 }
 
@@ -55,7 +56,7 @@ impl Lane {
 /// Batches of rows, split after split.
 pub(super) struct OrderedRows {
     lanes: Vec<Arc<Lane>>,
-    /// The splits that are not at their end, with their lanes.
+    /// The unfinished splits and their lanes.
     splits: BTreeMap<u32, usize>,
     has_begun: bool,
     is_done: bool,
@@ -86,7 +87,7 @@ impl OrderedRows {
         Ok(Self { lanes, splits: BTreeMap::new(), has_begun: false, is_done: false, reading: reading.clone() })
     }
 
-    /// Waits until all lanes have told their splits.
+    /// Waits until all lanes have announced their splits.
     fn begin(&mut self) -> Result<()> {
         for lane in &self.lanes {
             let mut share = lane.lock();
@@ -114,7 +115,7 @@ impl OrderedRows {
             self.begin()?;
         }
         loop {
-            // When all splits are at their end, each lane still has to say how it ended.
+            // After all splits have finished, each lane must still report its result.
             let Some(at) = self.splits.first_key_value().map(|(_, lane)| *lane).or_else(|| self.open_lane()) else {
                 return Ok(None);
             };
@@ -157,7 +158,7 @@ impl OrderedRows {
         }
     }
 
-    /// A lane that has not come to its end, or has something left.
+    /// A lane that is still running or has unconsumed output.
     fn open_lane(&self) -> Option<usize> {
         self.lanes.iter().position(|lane| {
             let share = lane.lock();
@@ -180,7 +181,7 @@ impl Iterator for OrderedRows {
 }
 
 impl Drop for OrderedRows {
-    /// The threads end after what they are at.
+    /// The threads exit after their current work.
     fn drop(&mut self) {
         for lane in &self.lanes {
             let mut share = lane.lock();

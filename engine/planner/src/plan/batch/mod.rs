@@ -1,12 +1,12 @@
-//! Questions about files and tables as they are now: batch queries, answered by DataFusion, whose values are those of a job.
+//! Batch queries over the current contents of files and tables. DataFusion executes them with the same semantics as a job.
 //!
 //! ```text
 //! SELECT … FROM 'a.csv' ─ relations: 'a.csv' ─ infer ─▶ CREATE TABLE ─▶ Table: our connector's rows, as a stream
 //!                                                                         │
 //!                       ─ state: the rules of a job's expressions ─▶ DataFusion's plan ─▶ Answer, batch by batch
 //! ```
-//! All runs on the thread that takes the answer, but for the connectors' readers, which have threads of their own. So rows stand in the order of
-//! their files, and the same question has the same answer each time.
+//! Everything runs on the thread that consumes the result, except the connectors' readers, which have their own threads. Rows
+//! therefore keep their file order, and a query returns the same result each time.
 
 mod answer;
 mod files;
@@ -38,22 +38,22 @@ use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::sql::ast::{Emit, ViewKind};
 use crate::sql::{self, Statement, StatementKind};
 
-/// What questions are asked with.
+/// Options for batch queries.
 #[derive(Clone, Debug)]
 pub struct BatchOptions {
     /// How many threads read files.
     pub cores: usize,
-    /// The bound on what sorts, groups and joins hold in memory. Sorts and groups go on on disk beyond it, joins are refused.
+    /// The bound on what sorts, groups and joins hold in memory. Sorts and groups spill to disk beyond it; joins fail.
     pub memory_bytes: usize,
     /// What `~` stands for.
     pub home: Option<PathBuf>,
-    /// Where the text of the standard input is; `None`: it is not asked.
+    /// The path from which standard input is read, or `None` if it can't be queried.
     pub stdin: Option<PathBuf>,
-    /// Settings, as `SET` says them.
+    /// Settings, as given to `SET`.
     pub config: BTreeMap<String, String>,
 }
 
-/// What has been defined so far, and answers to questions about that and about files.
+/// A session that holds definitions and runs batch queries over them and over files.
 #[derive(Debug)]
 pub struct BatchSession {
     options: BatchOptions,
@@ -61,23 +61,23 @@ pub struct BatchSession {
     catalog: Catalog,
     /// The queries of views, by name.
     views: BTreeMap<String, Box<Query>>,
-    /// Files of which all is looked at to find their columns, since the start was not enough.
+    /// Files whose schema is inferred from a full scan, because the initial sample was not enough.
     whole_files: BTreeSet<String>,
     environment: Arc<RuntimeEnv>,
 }
 
-/// What a statement says.
+/// The result of a statement.
 pub enum Reply {
     /// Rows.
     Rows(Box<Answer>),
-    /// A text of lines, and what its columns are called, if it has such.
+    /// Lines of text, with column names if they are tabular.
     Text(String, &'static [&'static str]),
     /// Nothing: something was defined or set.
     Done,
 }
 
 impl BatchSession {
-    /// With nothing defined.
+    /// Creates an empty session.
     pub fn new(options: BatchOptions) -> Result<Self, Diagnostics> {
         let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
         let pool = Arc::new(FairSpillPool::new(options.memory_bytes));
@@ -95,7 +95,7 @@ impl BatchSession {
         })
     }
 
-    /// The statements of a text.
+    /// Parses `text` into statements.
     pub fn parse(&self, text: &str) -> Result<Vec<Statement>, Diagnostics> {
         sql::parse_questions(text).map(|script| script.statements)
     }
@@ -105,13 +105,13 @@ impl BatchSession {
         self.catalog.tables().map(|table| table.name.as_str()).chain(self.views.keys().map(String::as_str))
     }
 
-    /// Names of all their columns.
+    /// The column names of all tables and views.
     pub fn column_names(&self) -> impl Iterator<Item = &str> {
         let tables = self.catalog.tables().flat_map(|table| table.columns.iter().map(|column| column.field.name().as_str()));
         tables.chain(self.catalog.views().flat_map(|view| view.schema.fields().iter().map(|field| field.name().as_str())))
     }
 
-    /// Does what a statement says. `reading` tells how far it is, and ends it.
+    /// Executes a statement. `reading` reports progress and allows cancellation.
     pub fn execute(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
         let answer = self.statement(statement, reading);
         answer.map_err(|error| {

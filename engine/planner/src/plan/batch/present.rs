@@ -1,4 +1,4 @@
-//! `now()` and its like in a batch: the time at which the question was asked.
+//! In a batch query, `now()` and related functions return the query's start time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use crate::plan::compile::time_function;
 use crate::plan::diagnose::external;
 use crate::plan::kept_names::keep_names;
 
-/// Puts one constant in the place of all functions of the present time.
+/// Replaces all current-time functions with the same constant.
 #[derive(Debug)]
 pub(super) struct Present;
 

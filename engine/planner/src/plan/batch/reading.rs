@@ -1,4 +1,4 @@
-//! How far a question is with its files, for whoever waits for the answer.
+//! Progress and cancellation of a batch query.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic};
 
-/// Counts of one question, and the way to end it.
+/// A query's progress counters and cancellation flag.
 #[derive(Debug, Default)]
 pub struct Reading {
     is_stopped: AtomicBool,
@@ -15,22 +15,22 @@ pub struct Reading {
     bytes: AtomicU64,
     bytes_total: AtomicU64,
     left_out: Mutex<BTreeMap<Code, u64>>,
-    /// The file whose columns were found by its start, and are others further on.
+    /// A file whose later rows don't match the schema inferred from its start.
     misjudged: Mutex<Option<String>>,
 }
 
 impl Reading {
-    /// Ends the question soon: its answer is an error then.
+    /// Requests cancellation. The query then fails with an error.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it was ended.
+    /// Whether the query was cancelled.
     pub fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// The error of a question that was ended.
+    /// The error of a cancelled query.
     pub(super) fn stopped() -> Diagnostic {
         Diagnostic::new(Code::Internal, "the question was given up")
     }
@@ -40,12 +40,12 @@ impl Reading {
         self.rows.load(Ordering::Relaxed)
     }
 
-    /// Bytes that were read so far, and those that there are as far as it is known.
+    /// The bytes read so far, and the known total.
     pub fn bytes(&self) -> (u64, u64) {
         (self.bytes.load(Ordering::Relaxed), self.bytes_total.load(Ordering::Relaxed))
     }
 
-    /// How many records were left out, by cause: `'on_error' = 'skip'`.
+    /// How many records were skipped, by cause: `'on_error' = 'skip'`.
     pub fn left_out(&self) -> BTreeMap<Code, u64> {
         self.left_out.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -1,4 +1,4 @@
-//! The relations that a query names, and what it reads in their place.
+//! Finds and replaces the relations that a query references.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,9 +11,9 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::sql::walk;
 use crate::sql::{self, StatementKind, names, query::table};
 
-/// Calls `change` for each relation in FROM that no WITH of the query names.
+/// Calls `change` for each relation in FROM that is not a CTE.
 struct Relations<F> {
-    /// What the queries around have named.
+    /// The CTE names of the enclosing queries.
     with: Vec<Vec<String>>,
     change: F,
 }
@@ -61,7 +61,7 @@ pub(super) fn change(query: &mut Query, change: impl FnMut(&mut TableFactor) -> 
     }
 }
 
-/// Whether `query` reads the view `name`, itself or through others.
+/// Whether `query` reads the view `name`, directly or indirectly.
 pub(super) fn reads(query: &Query, name: &str, views: &BTreeMap<String, Box<Query>>) -> bool {
     let found = walk::relations(query, |relation: &ObjectName| {
         let ident = names::last_ident(relation).filter(|_| relation.0.len() == 1);
@@ -95,7 +95,7 @@ pub(super) fn has_right_using(query: &Query) -> bool {
     walk::tree(query, &mut Search).is_break()
 }
 
-/// `name AS alias`, as it stands in FROM.
+/// Builds the FROM item `name AS alias`.
 pub(super) fn aliased(name: &str, alias: TableAlias) -> TableFactor {
     let mut factor = table(ObjectName::from(vec![Ident::with_quote('"', name)]));
     if let TableFactor::Table { alias: own, .. } = &mut factor {
@@ -104,17 +104,17 @@ pub(super) fn aliased(name: &str, alias: TableAlias) -> TableFactor {
     factor
 }
 
-/// `(query) AS alias`, as it stands in FROM.
+/// Builds the FROM item `(query) AS alias`.
 pub(super) fn derived(query: Box<Query>, alias: TableAlias) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: query, alias: Some(alias), sample: None }
 }
 
-/// An alias that nobody wrote.
+/// A generated alias.
 pub(super) fn alias(name: &str) -> TableAlias {
     TableAlias { explicit: true, name: Ident::with_quote('"', name), columns: Vec::new(), at: None }
 }
 
-/// The query that a text of ours is.
+/// Parses a generated query.
 pub(super) fn query_of(text: &str) -> Result<Box<Query>> {
     let internal = |what: String| Diagnostic::new(Code::Internal, format!("{what}: {text}"));
     let script = sql::parse(text, &BTreeMap::new()).map_err(|errors| internal(errors.to_string()))?;

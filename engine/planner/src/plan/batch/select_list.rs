@@ -7,7 +7,7 @@ use sqlparser::ast::{Expr, OrderByExpr, OrderByKind, Query, Select, SelectItem, 
 use crate::error::Result;
 use crate::sql::walk;
 
-/// The longest expression that is copied to where its alias stands: each alias that uses another twice doubles it.
+/// The size limit for inlining an aliased expression. Each alias that uses another twice doubles the size.
 const ALIASED_BYTES_MAX: usize = 16 << 10;
 
 /// Writes `ORDER BY ALL` of the outermost query as positions. `columns` names the columns of a query.
@@ -29,8 +29,8 @@ pub(super) fn order_by_all(query: &mut Query, columns: impl FnOnce(&Query) -> Re
     Ok(())
 }
 
-/// `statement` with the aliased expression wherever the alias `name`, which is no column, is used beside it.
-/// `None` unless exactly one SELECT does so: in another one, the name might mean a column.
+/// Inlines the alias `name`, which is not a column, within its SELECT. Returns `None` unless exactly one SELECT uses it that way,
+/// since in another the name might be a column.
 pub(super) fn with_alias_replaced(statement: &Statement, name: &str) -> Option<Statement> {
     let (mut statement, mut selects) = (statement.clone(), Selects { name, changed: 0 });
     let _: ControlFlow<()> = walk::tree_mut(&mut statement, &mut selects);

@@ -1,4 +1,4 @@
-//! DataFusion's state under which batch queries compute what a job does.
+//! The DataFusion session state that gives batch queries the semantics of a job.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ use crate::plan::view_sum::ExactTotal;
 use crate::sql::types::TideraceTypes;
 use crate::time::Zone;
 
-/// A state for one partition, so that rows stay in order. Instants are read on the clock of `zone`.
+/// A state for one partition, so that rows stay in order. Instants are interpreted in `zone`.
 pub(in crate::plan) fn session_state(zone: Zone, environment: Option<Arc<RuntimeEnv>>) -> Result<SessionState, DataFusionError> {
     let mut config = SessionConfig::new().with_target_partitions(1);
     read_as_ours(config.options_mut());
     let mut builder = SessionStateBuilder::new()
         .with_config(config)
-        // Ours before all others: the one that plans decides.
+        // Our planners go first, since the first match wins.
         .with_expr_planners(own_planners().to_vec())
         .with_type_planner(Arc::new(TideraceTypes))
         .with_default_features()

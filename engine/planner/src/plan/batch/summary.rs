@@ -5,7 +5,7 @@ use arrow::datatypes::{Field, Schema};
 use crate::infer::{literal, quoted};
 use crate::sql::types::sql_name;
 
-/// What [`figures`] calls the query that it reads.
+/// The name of the input relation in [`figures`].
 pub(super) const INPUT: &str = "summarized";
 
 /// Names and types.
@@ -13,7 +13,7 @@ pub(super) fn columns(schema: &Schema) -> String {
     format!("SELECT {}", names_and_types(schema))
 }
 
-/// Names, types and figures, by one pass over [`INPUT`].
+/// Names, types and statistics, in one pass over [`INPUT`].
 pub(super) fn figures(schema: &Schema) -> String {
     let figure = |title: &str, kind: &str, applies: fn(&Field) -> bool, aggregate: &str| {
         column(schema, title, |field| {

@@ -1,4 +1,4 @@
-//! Functions that people know from DuckDB's shell, written with ours. None of their names has another meaning here.
+//! DuckDB functions, rewritten in terms of ours. None of their names conflicts with a built-in.
 
 use std::ops::ControlFlow;
 
@@ -8,10 +8,11 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::infer::literal;
 use crate::sql::{self, names, walk};
 
-/// The longest call, once written out: an argument that stands twice doubles with each level.
+/// The size limit of an expanded call. An argument used twice doubles the size at each nesting level.
 const CALL_BYTES_MAX: usize = 64 << 10;
 
-/// What `name` with so many arguments stands for. The call's FILTER, OVER, DISTINCT and ORDER BY go to its outermost function.
+/// The expansion of `name` for this number of arguments. The call's FILTER, OVER, DISTINCT and ORDER BY go to its outermost
+/// function.
 fn aggregate(name: &str, arguments: usize) -> Option<&'static str> {
     Some(match (name, arguments) {
         ("arg_max" | "argmax" | "max_by", 2) => "first_value($1 ORDER BY $2 DESC) FILTER (WHERE $2 IS NOT NULL)",
@@ -37,7 +38,7 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         ("try_strptime", [_, format]) => return Ok(Some(format!("try_to_timestamp($1, {})", pattern(&text(format)?)?))),
         ("json_extract_string", [_, path]) if text(path)?.starts_with('$') => JSON_AT_PATH,
         ("json_extract_string", [_, key]) if !text(key)?.starts_with('/') => "json_as_text($1, $2)",
-        // Boundaries that are crossed; but weeks are counted as seven days.
+        // Counts boundaries crossed, except that a week is any seven days.
         ("date_diff" | "datediff", [unit, _, _]) => {
             let unit = literal(text(unit)?.to_ascii_lowercase().trim_end_matches('s'));
             let cut = if unit == "'week'" { "'day'" } else { &unit };
@@ -51,7 +52,7 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         ("time_bucket", [_, _]) => "date_bin($1, CAST($2 AS TIMESTAMP), TIMESTAMP '2000-01-03 00:00:00')",
         ("date", [_]) => "CAST($1 AS DATE)",
         ("epoch", [_]) => "EXTRACT(EPOCH FROM $1)",
-        // The sum refuses a time, for which DuckDB's goes the other way.
+        // `+ 0` rejects timestamps, for which DuckDB's function converts in the opposite direction.
         ("epoch_ms", [_]) => "to_timestamp_millis($1 + 0)",
         ("dayname", [_]) => "date_format($1, 'EEEE')",
         ("monthname", [_]) => "date_format($1, 'MMMM')",
@@ -110,7 +111,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
     Ok(Some(ours))
 }
 
-/// `template` with `arguments` for `$1`, `$2`, …, at the place of `call`.
+/// `template` with `arguments` for `$1`, `$2`, …, with the span of `call`.
 fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
     if call.to_string().len() > CALL_BYTES_MAX {
         return Err(Diagnostic::new(Code::QueryTooLarge, format!("written out, this call has more than {CALL_BYTES_MAX} bytes"))

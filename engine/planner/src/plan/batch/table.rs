@@ -1,4 +1,4 @@
-//! A table of the catalog as one of DataFusion's, whose rows a connector reads while the query runs.
+//! Exposes a catalog table to DataFusion. A connector reads its rows while the query runs.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::plan::diagnose::external;
 use crate::plan::settings::{LengthPolicy, OnError};
 use crate::plan::source::{connector_of, in_table};
 
-/// Refuses what a question could not keep of a table's definition.
+/// Rejects the parts of a table definition that a batch query can't honour.
 pub(super) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
     let connector = connector_of(def)?;
     if connector.source.is_none() {
@@ -41,7 +41,7 @@ pub(super) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
     Ok(())
 }
 
-/// A table that can be asked.
+/// A queryable table.
 #[derive(Debug)]
 pub(super) struct Table {
     name: String,
@@ -54,18 +54,18 @@ pub(super) struct Table {
     connector: &'static str,
     options: Vec<(String, String)>,
     skips: bool,
-    /// Where its columns were found by the start of a file.
+    /// Set if the schema was inferred from the start of a file.
     found: Option<Found>,
     readers: usize,
     reading: Arc<Reading>,
 }
 
-/// A file that was looked at.
+/// A file sampled for schema inference.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     /// Its path.
     pub path: String,
-    /// What to write after FROM to have all of it looked at.
+    /// The FROM item that infers the schema from the whole file.
     pub looks_at_all: String,
 }
 
@@ -110,7 +110,7 @@ impl Table {
         })
     }
 
-    /// The same for a table whose columns were found by the start of a file.
+    /// Records that the schema was inferred from the start of a file.
     pub fn found(self, found: Option<Found>) -> Self {
         Self { found, ..self }
     }
@@ -215,7 +215,7 @@ impl PartitionStream for Scan {
     }
 }
 
-/// The error about a bad record, which whoever asks may see.
+/// The error for a bad record. The user running the query may see the record.
 fn refused(bad: &crate::connect::Rejected, found: Option<&Found>, reading: &Reading) -> Diagnostic {
     let mut error = RefusedRecord::new(bad.clone()).told_with(ended_by(bad));
     error.hint = error

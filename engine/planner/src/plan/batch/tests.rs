@@ -12,7 +12,7 @@ fn session() -> BatchSession {
     BatchSession::new(options).unwrap()
 }
 
-/// The answer to the last of some statements, a line a row, with `|` between values.
+/// Returns the last statement's result, one row per line, with `|` between values.
 fn ask_in(session: &mut BatchSession, sql: &str) -> Result<String> {
     let mut out = String::new();
     for statement in session.parse(sql).map_err(|mut errors| errors.0.remove(0))? {
@@ -81,14 +81,14 @@ fn rows_stand_in_the_order_of_their_files() {
 
 #[test]
 fn a_type_that_changes_behind_the_start_is_found_by_a_second_look() {
-    // More than is looked at.
+    // More rows than schema inference samples.
     let mut text = String::from("id,x\n");
     (0..300_000).for_each(|row| writeln!(text, "{row},1").unwrap());
     assert!(text.len() > 2 << 20);
     text.push_str("a7,1\n");
     let dir = folder(&[("a.csv", &text)]);
     assert_eq!(ask(dir.path(), "SELECT max(id), sum(x) FROM '@/a.csv'").unwrap(), "a7|300001\n");
-    // Rows that were shown stay as they were: the rest is an error.
+    // Rows already returned can't be changed, so the query fails.
     let error = ask(dir.path(), "SELECT id FROM '@/a.csv'").unwrap_err();
     assert!(error.code == Code::FieldType && error.message.contains("line 300002"), "{error}");
     assert!(error.hint.unwrap().contains("read_csv('"));
@@ -115,7 +115,7 @@ fn tables_and_views_are_asked_beside_files() {
     ask_in(session, &at(&define)).unwrap();
     assert_eq!(ask_in(session, "SELECT k, double_n, line FROM A").unwrap(), "x|2|1\ny|4|2\n");
     ask_in(session, &at("CREATE VIEW v AS SELECT a.k, b.n FROM a JOIN '@/b.csv' AS b ON a.n = b.n")).unwrap();
-    // What the query names by WITH is not what the view reads.
+    // A CTE doesn't shadow the table that the view reads.
     assert_eq!(ask_in(session, "WITH a AS (SELECT 1 AS one) SELECT v.*, one FROM v, a").unwrap(), "y|2|1\n");
     assert_eq!(ask_in(session, "DESCRIBE v").unwrap(), "k\tSTRING\nn\tBIGINT");
     assert_eq!(ask_in(session, "CREATE OR REPLACE VIEW v AS SELECT k FROM v").unwrap_err().code, Code::StillInUse);

@@ -1,5 +1,5 @@
-//! What DataFusion's joins get wrong in batch queries: INTERSECT ALL and EXCEPT ALL ignore counts, an `IN (SELECT …)` inside of an
-//! expression is false where it is NULL, and an outer join that reads an outer query loses rows.
+//! Works around DataFusion's join bugs in batch queries: INTERSECT ALL and EXCEPT ALL ignore counts, an `IN (SELECT …)` inside of
+//! an expression is false where it is NULL, and an outer join that reads an outer query loses rows.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::decorrelate::{Fresh, columns_of, project};
 use super::rules::any_expression;
 use super::subquery;
 
-/// Gives them the values that they have in a job.
+/// Makes these joins return the same results as in a job.
 #[derive(Debug)]
 pub(in crate::plan) struct BatchJoins;
 
@@ -63,7 +63,7 @@ fn numbered(mut join: Join) -> Result<LogicalPlan> {
     project(LogicalPlan::Join(join).recompute_schema()?, columns)
 }
 
-/// Whether an `IN (SELECT …)` stands elsewhere than as a whole condition of WHERE.
+/// Whether an `IN (SELECT …)` appears anywhere but as a top-level condition of WHERE.
 fn reads_value_of_in(node: &LogicalPlan) -> bool {
     let is_in = |expr: &Expr| matches!(expr, Expr::InSubquery(_));
     let has_in = |expr: &Expr| expr.exists(|part| Ok(is_in(part))).unwrap_or(false);

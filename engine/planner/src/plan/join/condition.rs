@@ -1,4 +1,4 @@
-//! A join's condition, split into its key and the rest.
+//! A join's condition, split into its key and a residual predicate.
 
 use datafusion::common::{NullEquality, Result};
 use datafusion::logical_expr::utils::{conjunction, find_valid_equijoin_key_pair, split_conjunction};

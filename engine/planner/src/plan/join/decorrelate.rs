@@ -1,7 +1,7 @@
-//! Pulls what a subquery reads of the outer query up to its top, so that the rest can be joined.
+//! Pulls a subquery's correlated references up to its root, so that the rest can be joined.
 //!
-//! An aggregation below such a condition gets more keys: the inner sides of equalities, or else the different values of the outer columns
-//! (Neumann and Kemper, "Unnesting Arbitrary Queries", BTW 2015). Every column of a subquery gets a name that no other has.
+//! An aggregation below such a condition gets more keys: the inner sides of equalities, or else the distinct values of the outer
+//! columns (Neumann and Kemper, "Unnesting Arbitrary Queries", BTW 2015). Every column of a subquery gets a unique name.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ use crate::operators::aggregate::AggregateFunction;
 use crate::plan::diagnose::external;
 use crate::plan::rank::{distinct_on_as_rank, peel, window_function};
 
-/// Gives out names that no other table or column of a query has.
+/// Generates table and column names that are unique within a query.
 #[derive(Default)]
 pub(super) struct Fresh(Cell<usize>);
 
@@ -73,7 +73,7 @@ pub(super) struct Flat {
     pub columns: Vec<Expr>,
 }
 
-/// A value of a subquery's rows, an equality, and a value of the outer query.
+/// A correlated equality: inner expression, operator, outer expression.
 type Link = (Expr, Operator, Expr);
 
 fn as_conditions(links: Vec<Link>) -> Vec<Expr> {
@@ -151,7 +151,7 @@ impl Outer<'_> {
         Ok(Flat { rows: Some(rows), conditions: Vec::new(), columns })
     }
 
-    /// Expressions over `schema`, whose columns are those of `flat`, as expressions over its rows and the outer query.
+    /// Rewrites expressions over `schema`, the output of `flat`, in terms of its rows and the outer query.
     pub(super) fn bind(&self, exprs: &[Expr], schema: &DFSchema, flat: &Flat) -> Result<Vec<Expr>> {
         let bind = |part| match part {
             Expr::Column(column) => Ok(Transformed::yes(flat.columns[schema.index_of_column(&column)?].clone())),
@@ -174,7 +174,7 @@ impl Outer<'_> {
         Ok(flat)
     }
 
-    /// Conditions as links, if all are such.
+    /// Converts the conditions to links, or returns `None` if any is not one.
     fn links(&self, conditions: &[Expr], rows: &LogicalPlan) -> Option<Vec<Link>> {
         let links = conditions.iter().map(|condition| {
             let (a, b, is_null_safe) = equality(condition)?;
@@ -184,7 +184,7 @@ impl Outer<'_> {
         links.collect()
     }
 
-    /// The rows of `input`, such that `exprs` can be computed of them alone, and equalities tie them to the outer query.
+    /// Rewrites `input` so that `exprs` depend only on its rows, which are tied to the outer query by equalities.
     fn linked(&self, input: Flat, exprs: Vec<Expr>) -> Result<(LogicalPlan, Vec<Link>, Vec<Expr>)> {
         let rows = input.rows.map_or_else(|| LogicalPlanBuilder::empty(true).build(), Ok)?;
         if let Some(links) = self.links(&input.conditions, &rows).filter(|_| exprs.iter().all(|expr| reads_only(expr, &rows))) {
@@ -206,7 +206,7 @@ impl Outer<'_> {
         ))
     }
 
-    /// `OVER` for each outer row has more keys in `PARTITION BY`.
+    /// A correlated `OVER` gets additional `PARTITION BY` keys.
     fn window(&mut self, window: &Window) -> Result<Flat> {
         let flat = self.flatten(&window.input)?;
         let (calls, mut columns) = (self.bind(&window.window_expr, window.input.schema(), &flat)?, flat.columns.clone());
@@ -222,7 +222,7 @@ impl Outer<'_> {
         Ok(Flat { rows: Some(rows), conditions: as_conditions(links), columns })
     }
 
-    /// `ORDER BY … LIMIT` for each outer row is a Top-N for each key.
+    /// A correlated `ORDER BY … LIMIT` becomes a Top-N per key.
     fn top_n(&mut self, limit: &Limit) -> Result<Flat> {
         let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (limit.get_skip_type()?, limit.get_fetch_type()?) else {
             return Err(unsupported(
@@ -273,7 +273,7 @@ impl Outer<'_> {
         if is_grouped {
             return Ok(Flat { rows: Some(rows), conditions, columns });
         }
-        // Without GROUP BY each outer row has exactly one result, also where there is nothing to aggregate.
+        // Without GROUP BY each outer row has exactly one result, even if there is nothing to aggregate.
         if conditions.is_empty() {
             self.join(rows, JoinType::Inner, conditions)?;
         } else {
@@ -308,12 +308,12 @@ pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<BTreeSet<Column>> {
     Ok(columns)
 }
 
-/// Those of them that `outer` has.
+/// The columns of `outer` that `plan` reads.
 pub(super) fn correlation(plan: &LogicalPlan, outer: &LogicalPlan) -> Result<Vec<Column>> {
     Ok(outer_columns(plan)?.into_iter().filter(|column| outer.schema().has_column(column)).collect())
 }
 
-/// Whether a plan computes with one row: that of an aggregation without keys, or of a SELECT without FROM.
+/// Whether a plan operates on one row: that of an aggregation without keys, or of a SELECT without FROM.
 fn is_single_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty(),

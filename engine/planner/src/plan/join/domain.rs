@@ -1,7 +1,7 @@
 //! Correlated steps through which no condition can be pulled up: set operations, outer and semi joins, VALUES and UNNEST.
 //!
-//! Such a step is computed for its domain, the different values of the outer columns that it reads. Each of its inputs carries these
-//! values as further columns, by which the result is joined back.
+//! Such a step is computed for its domain, the distinct values of the outer columns that it reads. Each of its inputs carries
+//! these values as extra columns, by which the result is joined back.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ struct Keyed {
 }
 
 impl Keyed {
-    /// Of a plan whose first columns are the keys.
+    /// Wraps a plan whose first columns are the keys.
     fn new(rows: LogicalPlan, key_count: usize) -> Self {
         let mut keys = columns_of(rows.schema());
         let columns = keys.split_off(key_count);
@@ -107,7 +107,7 @@ impl Domain<'_> {
         use JoinType::{Full, LeftAnti, LeftMark, LeftSemi, Right, RightAnti, RightSemi};
         let kind = step.join_type;
         let leads_right = matches!(kind, Right | RightSemi | RightAnti);
-        // Rows that come out without a partner must be there for each value.
+        // A side whose unmatched rows are emitted must be replicated for each domain value.
         let side = |plan: &LogicalPlan, leads: bool| match leads || kind == Full || !correlation(plan, &self.0.plan)?.is_empty() {
             true => self.input(plan),
             false => self.keyed(plan.clone(), Vec::new(), columns_of(plan.schema())),

@@ -20,7 +20,7 @@ pub(super) struct JoinInput {
     pub logical: Stream,
     /// The input as the operator sees it.
     pub placed: Stream,
-    /// Where each column of `logical` stands in `placed`. Behind its end, for a column that nothing reads.
+    /// The index in `placed` of each column of `logical`. Out of range for unused columns.
     pub places: Vec<usize>,
     pub key_count: usize,
     pub value_count: usize,
@@ -31,7 +31,7 @@ pub(super) struct JoinInput {
 }
 
 impl JoinInput {
-    /// `is_shown`: whether the result has its columns.
+    /// `is_shown`: whether the result includes this input's columns.
     pub(super) fn place(
         builder: &mut Builder<'_>,
         logical: Stream,
@@ -45,7 +45,7 @@ impl JoinInput {
         let read = read_by(condition.residual.as_ref(), schema);
         let (mut places, mut values, mut unread) = (vec![0; schema.fields().len()], Vec::new(), Vec::new());
         for (at, field) in schema.fields().iter().enumerate() {
-            // −0.0 and 0.0 are one key, and each row must come out with its own.
+            // −0.0 and 0.0 are one key, and each row must keep its own value in the output.
             let may_differ = field.data_type().is_floating() || field.data_type().is_nested();
             match plain.iter().position(|key| *key == Some(at)) {
                 Some(key) if !may_differ => places[at] = key,
@@ -80,7 +80,7 @@ impl JoinInput {
         })
     }
 
-    /// Where the operator finds column `at` of `logical`, and its name with the type that it really has.
+    /// Where the operator finds column `at` of `logical`, and its name and physical type.
     pub(super) fn column(&self, at: usize) -> (JoinColumn, Field) {
         let place = self.places[at];
         let column = match place.checked_sub(self.key_count) {

@@ -24,7 +24,7 @@ pub(super) fn as_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
 }
 
 impl Outer<'_> {
-    /// Joins `right`, which may read this query; its columns.
+    /// Joins `right`, which may read this query. Returns its columns.
     pub(super) fn lateral(&mut self, right: &LogicalPlan, kind: JoinType, on: Vec<Expr>) -> Result<Vec<Expr>> {
         let pads = kind == JoinType::Left && on.iter().all(|part| *part == lit(true));
         if (pads || kind == JoinType::Inner) && is_unnest(right, pads) {
@@ -54,7 +54,7 @@ impl Outer<'_> {
         }
     }
 
-    /// Applies a plan for which [`is_unnest`] holds to this query's rows; its columns.
+    /// Applies a plan for which [`is_unnest`] holds to this query's rows. Returns its columns.
     fn elements(&mut self, plan: &LogicalPlan, pads: bool) -> Result<Vec<Expr>> {
         match plan {
             LogicalPlan::Subquery(subquery) => self.elements(&subquery.subquery, pads),
@@ -71,7 +71,7 @@ impl Outer<'_> {
         }
     }
 
-    /// Applies `unnest`, whose input is `columns` of this query; its columns. `pads`: an empty list gives a row of NULLs.
+    /// Applies `unnest`, whose input is `columns` of this query. Returns its columns. `pads`: an empty list gives a row of NULLs.
     pub(super) fn unnest(&mut self, unnest: &Unnest, mut columns: Vec<Expr>, pads: bool) -> Result<Vec<Expr>> {
         if !unnest.struct_type_columns.is_empty() || unnest.list_type_columns.iter().any(|(_, list)| list.depth > 1) {
             return Err(unsupported(
@@ -91,7 +91,7 @@ impl Outer<'_> {
     }
 }
 
-/// Whether `plan` only unnests values of the outer row. `pads`: and all its columns are NULL where the elements are.
+/// Whether `plan` only unnests values of the outer row. With `pads`, all its columns must also be NULL for NULL elements.
 fn is_unnest(plan: &LogicalPlan, pads: bool) -> bool {
     let is_element = |expr: &Expr| match expr.clone().unalias() {
         Expr::ScalarFunction(call) => call.name() == "get_field" && call.args.first().and_then(plain_column).is_some(),

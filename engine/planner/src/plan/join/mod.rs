@@ -1,4 +1,4 @@
-//! Joins on equal keys, and what becomes one: subqueries, INTERSECT and EXCEPT.
+//! Equi-joins, and the constructs planned as such: subqueries, INTERSECT and EXCEPT.
 //!
 //! ```text
 //! syntax ─ using ─▶ logical plan ─ subquery, set_operation ─▶ optimizer (rules) ─▶ Join ─ condition, input ─▶ EquiJoin
@@ -40,7 +40,7 @@ use crate::operators::{Operator, PORT_MAIN};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 use crate::sql::interval;
 
-/// Plans a join that no time bounds, or a window join.
+/// Plans a join without time bounds, or a window join.
 pub(super) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) -> Result<Stream> {
     let streams = [builder.build(&join.left, &Emission::default())?, builder.build(&join.right, &Emission::default())?];
     if let Some(filtered) = with_filter_behind(join, &streams).map_err(|e| builder.refuse(&e))? {
@@ -109,8 +109,8 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     Ok(Stream { roles, unique_keys, ..stream })
 }
 
-/// An inner join whose condition has parts that are better computed behind it: those that aren't deterministic, and those that may fail
-/// for a pair that never was in the result.
+/// Moves some conjuncts of an inner join into a filter after it: those that aren't deterministic, and those that may fail for a
+/// pair that never was in the result.
 fn with_filter_behind(join: &Join, sides: &[Stream; 2]) -> datafusion::common::Result<Option<LogicalPlan>> {
     let (JoinType::Inner, Some(filter)) = (join.join_type, &join.filter) else { return Ok(None) };
     let changes = sides.iter().any(|side| side.kind == ChangeKind::Retract);
@@ -195,9 +195,9 @@ fn residual(condition: &Expr, inputs: &[JoinInput; 2]) -> datafusion::common::Re
     Ok((Residual { columns, input, filter }, spell(condition, Names { schema: &schema, shown: &shown })))
 }
 
-/// The sets of columns that name a row of the result.
+/// The unique keys of the result.
 fn unique_keys(plan: &JoinPlan, inputs: &[JoinInput; 2]) -> Vec<Vec<usize>> {
-    // Results of forgotten rows stay beside those of their successors.
+    // Results of expired rows remain alongside those of their successors.
     if !plan.retracts_expired && plan.sides.iter().any(|side| side.ttl_us.is_some()) {
         return Vec::new();
     }
@@ -300,7 +300,7 @@ fn check_emission(builder: &Builder<'_>, plan: &JoinPlan, emission: &Emission) -
     Err(builder.unsupported(Code::EmitNotPossible, what, hint))
 }
 
-/// Whether `node` may emit a row that pairs values of different moments, and retract it in the same epoch.
+/// Whether `node` may emit a row that pairs values from different points in time, and retract it in the same epoch.
 pub(super) fn halves_updates(builder: &Builder<'_>, node: NodeId) -> bool {
     // These emit the net change of an epoch.
     let passes = |info: &NodeInfo| info.changes == ChangeKind::Retract && !matches!(info.kind, "GroupAggregate" | "NetChanges");

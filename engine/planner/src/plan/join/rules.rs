@@ -1,4 +1,4 @@
-//! What the optimizer does for joins, beside DataFusion's rules.
+//! Our optimizer rules for joins, in addition to DataFusion's.
 
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{NullEquality, Result};
@@ -56,8 +56,8 @@ pub(super) fn any_expression(node: &LogicalPlan, holds: impl Fn(&Expr) -> bool) 
     matches!(walked, Ok(TreeNodeRecursion::Stop))
 }
 
-/// Whether an expression may fail for values that are each right, but of different moments: it divides by a column, takes its root or
-/// logarithm, or reads a subquery that must have one row.
+/// Whether an expression may fail for values that are each valid but from different points in time: it divides by a column, takes
+/// its root or logarithm, or reads a subquery that must have one row.
 pub(super) fn may_fail(expr: &Expr) -> bool {
     const PARTIAL: &[&str] = &[DECIMAL_QUOTIENT, single_value::NAME, "mod", "sqrt", "ln", "log", "log2", "log10"];
     let is_partial = |part: &Expr| match part {
@@ -78,8 +78,8 @@ pub(super) fn may_fail_behind_a_join(plan: &LogicalPlan) -> bool {
     plan.exists(may_join).unwrap_or(true) && plan.exists(is_behind).unwrap_or(true)
 }
 
-/// Makes keys of `=`, and leaves `IS NOT DISTINCT FROM` in the filter. DataFusion has one flag for the NULLs of all keys of a join, which
-/// its later rules apply to the keys that they add, and to the joins that they reorder.
+/// Extracts keys from `=`, and leaves `IS NOT DISTINCT FROM` in the filter. DataFusion has one null-equality flag for all keys of
+/// a join, which its later rules apply to the keys that they add, and to the joins that they reorder.
 #[derive(Debug)]
 pub(in crate::plan) struct ExtractKeys;
 

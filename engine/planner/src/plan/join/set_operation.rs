@@ -38,7 +38,7 @@ pub(super) fn instead_of(join: &Join) -> Result<LogicalPlan> {
     let inputs = [side(left, left_keys)?, side(&join.right, right_keys)?];
     let node = SetOperation { inputs, is_except: join.join_type == JoinType::LeftAnti, all };
     let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
-    // Each row of the result is one of the left side, so its types hold it.
+    // Every result row comes from the left side, so it fits the left side's types.
     let columns = columns_of(plan.schema()).into_iter().zip(join.schema.fields());
     let columns = columns.map(|(column, field)| column.cast_to(field.data_type(), plan.schema())).collect::<Result<_>>()?;
     named_as(plan, columns, join.schema.columns())

@@ -1,4 +1,4 @@
-//! The settings `join.*` and `table.exec.state.ttl`, and the hint STATE_TTL as a join finds it.
+//! The settings `join.*` and `table.exec.state.ttl`, and the hint STATE_TTL for joins.
 
 use datafusion::logical_expr::{Join, LogicalPlan};
 
@@ -6,12 +6,12 @@ use crate::error::{Code, Result};
 use crate::plan::build::Builder;
 use crate::sql::state_ttl;
 
-/// What holds for all joins of a job.
+/// Settings for all joins of a job.
 #[derive(Clone, Copy, Debug)]
 pub struct JoinSettings {
     /// `join.state-ttl`; 0 keeps rows for ever.
     ttl_us: Option<i64>,
-    /// `table.exec.state.ttl`, for joins without a time of their own and for other operators.
+    /// `table.exec.state.ttl`, for joins without a TTL of their own and for other operators.
     pub(in crate::plan) state_ttl_us: i64,
     /// `table.exec.state.ttl.retract`.
     pub(in crate::plan) retracts_state: bool,
@@ -19,7 +19,7 @@ pub struct JoinSettings {
     retracts_expired: Option<bool>,
     /// `join.cross.max-rows`.
     pub(super) cross_rows_max: u64,
-    /// Whether the job has an expression that may fail for half an update.
+    /// Whether the job has an expression that may fail on a half-applied update.
     pub(super) nets_changes: bool,
 }
 
@@ -37,7 +37,7 @@ impl Default for JoinSettings {
 }
 
 impl JoinSettings {
-    /// Takes a setting; the error says what its value must be.
+    /// Applies a setting. The error describes the expected value.
     pub(in crate::plan) fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         let ttl_us = |text: &str| state_ttl::parse_us(text).ok_or("a duration such as '1 d'");
         let switch = || value.to_ascii_lowercase().parse::<bool>().or(Err("true or false"));
@@ -76,7 +76,7 @@ pub(in crate::plan) fn hinted_us(input: &LogicalPlan) -> Option<i64> {
     }
 }
 
-/// For a join whose state time cleans by itself.
+/// Rejects TTL hints on a join whose state is already bounded by time.
 pub(in crate::plan) fn refuse_hints(builder: &Builder<'_>, join: &Join) -> Result<()> {
     if hinted_us(&join.left).or(hinted_us(&join.right)).is_none() {
         return Ok(());

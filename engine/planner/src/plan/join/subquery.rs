@@ -29,12 +29,12 @@ use crate::plan::diagnose::external;
 use crate::plan::kept_names::keep_names;
 use crate::plan::session::planned_aggregate;
 
-/// Whether a subquery stands in `expr`.
+/// Whether `expr` contains a subquery.
 pub(super) fn is_in(expr: &Expr) -> bool {
     expr.exists(|part| Ok(subquery_of(part).is_some())).unwrap_or(false)
 }
 
-/// Whether another subquery stands in what IN, ANY or ALL compares.
+/// Whether the operand of IN, ANY or ALL contains another subquery.
 fn is_in_operand(expr: &Expr) -> bool {
     matches!(expr, Expr::InSubquery(InSubquery { expr, .. }) | Expr::SetComparison(SetComparison { expr, .. }) if is_in(expr))
 }
@@ -49,7 +49,7 @@ fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
     }
 }
 
-/// A node with joins in the place of its subqueries, which have none of their own any more.
+/// Replaces a node's subqueries with joins. Nested subqueries have already been replaced.
 pub(super) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<LogicalPlan>> {
     let plan = match node {
         LogicalPlan::Join(mut join) if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(is_in) => {
@@ -73,7 +73,7 @@ pub(super) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<L
     Ok(Transformed::yes(plan))
 }
 
-/// ORDER BY stands above SELECT, which has dropped the columns that only its subqueries read.
+/// ORDER BY is above SELECT, which has dropped the columns that only the sort's subqueries read.
 fn with_sorted_columns(node: LogicalPlan) -> Result<LogicalPlan> {
     let read = outer_columns(&node)?;
     let LogicalPlan::Sort(mut sort) = node else { return Ok(node) };
@@ -86,7 +86,7 @@ fn with_sorted_columns(node: LogicalPlan) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Sort(sort))
 }
 
-/// A node of one input, to which the values of its subqueries are joined.
+/// Joins the values of a single-input node's subqueries to its input.
 fn with_values(node: LogicalPlan, fresh: &Fresh) -> Result<LogicalPlan> {
     let mut outer = Outer { plan: node.inputs()[0].clone(), fresh };
     let names = NamePreserver::new(&node);
@@ -96,8 +96,8 @@ fn with_values(node: LogicalPlan, fresh: &Fresh) -> Result<LogicalPlan> {
 
 fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
     let columns = columns_of(outer.plan.schema());
-    // Conditions on an outer query stay on top, from where they become keys. But if a subquery reads that query, too, its join is computed
-    // for each outer value, and they keep those rows few.
+    // Conditions on an outer query stay on top, where they become keys. But if a subquery reads that query, too, its join is
+    // computed for each outer value, and the conditions limit its input.
     let reads_further_out = condition.exists(|part| {
         let read = subquery_of(part).map(outer_columns).transpose()?;
         Ok(read.iter().flatten().any(|column| !outer.plan.schema().has_column(column)))
@@ -112,7 +112,7 @@ fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
             rest.push(outer.values(part)?.data);
             continue;
         };
-        // WHERE drops a row for NULL as for false.
+        // WHERE treats NULL as false.
         let (kind, unknown) = if test.is_negated { (JoinType::LeftAnti, test.unknown) } else { (JoinType::LeftSemi, None) };
         for flat in std::iter::once(test.found).chain(unknown) {
             match flat.rows {
@@ -150,7 +150,7 @@ fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
         let joined = decorrelate::join(left, right, join.join_type, vec![computed.data])?;
         return project(as_joins(joined, fresh)?.data, columns_of(&join.schema));
     }
-    // One reads both sides: the other side's matches are a lateral subquery of the side whose rows all come out.
+    // A subquery reads both sides, so plan the matches as a lateral subquery of the preserved side.
     let (kept, other) = match join.join_type {
         JoinType::Left => (&join.left, &join.right),
         JoinType::Right => (&join.right, &join.left),
@@ -179,7 +179,7 @@ struct Test {
 }
 
 impl Outer<'_> {
-    /// `expr` with columns of joins in the place of its subqueries.
+    /// Replaces the subqueries in `expr` with joined columns.
     fn values(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|part| {
             if let Expr::ScalarSubquery(subquery) = &part {
@@ -227,7 +227,7 @@ impl Outer<'_> {
             nulls.push(value.clone().is_null());
         }
         if subquery.subquery.schema().field(0).is_nullable() {
-            // As a column, so that the join keeps two different rows, not every member.
+            // Compute this as a column, so that the join keeps two distinct rows, not every member.
             match unknown.rows.take_if(|rows| reads_only(&member, rows)) {
                 Some(rows) => {
                     let (rows, is_null) = self.fresh.extend(rows, member.clone().is_null())?;
@@ -248,12 +248,12 @@ impl Outer<'_> {
     /// Whether a subquery has a row; never NULL.
     pub(super) fn has_rows(&mut self, flat: Flat) -> Result<Expr> {
         let Some(rows) = flat.rows else { return Ok(conjunction(flat.conditions).map_or(lit(true), Expr::is_true)) };
-        // The mark is named after the table of the right side's columns, so there must be one of each.
+        // The mark is named after the table of the right side's columns, so that side needs a column and a single table name.
         let (rows, _) = self.fresh.extend(rows, lit(true))?;
         let before = columns_of(rows.schema());
         let rows = LogicalPlanBuilder::from(rows).alias(self.fresh.name())?.build()?;
         let conditions = replaced(flat.conditions, &before, &columns_of(rows.schema()))?;
-        // It is called `mark`, as a column of the outer query may be: that one goes by another name meanwhile.
+        // An outer column may also be called `mark`, so rename that column temporarily.
         let mut names = self.plan.schema().columns();
         let before = columns_of(self.plan.schema());
         let hide = |column: &Expr| if *column == col("mark") { column.clone().alias(self.fresh.name()) } else { column.clone() };
@@ -265,7 +265,7 @@ impl Outer<'_> {
     }
 }
 
-/// A subquery without what only changes how often or in which order it has its rows. `any_row`: it only matters whether it has one.
+/// Strips operators that only affect the multiplicity or order of a subquery's rows. With `any_row`, only existence matters.
 fn as_set(plan: &LogicalPlan, any_row: bool) -> &LogicalPlan {
     match plan {
         LogicalPlan::Distinct(Distinct::All(input)) => as_set(input, any_row),

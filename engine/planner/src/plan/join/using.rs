@@ -1,5 +1,5 @@
-//! USING and NATURAL, written out with ON. The common column is that of the side whose rows all come out, in a full join whichever isn't
-//! NULL; `*` has it once, and first.
+//! Rewrites USING and NATURAL to ON. A common column comes from the preserved side, and is coalesced in a full join. `*` lists it
+//! once, and first.
 
 use std::ops::ControlFlow;
 
@@ -20,7 +20,7 @@ pub(in crate::plan) struct Column {
     is_common: bool,
 }
 
-/// The constraint of a plain join, and whether all rows of its left and right side come out.
+/// The constraint of a plain join, and whether its left and right sides are preserved.
 fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool; 2])> {
     match operator {
         JoinOperator::Join(on) | JoinOperator::Inner(on) | JoinOperator::CrossJoin(on) => Some((on, [false, false])),
@@ -31,7 +31,7 @@ fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool
     }
 }
 
-/// Whether a join of `select` has common columns. If so, its subqueries without a name get one.
+/// Whether a join of `select` has common columns. If so, gives its unnamed subqueries an alias.
 pub(in crate::plan) fn prepare(select: &mut Select) -> bool {
     if !select.from.iter_mut().any(has_common_columns) {
         return false;
@@ -57,14 +57,14 @@ fn nested(relation: &mut TableFactor) -> Option<&mut TableWithJoins> {
     if let TableFactor::NestedJoin { table_with_joins, alias: None } = relation { Some(table_with_joins) } else { None }
 }
 
-/// The relations of an item of FROM, also those in parentheses.
+/// The relations of an item of FROM, including those in parentheses.
 pub(in crate::plan) fn relations(from: &mut TableWithJoins) -> Vec<&mut TableFactor> {
     let all = std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation));
     all.flat_map(|one| if nested(one).is_some() { nested(one).map(relations).unwrap_or_default() } else { vec![one] }).collect()
 }
 
-/// `select` without USING and NATURAL, and the columns of its FROM.
-/// `tables`: name and columns of each relation of its FROM. `None` leaves it to the planner, which says what is wrong with it.
+/// `select` without USING and NATURAL, and the columns of its FROM. `tables`: name and columns of each relation of its FROM.
+/// `None` leaves it to the planner, which reports the error.
 pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)]) -> Option<(Select, Vec<Column>)> {
     let mut select = select.clone();
     let mut tables = tables.iter().map(|(table, columns)| {
@@ -158,7 +158,7 @@ fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
-/// Puts their values in the place of the names of common columns, but not in subqueries, which have names of their own.
+/// Replaces the names of common columns with their values, except in subqueries, which have their own scope.
 struct Resolve<'c> {
     columns: &'c [Column],
     depth: usize,

@@ -21,7 +21,7 @@ pub(super) struct BoundedRank<'p> {
     pub above: Option<&'p LogicalPlan>,
 }
 
-/// The call that an expression of a window node is.
+/// Extracts the call from a window node's expression.
 pub(super) fn window_call(expr: &Expr) -> Option<&WindowFunction> {
     match expr {
         Expr::Alias(alias) => window_call(&alias.expr),
@@ -66,7 +66,7 @@ impl<'p> BoundedRank<'p> {
     }
 }
 
-/// The first and last rank that a condition lets pass, and whether it lets all between them pass.
+/// The first and last rank that a condition accepts, and whether it accepts all ranks in between.
 fn span(condition: &Expr, is_rank: &dyn Fn(&Expr) -> bool) -> Option<(i64, i64, bool)> {
     let number = |expr: &Expr| if let Expr::Literal(ScalarValue::Int64(number), _) = expr { *number } else { None };
     match condition {

@@ -1,4 +1,4 @@
-//! The functions that only stand before `OVER`, as the planner sees them: types only. DataFusion's own give unsigned ranks.
+//! Planner stubs (types only) for the functions that require `OVER`. DataFusion's own give unsigned ranks.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::plan::diagnose::external;
 const WITHOUT_ARGUMENTS: [&str; 5] = ["row_number", "rank", "dense_rank", "percent_rank", "cume_dist"];
 const WITH_ARGUMENTS: [&str; 6] = ["ntile", "lag", "lead", "first_value", "last_value", "nth_value"];
 
-/// All of them.
+/// All window functions.
 pub(in crate::plan) fn window_functions() -> impl Iterator<Item = WindowUDF> {
     WITHOUT_ARGUMENTS.into_iter().chain(WITH_ARGUMENTS).map(window_function)
 }

@@ -1,12 +1,12 @@
-//! When a job whose queries end in `LIMIT` has nothing more to say.
+//! Detects when a job whose queries end in `LIMIT` can produce no more output.
 
 use crate::plan::JobPlan;
 use crate::runtime::JobProgress;
 use crate::runtime::graph::{NodeSpec, Role};
 
 impl JobPlan {
-    /// Whether each of the job's outputs is a `LIMIT` over append-only rows that has let all its rows pass in this run. The job can then be
-    /// stopped, though its sources have no end.
+    /// Whether each of the job's outputs is a `LIMIT` over append-only rows that has emitted all its rows in this run. The job
+    /// can then be stopped, even if its sources are unbounded.
     #[must_use]
     pub fn has_reached_limits(&self, progress: &JobProgress) -> bool {
         let nodes = &self.graph.nodes;

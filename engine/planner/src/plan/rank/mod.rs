@@ -1,4 +1,4 @@
-//! Plans what orders the rows of partitions: Top-N, deduplication, `LIMIT`, `ORDER BY` and `OVER`.
+//! Plans the operators that order rows within partitions: Top-N, deduplication, `LIMIT`, `ORDER BY` and `OVER`.
 
 mod bound;
 mod distinct_on;
@@ -37,12 +37,12 @@ use crate::operators::window::WINDOW_TIME_BEFORE_END_US;
 use crate::operators::{Operator, PORT_MAIN};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 
-/// A stream right behind a node, whose keys, order and arguments are columns.
+/// A materialized stream whose keys, order and arguments are columns.
 pub(super) struct Partitioned {
-    /// The input's columns, then the expressions that were none.
+    /// The input's columns, then the expressions that weren't plain columns.
     pub stream: Stream,
     pub by: Partitioning,
-    /// The columns of the further expressions.
+    /// The columns of the extra expressions.
     pub more: Vec<usize>,
     /// Whether the next node's late rows are wanted.
     pub wants_late: bool,
@@ -90,7 +90,8 @@ impl Partitioned {
         Ok(Self { stream, by, more, wants_late: false, is_routed: false, order_text })
     }
 
-    /// When the values of a column are complete, if it is a time of append-only rows that the watermark or a window goes by.
+    /// The clock that determines when a column's values are complete. Only for watermark or window time columns of append-only
+    /// streams.
     pub(super) fn clock(&self, column: usize) -> Option<Clock> {
         let (delay_us, window) = match self.stream.roles[column] {
             TimeRole::Event => (1, None),
@@ -123,7 +124,8 @@ impl Partitioned {
         self.stream.kind == ChangeKind::Append && self.by.order.iter().all(is_arrival)
     }
 
-    /// Rows are held until `clock` is complete, or for any time: the watermark may pass their other times meanwhile.
+    /// Rows are held until `clock` is complete, or indefinitely without one: the watermark may pass their other time columns
+    /// meanwhile.
     pub(super) fn hold(&mut self, clock: Option<Clock>) {
         let window = |role: TimeRole| match role {
             TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) => Some(id),
@@ -143,7 +145,7 @@ impl Partitioned {
         if self.by.keys.is_empty() { String::new() } else { format!(" for each ({})", self.key_names().join(", ")) }
     }
 
-    /// The bound of state that is so much for each partition.
+    /// The state bound of a node that keeps `what` per partition.
     fn bound(&self, what: &str) -> StateBound {
         if self.by.keys.is_empty() {
             StateBound::Fixed(what.to_owned())
@@ -182,7 +184,7 @@ impl Partitioned {
         Ok(builder.operator(info.kind, factory, vec![edge], output.clone(), info.keys(self.key_names()).notes(&self.order_text)))
     }
 
-    /// Adds a node that emits the stream's columns and perhaps more, which `info.shown` names; the stream behind it.
+    /// Adds a node that emits the stream's columns and perhaps more, which `info.shown` names. Returns its output stream.
     pub(super) fn extend<O: Operator + 'static>(
         &self,
         builder: &mut Builder<'_>,
@@ -214,7 +216,8 @@ impl Partitioned {
     }
 }
 
-/// Whether all rows of a stream with the same `key` are on one core, because a node of this module has partitioned them by a part of it.
+/// Whether all rows of a stream with the same `key` are on one core, because a node of this module has partitioned them by a
+/// subset of `key`.
 pub(super) fn is_partitioned_by(builder: &Builder<'_>, stream: &Stream, key: &[usize]) -> bool {
     let mut node = stream.node;
     while let ("Chain", [Input { from, route: Route::Local, .. }]) =
@@ -230,7 +233,7 @@ pub(super) fn columns(schema: &DFSchema) -> Vec<Expr> {
     (0..schema.fields().len()).map(|at| column_at(schema, at)).collect()
 }
 
-/// `schema`, then the further columns of `all` under names of the planner.
+/// `schema`, followed by the extra columns of `all` under generated names.
 pub(super) fn widened(builder: &Builder<'_>, schema: &DFSchema, all: &Schema) -> Result<DFSchemaRef> {
     let mut fields: Vec<_> = schema.iter().map(|(qualifier, field)| (qualifier.cloned(), field.clone())).collect();
     for (at, field) in all.fields().iter().enumerate().skip(fields.len()) {
@@ -239,7 +242,7 @@ pub(super) fn widened(builder: &Builder<'_>, schema: &DFSchema, all: &Schema) ->
     Ok(Arc::new(DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| builder.refuse(&e))?))
 }
 
-/// A stream's first columns and `last` as the columns of `schema`. EXPLAIN doesn't tell of it.
+/// Projects a stream's leading columns and `last` to `schema`. Not shown in EXPLAIN.
 pub(super) fn narrowed(builder: &Builder<'_>, stream: Stream, last: Vec<Expr>, schema: &DFSchemaRef) -> Result<Stream> {
     let mut exprs = columns(&stream.schema);
     exprs.truncate(schema.fields().len() - last.len());
@@ -248,7 +251,8 @@ pub(super) fn narrowed(builder: &Builder<'_>, stream: Stream, last: Vec<Expr>, s
     Ok(Stream { notes, shown, ..stream.project(&exprs, schema).map_err(|e| builder.refuse(&e))? })
 }
 
-/// The projections, aliases and, if wanted, filters at the top of a plan, the lowest first; and what stands below them.
+/// Splits off the projections, aliases and optionally filters at the top of a plan. Returns them, lowest first, and the plan
+/// below.
 pub(super) fn peel(mut plan: &LogicalPlan, with_filters: bool) -> (Vec<&LogicalPlan>, &LogicalPlan) {
     let mut steps = Vec::new();
     loop {
@@ -264,7 +268,7 @@ pub(super) fn peel(mut plan: &LogicalPlan, with_filters: bool) -> (Vec<&LogicalP
     (steps, plan)
 }
 
-/// Applies what [`peel`] has taken off.
+/// Applies the steps that [`peel`] removed.
 pub(super) fn replay(builder: &mut Builder<'_>, mut stream: Stream, steps: &[&LogicalPlan]) -> Result<Stream> {
     for step in steps {
         stream = match step {
@@ -279,7 +283,7 @@ pub(super) fn replay(builder: &mut Builder<'_>, mut stream: Stream, steps: &[&Lo
     Ok(stream)
 }
 
-/// The columns behind `steps` that are copies of the column `at` before them, and whether a step computes with it.
+/// The output columns of `steps` that copy input column `at`, and whether any step uses it in a computation.
 pub(super) fn follow(at: usize, steps: &[&LogicalPlan]) -> (Vec<usize>, bool) {
     let (mut copies, mut is_used) = (vec![at], false);
     for step in steps {
@@ -303,7 +307,7 @@ pub(super) fn reads(expr: &Expr, schema: &DFSchema, columns: &[usize]) -> bool {
     expr.column_refs().iter().any(|column| schema.maybe_index_of_column(column).is_some_and(|at| columns.contains(&at)))
 }
 
-/// Whether the first node with state is one of this module, or assigns sessions.
+/// Whether the first stateful node belongs to this module, or assigns sessions.
 fn is_ranked(plan: &LogicalPlan) -> bool {
     match peel(plan, true).1 {
         LogicalPlan::Window(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_) => true,
@@ -312,7 +316,7 @@ fn is_ranked(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether an aggregation over a window stands at the top, or below nodes of this module.
+/// Whether an aggregation over a window is at the top, or below nodes of this module.
 fn has_window_aggregate(plan: &LogicalPlan) -> bool {
     let is_window = |node: &LogicalPlan| matches!(node, LogicalPlan::Extension(it) if it.node.as_any().is::<WindowTvf>());
     match peel(plan, true).1 {
@@ -323,8 +327,8 @@ fn has_window_aggregate(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Plans the input of a node of this module. The EMIT clause holds for windows and ranks below it, too. Also whether late rows are
-/// still wanted: the first node that waits for time finds them all.
+/// Plans the input of a node of this module. The EMIT clause applies to windows and ranks below it, too. Also returns whether
+/// late rows are still wanted: the first node that waits for time finds them all.
 fn input(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<(Stream, bool)> {
     let late_outputs = builder.late_outputs.len();
     let below = if is_ranked(plan) || has_window_aggregate(plan) { emission.clone() } else { Emission::default() };
@@ -333,7 +337,7 @@ fn input(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> 
     Ok((stream, emission.wants_late && builder.late_outputs.len() == late_outputs))
 }
 
-/// Whether nodes of this module, or the windows below them, do all that the EMIT clause asks of windows.
+/// Whether nodes of this module, or the windows below them, fully implement the EMIT clause's window semantics.
 pub(super) fn heeds(plan: &LogicalPlan, stream: &Stream, emission: &Emission) -> bool {
     let is_final = emission.mode != EmissionMode::OnWindowClose || stream.kind == ChangeKind::Append;
     is_ranked(plan) && (has_window_aggregate(plan) || is_final && emission.lateness_us == 0)

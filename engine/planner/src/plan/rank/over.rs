@@ -30,7 +30,7 @@ pub(in crate::plan) fn over(builder: &mut Builder<'_>, window: &Window, emission
     let late_outputs = builder.late_outputs.len();
     let mut results: Vec<Option<Expr>> = vec![None; calls.len()];
     while let Some(first) = results.iter().position(Option::is_none) {
-        // The optimizer names a common expression in some of its places.
+        // The optimizer aliases only some occurrences of a common expression.
         let bare = |expr: &Expr| expr.clone().unalias_nested().data;
         let by = |at: usize| -> (Vec<_>, Vec<_>) {
             let by = &calls[at].params;
@@ -53,7 +53,7 @@ pub(in crate::plan) fn over(builder: &mut Builder<'_>, window: &Window, emission
 /// A call before its arguments are columns.
 struct Written<'c> {
     call: &'c WindowFunction,
-    /// What it reads of each row.
+    /// The expressions evaluated for each row.
     exprs: Vec<Expr>,
     aggregate: Option<Calls>,
     text: String,
@@ -83,7 +83,7 @@ fn stage(
         plan.calls.push(call.compile(builder, &plan, &columns)?);
     }
     let (output, window, clock) = (plan.output_schema(), rows.window(emission), rows.time_order());
-    // Without an order all rows are peers, also those that are still to come.
+    // Without an order all rows are peers, including future rows.
     let counts_rows = plan.calls.iter().all(|call| call.frame.units == FrameUnits::Rows);
     let is_by_arrival = rows.is_by_arrival() && (counts_rows || !rows.by.order.is_empty());
     if window.is_some() || plan.calls.iter().any(OverCall::needs_all_rows) || clock.is_none() && !is_by_arrival {
@@ -108,7 +108,7 @@ fn stage(
     }
     match clock {
         Some(clock) => rows.sort_by_time(builder, clock)?,
-        // No two rows arrive at once.
+        // Arrival order has no ties.
         None => plan
             .calls
             .iter_mut()

@@ -16,7 +16,7 @@ use crate::plan::stream::{ChangeKind, StateBound, Stream, plain_column};
 use crate::runtime::graph::Role;
 
 pub(in crate::plan) fn sort(builder: &mut Builder<'_>, sort: &Sort, emission: &Emission) -> Result<Stream> {
-    // `FETCH … WITH TIES`: as with LIMIT, the order says which rows they are.
+    // `FETCH … WITH TIES`: as with LIMIT, the order selects the rows.
     let is_top_n = BoundedRank::of(peel(&sort.input, false).1).is_some_and(|rank| rank.call.params.partition_by.is_empty());
     sorted(builder, sort, emission, |builder, rows| {
         if rows.is_bounded(builder) {
@@ -33,7 +33,7 @@ pub(in crate::plan) fn sort(builder: &mut Builder<'_>, sort: &Sort, emission: &E
     })
 }
 
-/// The rows of a materialized view. Like those of any table they have no order: that is for the query that reads them to say.
+/// The rows of a materialized view. Like those of any table they have no order; ordering is up to the query that reads them.
 pub(in crate::plan) fn view_rows(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
     let (above, LogicalPlan::Sort(sort)) = peel(plan, false) else { return builder.build(plan, emission) };
     let stream = sorted(builder, sort, emission, |_, rows| {
@@ -61,13 +61,13 @@ fn sorted(
 }
 
 impl Partitioned {
-    /// Whether all sources of the stream end.
+    /// Whether all sources of the stream are bounded.
     pub(super) fn is_bounded(&self, builder: &Builder<'_>) -> bool {
         let goes_on = |at: usize| matches!(&builder.graph.nodes[at].role, Role::Source(spec) if !spec.source.is_bounded());
         !builder.upstream(self.stream.node, |_| true).into_iter().any(goes_on)
     }
 
-    /// Sorts a bounded stream. Behind that, the order is the one of arrival.
+    /// Sorts a bounded stream. Downstream, rows arrive in sorted order.
     pub(super) fn sort_in_the_end(&mut self, builder: &mut Builder<'_>) -> Result<()> {
         let bound = StateBound::Keys("every current row of its input".into());
         let info = NodeInfo::new("FinalSort").detail("emits when the input has ended").state("the rows in their order", bound);
@@ -80,11 +80,11 @@ impl Partitioned {
     }
 }
 
-/// How a bare query's final rows come into the order that it asks for.
+/// How a bare query's final rows are put in the requested order.
 #[derive(Clone, Debug)]
 pub(in crate::plan) enum ResultOrder {
     AsEmitted,
-    /// Of a Top-N: the first keys of its order, as far as it selects them.
+    /// For a Top-N: the leading sort keys that are in the select list.
     By(Vec<(usize, SortOptions)>),
 }
 

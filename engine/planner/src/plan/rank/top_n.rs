@@ -26,7 +26,7 @@ pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, em
     let Some(BoundedRank { window, call, ranks, between, rest, above }) = BoundedRank::of(plan) else { return Ok(None) };
     let key = (window.clone(), ranks, builder.late.written(emission));
     let stream = match builder.top_ns.get(&key) {
-        // Each statement needs its own way to its late rows.
+        // Each statement needs its own path for late rows.
         Some(stream) if !key.2.wants_late => stream.clone(),
         _ => {
             let (stream, wants_late) = input(builder, &window.input, emission)?;
@@ -45,8 +45,8 @@ pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, em
     replay(builder, stream, above.as_slice()).map(Some)
 }
 
-/// If the plan keeps the last row of each key by event time: the rows below it, each a version of its key, in the plan's columns. The
-/// deduplication itself skips versions that are overtaken before it emits them.
+/// If the plan keeps the last row of each key by event time, returns the input rows, each a version of its key, in the plan's
+/// columns. The deduplication itself skips versions that are superseded before it emits them.
 pub(in crate::plan) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<Option<Stream>> {
     let (above, filter) = peel(plan, false);
     let Some(found) = BoundedRank::of(filter).filter(|found| found.ranks == FIRST) else { return Ok(None) };
@@ -145,7 +145,7 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         let info = info(if deduplicates { "Deduplicate" } else { "TopN" }, ranks).state(kept, bound);
         let info = if window.is_some() { info.detail("emits on window close") } else { info.kind(ChangeKind::Retract) };
         let plan = TopNPlan { by: rows.by.clone(), ranks, ties, append_only, window, consistency: builder.consistency };
-        // The last row by event time is emitted when it arrives, so its time stays one, as in a changelog.
+        // The last row by event time is emitted when it arrives, so its time remains event time, as in a changelog.
         rows.hold(window.or_else(|| (deduplicates && ties == Ties::Newest).then(|| rows.clock(rows.by.order[0].0))?));
         rows.extend(builder, info, &output, window, move |node, _| TopN::new(&plan, node))?
     };
@@ -158,7 +158,7 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         };
         expiry::apply(builder, &rows.by.keys, kept)?;
     }
-    // A key that has expired comes out again, beside its final row.
+    // An expired key can be emitted again, in addition to its final row.
     let repeats_keys = counts && expiry::ttl_us(builder, &rows.by.keys).is_some();
     if is_numbered && !repeats_keys && (ranks.are_shown || ranks.from == ranks.to && !rows.by.keys.is_empty()) {
         let rank = ranks.are_shown.then_some(rows.by.input.fields().len());

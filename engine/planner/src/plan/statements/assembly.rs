@@ -29,7 +29,7 @@ pub(super) struct Assembled {
 }
 
 impl Planner<'_> {
-    /// The graph with shared views. A view that can only be run as a part of its readers leaves all views so.
+    /// Builds the graph with shared views. If any view can only run inlined in its readers, no view is shared.
     pub(super) fn assemble_shared(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
         let shared = self.with_shared_views(outputs).and_then(|outputs| self.assemble(&outputs, whole).ok());
         shared.map_or_else(|| self.assemble(outputs, whole), Ok)
@@ -109,16 +109,16 @@ impl Planner<'_> {
                 }
             }
         }
-        // Every option must have been asked for by now; of tables that nobody reads or writes, too.
+        // Every option must have been consumed by now, even for unused tables.
         for (name, planned) in &self.tables {
             if self.is_used(name, outputs, &builder) || sinks.contains_key(name) {
                 if let Err(unknown) = planned.def.options.finish(&table_options::options_of(&planned.def.options)) {
                     errors.extend(unknown.into_iter().map(|e| crate::plan::source::in_table(e, name, planned.def.span)));
                 }
             } else {
-                // Nobody has planned it: what no table of this kind can have is refused all the same.
+                // The table was never planned, but options that are invalid for its kind are still rejected.
                 let mut unknown = table_options::unknown_options(&planned.def.options);
-                // An option that its connector has refused has the better reason.
+                // Prefer the connector's own error for an option.
                 unknown.retain(|one| !errors.iter().chain(&self.errors).any(|told| told.span == one.span));
                 errors.extend(unknown.into_iter().map(|e| crate::plan::source::in_table(e, name, planned.def.span)));
             }

@@ -43,11 +43,11 @@ enum Destination {
     Shared { name: String, is_materialized: bool },
 }
 
-/// A query that runs, planned as far as it can be alone.
+/// A query to run, planned as far as possible in isolation.
 #[derive(Clone)]
 struct Output {
     plan: LogicalPlan,
-    /// The same before its views were put in and it was optimized.
+    /// The plan before view expansion and optimization.
     analyzed: LogicalPlan,
     emit: Emit,
     destination: Destination,
@@ -60,7 +60,7 @@ struct Output {
 struct PlannedQuery {
     /// As it was written, for views: their times follow the rules of the session that reads them.
     plan: LogicalPlan,
-    /// With types and times brought in order.
+    /// The plan after type coercion and time rules.
     analyzed: LogicalPlan,
 }
 
@@ -75,7 +75,7 @@ struct Planner<'o> {
     tables: HashMap<String, PlannedTable>,
     sinks_of_own_columns: HashMap<String, (Options, Vec<usize>, Span)>,
     outputs: Vec<Output>,
-    /// With each, whether it is to be run.
+    /// The flag is set if the statement is also to be run.
     explains: Vec<(Vec<Output>, ExplainFormat, bool)>,
     texts: Vec<String>,
     flink_notes: FlinkNotes,
@@ -137,7 +137,7 @@ pub(super) fn plan(
     planner.finish(whole)
 }
 
-/// Puts the connectors and the values of secrets into the options of a statement; gives an error for each secret that is not there.
+/// Attaches connectors and secret values to a statement's options. Returns an error for each missing secret.
 fn resolve(statement: &mut Statement, secrets: &Secrets, connectors: &Connectors) -> Vec<Diagnostic> {
     let options = match &mut statement.kind {
         StatementKind::CreateTable(create) => &mut create.options,
@@ -162,7 +162,7 @@ fn defined_name(kind: &StatementKind) -> Option<String> {
 }
 
 impl Planner<'_> {
-    /// Keeps an error, unless it only follows from another.
+    /// Records an error, unless it is a consequence of an earlier one.
     fn reject(&mut self, error: Diagnostic) {
         let message = error.message.to_lowercase().replace('\'', "`");
         let follows = matches!(error.code, Code::UnknownTable | Code::UnknownFunction)
@@ -315,7 +315,7 @@ impl Planner<'_> {
             crate::sql::ast::ExplainFormat::Json => ExplainFormat::Json,
             crate::sql::ast::ExplainFormat::Dot => ExplainFormat::Dot,
         };
-        // The statement is planned like any other, then its outputs are taken away again: they are shown, not run.
+        // The statement is planned like any other, then its outputs are removed: they are shown, not run.
         let before = self.outputs.len();
         self.statement(&explain.statement)?;
         let shown = self.outputs.split_off(before);
@@ -328,9 +328,9 @@ impl Planner<'_> {
         for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
             alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
         }
-        // Those that others read come first, and are proven with them.
+        // Go in reverse, since validating a view also validates the earlier views that it reads.
         for view in self.views.clone().iter().rev() {
-            // What is too large would only be told of once more.
+            // Avoid reporting an oversized query twice.
             if self.errors.iter().any(|error| error.code == Code::QueryTooLarge) {
                 break;
             }
@@ -341,7 +341,7 @@ impl Planner<'_> {
         let explains = std::mem::take(&mut self.explains);
         let mut analyses = Vec::new();
         for (outputs, format, runs) in explains {
-            // What an explained statement reads of streams and views is planned with it.
+            // The streams and views that an explained statement reads are planned with it.
             let mut all: Vec<Output> =
                 self.outputs.iter().filter(|o| matches!(o.destination, Destination::Shared { .. })).cloned().collect();
             all.extend(outputs);
@@ -383,7 +383,7 @@ impl Planner<'_> {
             _ => {
                 let mut errors = self.errors;
                 if errors.is_empty() {
-                    // Every error only followed from another, which doesn't exist: never silent.
+                    // Every error was suppressed as a consequence of another. Never fail silently.
                     errors.push(Diagnostic::new(Code::Internal, "the job can't be planned").at(whole));
                 }
                 errors.sort_by_key(|error| error.span.map_or(usize::MAX, |span| span.start));

@@ -1,4 +1,4 @@
-//! The nodes behind a query: its sink, result or view, and the sinks of late and rejected rows.
+//! The nodes downstream of a query: its sink, result or view, and the sinks of late and rejected rows.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -133,7 +133,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Adds what stands behind all statements: the ways of rejected rows, and of the late rows of earlier steps.
+    /// Adds the nodes that follow all statements: the paths for rejected rows, and for the late rows of earlier steps.
     pub(super) fn side_outputs(&self, builder: &mut Builder<'_>, sinks: &mut HashMap<String, Target>, whole: Span) -> Result<()> {
         self.dead_letters(builder, sinks, 0, whole)?;
         let first = builder.graph.nodes.len();
@@ -141,7 +141,7 @@ impl Planner<'_> {
         self.dead_letters(builder, sinks, first, whole)
     }
 
-    /// Of the nodes from `first` on.
+    /// Connects the dead letters of the nodes from `first` on.
     fn dead_letters(
         &self,
         builder: &mut Builder<'_>,
@@ -158,7 +158,7 @@ impl Planner<'_> {
                 by_sink.entry(sink).or_default().push(node);
             }
         }
-        // Those of sinks come last, where checkpoints without them expect them.
+        // Dead letters of sinks come last, to stay compatible with checkpoints that lack them.
         for (name, nodes) in by_sink.into_iter().chain(sink::judge(builder, sinks, &self.settings.on_error, first)) {
             let found =
                 self.tables.keys().find(|k| **k == name).or_else(|| self.tables.keys().find(|k| k.eq_ignore_ascii_case(&name)));
@@ -194,7 +194,7 @@ impl Planner<'_> {
     }
 }
 
-/// A bare query's columns: those without a name of the user's are called by their expression as he would write it, not as DataFusion does.
+/// A bare query's schema. Unnamed columns are named by their expression in SQL syntax rather than DataFusion's.
 fn named_as_shown(stream: &crate::plan::stream::Stream) -> SchemaRef {
     let fields = stream.schema.fields();
     let is_alone = |name: &String| {

@@ -23,7 +23,7 @@ use crate::sql;
 use crate::sql::ast::{Insert, StreamQuery};
 
 impl Planner<'_> {
-    /// The analyzed query as it is run, with the views that it reads. `span`: the statement.
+    /// Expands the views in an analyzed query and optimizes it. `span` is the statement's span.
     pub(super) fn optimize(&self, analyzed: LogicalPlan, keeps_columns: bool, span: Span) -> Result<LogicalPlan> {
         let (config, zone) = (self.session.options(), self.session.zone());
         let whole = |plan| optimize(views::expanded(plan, config, zone)?, config, keeps_columns);
@@ -34,10 +34,10 @@ impl Planner<'_> {
                 read.iter().for_each(|view| view.prove());
                 Ok(plan)
             }
-            // What is wrong with a view is told where it was created.
+            // An error in a view is reported at its definition.
             Err(error) => {
                 let told = diagnose(&error, span);
-                // Too large is the whole alone.
+                // The size limit applies to the whole query, not to one view.
                 if told.code == Code::QueryTooLarge {
                     return Err(told);
                 }
@@ -46,7 +46,7 @@ impl Planner<'_> {
         }
     }
 
-    /// What is wrong with a view, or with one that it reads; `None` if it can be run.
+    /// The error in a view, or in one that it reads; `None` if it is valid.
     pub(super) fn refuted(&self, view: &View) -> Option<Diagnostic> {
         let config = self.session.options();
         let alone = |view: &View| {

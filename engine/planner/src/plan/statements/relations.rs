@@ -1,4 +1,4 @@
-//! Views and sinks as they are created, and what stands against dropping or replacing a relation.
+//! Creates views and sinks, and checks whether a relation can be dropped or replaced.
 
 use std::sync::Arc;
 
@@ -47,12 +47,12 @@ impl Planner<'_> {
         let planned = self.plan_query(&query, create.query.span)?;
         let renamed = |plan| rename(plan, create).map_err(|e| diagnose(&e, span));
         let (plan, analyzed) = (renamed(planned.plan)?, renamed(planned.analyzed)?);
-        // Analysis tells the digits of times, which the columns' types are shown with.
+        // Analysis determines time precisions, which are shown in the column types.
         let schema: SchemaRef = Arc::new(Schema::new(analyzed.schema().fields().iter().cloned().collect::<Vec<_>>()));
         let Some(name) = self.catalog.create_view(create, schema.clone())? else { return Ok(()) };
         match create.kind {
             ViewKind::View => {
-                // Whether it can be run is seen where it is read, or in the end.
+                // The view is validated when it is read, or at the end of the job's planning.
                 let view = Arc::new(View::new(plan, analyzed, self.session.zone(), schema, span));
                 self.session.define(&name, Relation::View(view.clone()));
                 self.views.push(view);
@@ -87,7 +87,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A statement or view that reads or writes the relation `name`, in words.
+    /// Describes a statement or view that reads or writes the relation `name`.
     pub(super) fn user_of(&self, name: &str) -> Option<String> {
         if let Some((view, _)) = self.session.views().filter(|(_, plan)| usage::reads(plan, name)).min_by_key(|(view, _)| *view) {
             return Some(format!("the view `{view}`"));
@@ -112,7 +112,7 @@ impl Planner<'_> {
         })
     }
 
-    /// A relation that is no more: a stream, materialized view or sink with a query of its own does not run.
+    /// Removes the query of a dropped or replaced stream, materialized view or sink, so that it doesn't run.
     pub(super) fn retire(&mut self, name: &str) {
         self.outputs.retain(|output| match &output.destination {
             Destination::OwnColumns { name: own } | Destination::Shared { name: own, .. } => own != name,

@@ -75,7 +75,7 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
     add(builder, join, &sides, pick, emission)
 }
 
-/// Of an ASOF join or a probe.
+/// The matching rule of an ASOF join or a probe.
 fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
     if sides.streams[1].kind != ChangeKind::Append {
         let hint = "for a table that changes write JOIN … FOR SYSTEM_TIME AS OF";
@@ -124,7 +124,8 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
     })
 }
 
-/// Of a temporal join. Leaves in `sides.keys` only the key of the versions: the other equalities are asked of the version that is found.
+/// The matching rule of a temporal join. Leaves in `sides.keys` only the key of the versions: the other equalities are checked
+/// against the matched version.
 fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_processing: bool) -> Result<Pick> {
     let [left, right] = &sides.streams;
     let columns: Vec<Option<usize>> = sides.keys.iter().map(|[_, key]| key_position(key, &right.schema)).collect();
@@ -173,7 +174,7 @@ fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_process
     Ok(Pick { operator: "TemporalJoin", times, direction: Direction::Backward, offsets_us: vec![0], versions, told })
 }
 
-/// The source of the upserts that `right` is made of, if its tombstones have a time. The retractions that they become have lost it.
+/// The source of the upserts that feed `right`, if its tombstones have a time. That time is lost once they become retractions.
 fn upserts(builder: &Builder<'_>, join: &TimeJoin, right: &Stream, time: usize) -> Option<NodeId> {
     let (table, name) = origin(&join.right, time)?;
     let column = builder.tables.planned.get(table)?.def.columns.iter().find(|column| column.field.name() == name)?;
@@ -187,7 +188,7 @@ fn no_time(subject: &str) -> Diagnostic {
         .hint("declare WATERMARK FOR ts AS ts - INTERVAL '5' SECOND in its CREATE TABLE, and select that column as it is")
 }
 
-/// How far rows may be behind the watermark; refuses columns that are no event time.
+/// How far rows may lag the watermark; refuses columns that are not event time.
 fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i64> {
     let of = |side: usize| match clock_of(sides.streams[side].roles[times[side]]) {
         Some((Clock::Event, slack_us)) => Ok(slack_us),

@@ -1,4 +1,4 @@
-//! What a comparison says about the distance of two time columns, however its terms are arranged.
+//! Derives bounds on the distance between two time columns from a comparison, however its terms are arranged.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,23 @@ use crate::plan::compile::literal;
 use crate::sql::interval::{DAY_US, SECOND_US};
 use crate::sql::types::UTC;
 
-/// Distances beyond this, 36 000 years, bound nothing; below it their sums can't overflow.
+/// Distances beyond this (36 000 years) count as unbounded. Sums of smaller ones can't overflow.
 const DISTANCE_US_MAX: i128 = 1 << 60;
 
-/// Bounds of the right time less the left time, both included.
+/// Inclusive bounds on the right time minus the left time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
-    /// The two columns, each counted in its own side.
+    /// The two columns, each indexed within its own side.
     pub times: [usize; 2],
     pub least_us: Option<i64>,
     pub most_us: Option<i64>,
-    /// Whether they say all that the comparison says. With months or rounding they are wider, and it must still be computed.
+    /// Whether the bounds are equivalent to the comparison. Months or rounding widen them, and the comparison must then still be
+    /// evaluated.
     pub are_exact: bool,
 }
 
 impl Bounds {
-    /// Of a condition over `pairs`, whose first `width` columns are the left side's.
+    /// The bounds of a condition over `pairs`, whose first `width` columns are the left side's.
     pub(super) fn of(condition: &Expr, pairs: &DFSchema, width: usize) -> Option<Self> {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
         let (lower, upper, gap) = match op {
@@ -56,7 +57,7 @@ impl Bounds {
         (bounds.times == other.times).then(|| bounds.and(other))
     }
 
-    /// What follows from `sum <= 0`.
+    /// The bounds implied by `sum <= 0`.
     fn not_positive(sum: &Sum, width: usize) -> Option<Self> {
         let terms: Vec<(usize, i128)> = sum.columns.iter().map(|(at, factor)| (*at, *factor)).collect();
         let [(left, left_factor), (right, right_factor)] = terms[..] else { return None };
@@ -71,14 +72,14 @@ impl Bounds {
         Some(Self { times: [left, right - width], least_us, most_us, are_exact: sum.least_us == sum.most_us })
     }
 
-    /// Together with other bounds of the same columns.
+    /// Intersects with other bounds on the same columns.
     pub(super) fn and(self, other: Self) -> Self {
         let (least_us, most_us) = (self.least_us.max(other.least_us), self.most_us.into_iter().chain(other.most_us).min());
         Self { times: self.times, least_us, most_us, are_exact: self.are_exact && other.are_exact }
     }
 }
 
-/// Time columns, each with a factor, and a length that is known to lie between two.
+/// A linear combination of time columns, plus a duration within a known range.
 #[derive(Clone, Debug, Default)]
 struct Sum {
     columns: BTreeMap<usize, i128>,
@@ -121,7 +122,7 @@ impl Sum {
             Expr::ScalarFunction(call) => match (call.name(), call.args.as_slice()) {
                 (INTERVAL_LENGTH, [length]) => of(length),
                 (name @ (DATE_ADD | DATE_SUBTRACT), [time, length, zone @ ..]) => {
-                    // A clock has been set by as much as a day.
+                    // Zone offsets have jumped by as much as a day.
                     let shift_us = if zone.is_empty() { 0 } else { i128::from(DAY_US) };
                     let length = of(length)?.times(if name == DATE_ADD { 1 } else { -1 });
                     Some(of(time)?.plus(&length).plus(&Self::constant(-shift_us, shift_us)))
@@ -135,7 +136,7 @@ impl Sum {
     fn of_value(value: &ScalarValue) -> Option<Self> {
         let (months, days, nanos) = match value {
             ScalarValue::IntervalMonthDayNano(Some(span)) => (span.months, span.days, i128::from(span.nanoseconds)),
-            // A number only meets a time as the length of an interval, or as a count of units.
+            // A number only combines with a time as the length of an interval, or as a count of units.
             ScalarValue::DurationMicrosecond(Some(us)) | ScalarValue::Int64(Some(us)) => (0, 0, i128::from(*us) * 1000),
             _ => return None,
         };

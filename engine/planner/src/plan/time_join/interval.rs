@@ -83,7 +83,7 @@ struct Interval {
     slack_us: i64,
 }
 
-/// Of the pairs of time columns that are bounded in both directions, the one that keeps least.
+/// Of the pairs of time columns that are bounded in both directions, the one that needs the least state.
 fn narrowest(sides: &Sides) -> Option<Interval> {
     let equalities: Vec<Expr> =
         sides.keys.iter().filter(|_| !sides.nulls_match).map(|[left, right]| left.clone().eq(right.clone())).collect();

@@ -23,7 +23,8 @@ use crate::plan::source::in_table;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
 use crate::runtime::graph::{OperatorFactory, Role, Route};
 
-/// Plans `join` if its right side is a table that can be asked or read whole. Nodes from `nodes_before` on were made for that side.
+/// Plans `join` if its right side is a table that can be queried or read in full. Nodes from `nodes_before` on were created for
+/// that side.
 pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, nodes_before: usize) -> Result<Option<Stream>> {
     let (stream, keys) = sides.with_keys(builder, 1)?;
     let node = builder.graph.nodes[stream.node.0 as usize].clone();
@@ -31,7 +32,7 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let (name, is_broadcast) = (node.name, join.kind == Kind::Broadcast);
     let (asked, columns) = asked_keys(join, sides, &spec.source);
     let by_key = if columns.is_empty() || is_broadcast { None } else { spec.source.lookup(&columns)? };
-    // A source that follows checkpoints belongs to a run, and can't be opened beside it.
+    // A source that follows checkpoints belongs to a run, and can't be opened separately.
     let can_be_held = spec.source.is_bounded() && spec.source.is_append_only() && !spec.source.follows_checkpoints();
     if by_key.is_none() && !can_be_held {
         return Ok(None);
@@ -108,13 +109,13 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         })
     });
     builder.operator(operator, factory, vec![edge], schema.inner().clone(), info.notes(&sides.streams[1].notes));
-    // Rows of two tables meet here, so the left one's `on_error` ends.
+    // Rows of two tables meet here, so the left one's `on_error` no longer applies.
     builder.judged_as.remove(&node);
     builder.graph.nodes[node.0 as usize].policy = builder.policy;
     Ok(Some(behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()))))
 }
 
-/// What EXPLAIN says of the hint LOOKUP.
+/// Describes the LOOKUP hint for EXPLAIN.
 fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
     if deferral.attempts_max > 1 {
         info = info.detail(format!("asks {} times for a key without rows, {:?} apart", deferral.attempts_max, deferral.delay));
@@ -146,7 +147,7 @@ fn read_options(
         true => LookupOptions::with_cache(options, Caching::Full(None)),
         false => LookupOptions::read(options, is_asked),
     };
-    // VALUES has none.
+    // VALUES has no options.
     let Some(table) = builder.tables.planned.get(name) else { return Ok((read(&Options::default())?, None)) };
     let (options, policy) = (&table.def.options, table.on_error.as_ref().map(OnError::policy));
     let checked = read(options).and_then(|read| {

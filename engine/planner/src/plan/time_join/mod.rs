@@ -1,4 +1,4 @@
-//! Plans the joins that time bounds, and those with a table outside of the job.
+//! Plans time-bounded joins and joins with external tables.
 //!
 //! ```text
 //! Join whose condition bounds two time columns (bounds) ───────────────▶ interval
@@ -24,7 +24,7 @@ fn invalid(what: impl Into<String>, hint: impl Into<String>) -> Diagnostic {
     Diagnostic::new(Code::InvalidTimeJoin, what).hint(hint)
 }
 
-/// A length as people write it.
+/// Formats a duration for display.
 fn length(us: i64) -> String {
     crate::sql::interval::literal(0, 0, us)
 }

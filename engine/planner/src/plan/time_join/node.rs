@@ -1,4 +1,5 @@
-//! A join that picks rows by time, in a logical plan. It is no `Join`, as the optimizer would filter its right side and so change the pick.
+//! A join that picks rows by time, in a logical plan. It is not a `Join`, as the optimizer would filter its right side and so
+//! change the pick.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -48,7 +49,7 @@ pub(in crate::plan) struct TimeJoin {
 }
 
 impl TimeJoin {
-    /// The join that `plan` is, if it is one.
+    /// Downcasts `plan` to a time join.
     pub(in crate::plan) fn of(plan: &LogicalPlan) -> Option<&Self> {
         let LogicalPlan::Extension(extension) = plan else { return None };
         extension.node.as_any().downcast_ref()
@@ -70,7 +71,7 @@ impl TimeJoin {
         Ok(LogicalPlan::Extension(Extension { node: Arc::new(self.with_schema()?) }))
     }
 
-    /// `filter`, which reads this join, with the parts that only concern left rows below it.
+    /// Pushes the conjuncts of `filter` that only read the left side below this join.
     pub(in crate::plan) fn push_down(&self, filter: &Filter) -> Result<Transformed<LogicalPlan>> {
         let is_left =
             |part: &Expr| !part.is_volatile() && part.column_refs().iter().all(|column| self.left.schema().has_column(column));
@@ -113,7 +114,7 @@ impl UserDefinedLogicalNodeCore for TimeJoin {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
-        // Rules keep the names of what they rewrite, which mean nothing here.
+        // Optimizer rules alias the expressions they rewrite. The aliases aren't needed here.
         let mut times: Vec<Expr> = exprs.into_iter().map(|expr| expr.unalias_nested().data).collect();
         let (Some(condition), Ok([left, right])) = (times.pop(), <[LogicalPlan; 2]>::try_from(inputs)) else {
             return Err(DataFusionError::Internal("a join has a condition and two inputs".into()));

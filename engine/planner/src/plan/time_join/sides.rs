@@ -1,4 +1,4 @@
-//! What all these joins do with their two inputs: keys, the residual condition, edges, the columns that come out.
+//! Input handling shared by all time joins: keys, the residual condition, edges and output columns.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,9 +34,9 @@ pub(super) fn clock_of(role: TimeRole) -> Option<(Clock, i64)> {
     }
 }
 
-/// The roles of a side's columns behind a join that keeps its rows: the watermark is only held back for the column `time`.
+/// The roles of a side's columns after a join that keeps its rows: the watermark is only held back for the column `time`.
 pub(super) fn roles_behind(side: &Stream, time: Option<usize>, is_padded: bool) -> Vec<TimeRole> {
-    // A window over that very column ends behind it, so it is still open when its row comes out.
+    // A window over that column ends after the row's time, so it is still open when the row is emitted.
     let name = time.filter(|_| !is_padded).map(|at| side.schema.field(at).name());
     let open =
         side.window.as_ref().filter(|window| window.id.session.is_none() && name == Some(window.input.field(window.time).name()));
@@ -50,12 +50,12 @@ pub(super) fn roles_behind(side: &Stream, time: Option<usize>, is_padded: bool) 
     side.roles.iter().enumerate().map(role).collect()
 }
 
-/// Where the column that `expr` is stands in `schema`.
+/// The index in `schema` of the column that `expr` refers to.
 pub(super) fn position(expr: &Expr, schema: &DFSchema) -> Option<usize> {
     schema.maybe_index_of_column(plain_column(expr)?)
 }
 
-/// The same through a cast that keeps different values different.
+/// Like `position`, but looks through injective casts.
 pub(super) fn key_position(expr: &Expr, schema: &DFSchema) -> Option<usize> {
     let Expr::Cast(cast) = expr else { return position(expr, schema) };
     let (from, to) = (cast.expr.get_type(schema).ok()?, cast.field.data_type());
@@ -63,7 +63,7 @@ pub(super) fn key_position(expr: &Expr, schema: &DFSchema) -> Option<usize> {
     position(&cast.expr, schema).filter(|_| is_exact)
 }
 
-/// The table and its column that column `at` of `plan` is, through filters and projections.
+/// Traces column `at` of `plan` through filters and projections to its table and column.
 pub(super) fn origin(plan: &LogicalPlan, at: usize) -> Option<(&str, &str)> {
     match plan {
         LogicalPlan::Projection(projection) => {
@@ -87,12 +87,12 @@ pub(super) struct Sides {
     /// Left and right expressions that must be equal.
     pub keys: Vec<[Expr; 2]>,
     pub nulls_match: bool,
-    /// The other parts.
+    /// The remaining conjuncts.
     pub residual: Vec<Expr>,
 }
 
 impl Sides {
-    /// With all of `condition` in `residual`.
+    /// Starts with all of `condition` in `residual`.
     pub(super) fn new(builder: &Builder<'_>, streams: [Stream; 2], condition: Option<&Expr>) -> Result<Self> {
         let is_subquery = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_)));
         if condition.is_some_and(|condition| condition.exists(is_subquery).unwrap_or(true)) {
@@ -123,7 +123,7 @@ impl Sides {
         self.streams[side].schema.fields().len()
     }
 
-    /// An expression over both sides, for people.
+    /// Formats an expression over both sides.
     pub(super) fn spell(&self, expr: &Expr) -> String {
         let own = self.streams.iter().flat_map(|side| &side.shown);
         let name = |((table, field), shown): ((Option<_>, &FieldRef), &String)| match table {
@@ -133,12 +133,12 @@ impl Sides {
         spell(expr, Names { schema: &self.pairs, shown: &self.pairs.iter().zip(own).map(name).collect::<Vec<_>>() })
     }
 
-    /// A column of a side, for people.
+    /// The display name of a side's column.
     pub(super) fn name(&self, side: usize, at: usize) -> String {
         self.spell(&column_at(&self.streams[side].schema, at))
     }
 
-    /// What EXPLAIN says of every join.
+    /// The EXPLAIN details common to all joins.
     pub(super) fn info(&self, operator: &'static str, kind: JoinType) -> NodeInfo {
         let keys = self.keys.iter().map(|[left, right]| format!("{} = {}", self.spell(left), self.spell(right)));
         let kind = kind.to_string().to_lowercase().replace("left", "left ").replace("right", "right ");
@@ -146,7 +146,7 @@ impl Sides {
         NodeInfo::new(operator).detail(format!("{} join", kind.trim_end())).notes(&filters).keys(keys.collect())
     }
 
-    /// A side with its computed keys behind its own columns, and where its keys stand.
+    /// Appends a side's computed keys to its columns. Also returns the key indexes.
     pub(super) fn with_keys(&self, builder: &Builder<'_>, side: usize) -> Result<(Stream, Vec<usize>)> {
         let stream = self.streams[side].clone();
         let mut exprs: Vec<Expr> = stream.schema.columns().into_iter().map(Expr::Column).collect();
@@ -165,7 +165,7 @@ impl Sides {
         Ok((schema.and_then(|schema| stream.project(&exprs, &Arc::new(schema))).map_err(|e| builder.refuse(&e))?, keys))
     }
 
-    /// Adds the nodes of a side. The edge brings each row to the core of its key.
+    /// Adds the nodes of a side. The edge routes each row to the core of its key.
     pub(super) fn place(&self, builder: &mut Builder<'_>, side: usize, time: Option<usize>) -> Result<(JoinInput, Input)> {
         let (stream, keys) = self.with_keys(builder, side)?;
         let placed = builder.materialize(stream)?;
@@ -182,13 +182,13 @@ impl Sides {
         Ok(Some(Condition { filter: compile(&pairs, &steps).map_err(|e| builder.refuse(&e))?, pairs: pairs.inner().clone() }))
     }
 
-    /// What the columns that come out are called, as far as they are the sides'.
+    /// The display names of the output columns that come from the inputs.
     pub(super) fn shown(&self, kind: JoinType) -> Vec<String> {
         shown_sides(kind).iter().flat_map(|side| self.streams[*side].shown.clone()).collect()
     }
 }
 
-/// The sides whose columns come out.
+/// The sides whose columns are emitted.
 pub(super) fn shown_sides(kind: JoinType) -> &'static [usize] {
     match kind {
         JoinType::Inner | JoinType::Left | JoinType::Right | JoinType::Full => &[0, 1],
@@ -197,7 +197,7 @@ pub(super) fn shown_sides(kind: JoinType) -> &'static [usize] {
     }
 }
 
-/// Whether a side's columns are NULL beside rows of the other that have no partner.
+/// Whether a side is padded with NULLs for unmatched rows of the other side.
 pub(super) fn is_padded(kind: JoinType, side: usize) -> bool {
     kind == JoinType::Full || kind == [JoinType::Right, JoinType::Left][side]
 }
@@ -211,7 +211,7 @@ fn fields(inputs: [&JoinInput; 2], kind: JoinType) -> Vec<FieldRef> {
     shown_sides(kind).iter().flat_map(of_side).collect()
 }
 
-/// The columns `planned` of a join, with the types that its inputs really have.
+/// The join's `planned` columns, with the physical types of its inputs.
 pub(super) fn output(
     builder: &Builder<'_>,
     planned: &DFSchemaRef,
@@ -231,7 +231,7 @@ pub(super) fn late_rows(builder: &mut Builder<'_>, node: NodeId, inputs: [&JoinI
     Some(late)
 }
 
-/// The stream behind a join's node. Columns beyond `roles` and `shown` are the join's own.
+/// The output stream of a join's node. Columns beyond `roles` and `shown` are the join's own.
 pub(super) fn behind(
     builder: &mut Builder<'_>,
     node: NodeId,
