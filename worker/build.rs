@@ -1,4 +1,4 @@
-//! Puts the pages of `docs/errors/` into a table for `tiderace error`, and asks the linker for a small program.
+//! Puts the pages of `docs/errors/` into a table for `tiderace error`, and sets linker flags that shrink the binary.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +18,7 @@ fn variable(name: &str) -> String {
     env::var(name).expect("cargo sets it")
 }
 
-/// Whether this machine's linker and C library can do what `flag` asks.
+/// Whether this machine's linker and C library support `flag`.
 fn links_and_runs(flag: &str) -> bool {
     let program = Path::new(&variable("OUT_DIR")).join("probe");
     let source = program.with_extension("rs");

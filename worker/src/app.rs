@@ -1,4 +1,4 @@
-//! From the process's arguments to its exit: parses, dispatches, writes.
+//! The entry point: parses the arguments, dispatches the command and writes its output.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -125,7 +125,7 @@ impl Console {
         }
     }
 
-    /// One line of JSON, whatever is wrong: the caller is a program that can't look at stderr.
+    /// Always prints one line of JSON, even on errors: the caller is a program that can't read stderr.
     fn check_for_machines(&self, arguments: &CheckArgs) -> Exit {
         let reply = plan_check::check(arguments);
         if let Some(path) = &arguments.termination_log {
@@ -173,7 +173,7 @@ impl Console {
             .map_err(|unusable| self.refuse(&Located::in_file(&unusable.diagnostics, &unusable.source), &unusable.diagnostics))
     }
 
-    /// Prints a note that is no error.
+    /// Prints an informational message.
     pub fn info(&self, text: &str) {
         self.note(&match self.style.format {
             LogFormat::Text => format!("{text}\n"),
@@ -181,7 +181,7 @@ impl Console {
         });
     }
 
-    /// Writes to stdout. That its reader went away (`| head`) is no failure.
+    /// Writes to stdout. A closed pipe (`| head`) is not a failure.
     pub fn rows(&self, text: &str) -> Exit {
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -191,24 +191,24 @@ impl Console {
         }
     }
 
-    /// Writes to stderr; if that fails there is nobody left to tell.
+    /// Writes to stderr, ignoring errors: there is nowhere left to report them.
     pub fn note(&self, text: &str) {
         let _nobody_left: io::Result<()> = io::stderr().lock().write_all(text.as_bytes());
     }
 
-    /// Prints errors that have their places.
+    /// Prints errors with their source locations.
     pub fn refuse(&self, located: &[Located], diagnostics: &Diagnostics) -> Exit {
         self.note(&report::render(located, self.style));
         exit_of(diagnostics)
     }
 
-    /// Prints errors without a place in a file.
+    /// Prints errors without a source location.
     pub fn refuse_all(&self, diagnostics: &Diagnostics) -> Exit {
         let nowhere = SourceText { name: String::new(), text: String::new() };
         self.refuse(&Located::in_file(diagnostics, &nowhere), diagnostics)
     }
 
-    /// Prints an error without a place in a file.
+    /// Prints an error without a source location.
     pub fn refuse_alone(&self, diagnostic: Diagnostic) -> Exit {
         self.refuse_all(&Diagnostics::from(diagnostic))
     }

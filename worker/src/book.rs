@@ -1,4 +1,4 @@
-//! The generated pages of the book: lists of what there is, from the tables that the code itself uses.
+//! The book's reference pages, generated from the tables that the code itself uses.
 
 use tiderace_engine::error::Code;
 

@@ -319,7 +319,7 @@ pub enum AnswerFormat {
 }
 
 impl AnswerFormat {
-    /// By a file's name; a table for stdout.
+    /// Infers the format from the file name; stdout gets a table.
     pub(crate) fn of_path(path: Option<&std::path::Path>) -> Result<Self, Diagnostic> {
         let Some(path) = path.filter(|path| *path != std::path::Path::new("-")) else { return Ok(Self::Table) };
         Ok(match path.extension().map(|e| e.to_string_lossy().to_ascii_lowercase()).as_deref() {
@@ -338,12 +338,12 @@ impl AnswerFormat {
 /// How many rows a table shows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RowsShown {
-    /// What a terminal has room for, else all.
+    /// A limited number on a terminal, otherwise all.
     #[default]
     Auto,
     /// All.
     All,
-    /// So many.
+    /// At most this many.
     First(usize),
 }
 

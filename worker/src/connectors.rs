@@ -1,4 +1,5 @@
-//! The connectors and formats of this build: the engine's own, and those of its cargo features. And what they tell of a running job.
+//! The connectors and formats of this build: the engine's own, and those of its cargo features. Also reports their status while a
+//! job runs.
 
 use std::collections::BTreeSet;
 
@@ -14,19 +15,19 @@ const FEATURES: &[fn(Connectors) -> Connectors] = &[
     tiderace_schemas::register,
 ];
 
-/// Those of this build.
+/// The connectors of this build.
 pub(crate) fn all() -> Connectors {
     FEATURES.iter().fold(Connectors::default(), |connectors, register| register(connectors))
 }
 
-/// A source or sink by its name, as `Job::connectors` gives it.
+/// The kind, name and status of a source or sink, as returned by `Job::connectors`.
 pub(crate) type Told = (NodeKind, String, ConnectorStatus);
 
 pub(crate) fn kind_name(kind: NodeKind) -> &'static str {
     if kind == NodeKind::Source { "source" } else { "sink" }
 }
 
-/// Reports when a source or sink begins to wait for its foreign system, and when it goes on.
+/// Reports when a source or sink begins to wait for its external system, and when it resumes.
 #[derive(Default)]
 pub(crate) struct Waits(BTreeSet<String>);
 
@@ -43,7 +44,7 @@ impl Waits {
     }
 }
 
-/// What sinks haven't sent and sources have passed over, for the end of a job.
+/// End-of-job messages about data that sinks haven't sent or sources have skipped.
 pub(crate) fn at_end(now: &[Told]) -> Vec<String> {
     let mut lines = Vec::new();
     for (kind, name, status) in now {

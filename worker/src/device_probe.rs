@@ -1,4 +1,4 @@
-//! `tiderace inspect device`: how files of a directory are reached, found out by writing one as the state's files are written.
+//! `tiderace inspect device`: detects a directory's I/O backend by writing a file the way state files are written.
 
 use std::path::Path;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -10,7 +10,7 @@ use tiderace_storage::{Backend, Device, DeviceError, DeviceOp, DeviceOptions, Do
 /// Bytes that are written and read.
 const PROBE_BYTES: usize = 64 << 10;
 
-/// What was found.
+/// The result of a probe.
 #[derive(Serialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceReport {
@@ -18,17 +18,17 @@ pub(crate) struct DeviceReport {
     pub directory: String,
     /// `io_uring` or `threads`.
     pub backend: &'static str,
-    /// What the kernel's io_uring wouldn't do.
+    /// The io_uring features that the kernel refused.
     pub without: Vec<String>,
-    /// Why not by io_uring, where it isn't.
+    /// Why io_uring isn't used, if it isn't.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub because: Option<String>,
-    /// How long a write took until it was on the disk, microseconds.
+    /// The latency of a synced write, in microseconds.
     pub write_sync_us: u64,
 }
 
 impl DeviceReport {
-    /// For people.
+    /// The human-readable report.
     pub fn text(&self) -> String {
         let how = match (&self.because, self.without.as_slice()) {
             (Some(because), _) => format!("threads read and write, as io_uring isn't available: {because}"),
@@ -39,7 +39,7 @@ impl DeviceReport {
     }
 }
 
-/// Opens a folder of its own inside `directory` as state is opened, writes a file, reads it and removes it all.
+/// Opens a scratch folder in `directory` as a state device, writes a file, reads it back and cleans up.
 pub(crate) fn probe(directory: &Path) -> Result<DeviceReport, Diagnostic> {
     let failed = |because: String| {
         Diagnostic::new(Code::FileUnreadable, format!("{}: {because}", directory.display()))
@@ -47,7 +47,7 @@ pub(crate) fn probe(directory: &Path) -> Result<DeviceReport, Diagnostic> {
     };
     let unique = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let folder = directory.join(format!(".tiderace-probe-{}-{unique}", std::process::id()));
-    // Only this folder: a directory that isn't there is a mistake, and is not made.
+    // Don't create parents: a missing directory is a user error.
     std::fs::create_dir(&folder).map_err(|error| failed(error.to_string()))?;
     let report = in_folder(&folder);
     let removed = std::fs::remove_dir_all(&folder);
@@ -86,7 +86,7 @@ mod tests {
     fn it_says_what_a_device_there_is_and_leaves_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let report = probe(folder.path()).unwrap();
-        // What this machine allows, asked for in another way.
+        // Determine independently which backend this machine supports.
         let (_, expected) = tiderace_storage::open_device(&folder.path().join("a"), true).unwrap();
         assert_eq!(report.backend == "io_uring", matches!(expected, Backend::IoUring { .. }), "{report:?}");
         assert_eq!(report.because.is_none(), report.backend == "io_uring");

@@ -1,4 +1,4 @@
-//! The pages of `docs/errors/`, carried in the binary, so that they are at hand where the error is.
+//! The pages of `docs/errors/`, embedded in the binary so that they are available wherever an error occurs.
 
 use tiderace_engine::error::Code;
 
@@ -12,7 +12,7 @@ pub fn page(code: &str) -> Option<&'static str> {
     PAGES.iter().find(|(n, _)| *n == number).map(|(_, text)| *text)
 }
 
-/// What is wrong between the table of codes and the pages: a code without a page, a page without a code, a title that differs.
+/// Mismatches between the table of codes and the pages: a code without a page, a page without a code, a title that differs.
 #[must_use]
 pub fn mismatches() -> Vec<String> {
     let mut wrong = Vec::new();

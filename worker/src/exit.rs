@@ -11,7 +11,7 @@ pub enum Exit {
     Usage,
     /// The job ran and failed, or Tiderace has a bug.
     Failed,
-    /// The user did not wait for the end: the number of the signal.
+    /// Interrupted by the signal with this number.
     Interrupted(u8),
 }
 
@@ -24,7 +24,7 @@ impl Exit {
             Self::UserError => 1,
             Self::Usage => 2,
             Self::Failed => 3,
-            // What a shell shows of a process that a signal has ended.
+            // The shell's convention for a process killed by a signal.
             Self::Interrupted(signal) => 128 + signal,
         }
     }

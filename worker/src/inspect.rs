@@ -1,4 +1,4 @@
-//! `tiderace inspect`: what the files of logs and checkpoints say, for people and machines, without changing them.
+//! `tiderace inspect`: describes log and checkpoint files, as text or JSON, without changing them.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::exit::Exit;
 use crate::serve::exceptions;
 use crate::text_table::TextTable;
 
-/// What was found: text for a person, JSON for a machine, and whether something is damaged.
+/// The findings as text and as JSON, and whether anything is damaged.
 struct Answer {
     text: String,
     json: serde_json::Value,
@@ -30,7 +30,7 @@ pub(crate) fn inspect(console: &Console, arguments: &InspectArgs) -> Exit {
     match answer(arguments) {
         Ok(answer) => {
             let written = if arguments.json { console.rows(&format!("{:#}\n", answer.json)) } else { console.rows(&answer.text) };
-            // Damage is what `--verify` asks for; looking at damaged files is no failure else.
+            // Damaged files make the command fail only with `--verify`.
             if answer.is_damaged && arguments.verify && written == Exit::Success { Exit::Failed } else { written }
         }
         Err(error) => console.refuse_alone(error),
@@ -62,7 +62,7 @@ fn answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
     })
 }
 
-/// Refuses the options of logs and checkpoints for what is neither.
+/// Rejects options that apply only to logs and checkpoints.
 fn takes_json_alone(arguments: &InspectArgs) -> Result<(), Diagnostic> {
     if arguments.verify || arguments.entries > 0 || arguments.version.is_some() || arguments.repair.is_some() {
         return Err(Diagnostic::new(Code::InvalidConfig, "`inspect device` and `inspect exceptions` take no option but --json"));
@@ -70,14 +70,14 @@ fn takes_json_alone(arguments: &InspectArgs) -> Result<(), Diagnostic> {
     Ok(())
 }
 
-/// The one kind that is about a directory and not about files in it.
+/// Inspects the directory itself, unlike the other kinds, which inspect its files.
 fn device_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
     takes_json_alone(arguments)?;
     let report = device_probe::probe(&arguments.path)?;
     Ok(Answer { text: report.text(), json: json(&report), is_damaged: false })
 }
 
-/// What the workers of a working directory wrote down.
+/// The exceptions that workers recorded in a working directory.
 fn exceptions_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
     takes_json_alone(arguments)?;
     let (directory, _) = place(&arguments.path, None)?;
@@ -101,7 +101,7 @@ fn unreadable(path: &Path, because: &str) -> Diagnostic {
     Diagnostic::new(Code::FileUnreadable, format!("{}: {because}", path.display()))
 }
 
-/// The directory to look into, and the version that a file's name tells.
+/// The directory to inspect, and the version implied by the file name.
 fn place(path: &Path, version: Option<u64>) -> Result<(PathBuf, Option<u64>), Diagnostic> {
     let metadata = std::fs::metadata(path).map_err(|e| unreadable(path, &e.to_string()))?;
     if metadata.is_dir() {
@@ -132,7 +132,7 @@ fn repair(kind: InspectKind, directory: &Path, policy: RepairKind) -> Result<Ans
         }
     };
     let failed = |because: String| unreadable(directory, &because);
-    // Takes the directory's lock: what is in use isn't repaired.
+    // Takes the directory's lock, so files in use are never repaired.
     if !directory.is_dir() {
         return Err(failed("there is no such directory".to_owned()));
     }
@@ -442,7 +442,7 @@ mod tests {
         assert!(std::fs::read(directory.path().join(copy)).unwrap() == bytes && repaired.text.contains(copy));
         let shown = answer(&arguments(InspectKind::Wal, directory.path())).unwrap();
         assert!(!shown.is_damaged && shown.text.contains("39 records"), "{}", shown.text);
-        // A log that is open isn't repaired, but can be looked at.
+        // An open log can be inspected but not repaired.
         let open = FileDevice::open(directory.path()).unwrap();
         assert!(answer(&repairing).map(|a| a.text).unwrap_err().to_string().contains("in use"));
         assert!(answer(&arguments(InspectKind::Wal, directory.path())).is_ok());
@@ -546,7 +546,7 @@ mod tests {
             Shard::open(options(), TableLayout::for_device(), device(), StoreOptions::default(), 3, OpenAt::Newest).unwrap();
         assert_eq!((recovered.unwrap().version, shard.point(TableId(3), 8).len()), (2, 199));
         drop(shard);
-        // A byte of a page that both versions have: nothing whole is left, and nothing is changed.
+        // Corrupt a page that both versions share: no intact version remains, and nothing is changed.
         let segment = directory.path().join("pages-0000000000.seg");
         let mut bytes = std::fs::read(&segment).unwrap();
         bytes[100] ^= 1;
@@ -573,7 +573,7 @@ mod tests {
             (Some(50), Some(50))
         );
         assert_eq!(shown.json["checkpoint"]["vnodes"], 4);
-        // A shard's checkpoint is no store's.
+        // A shard's checkpoint is not a store checkpoint.
         let other = tempfile::tempdir().unwrap();
         let shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut checkpoints = Checkpoints::open(FileDevice::open(other.path()).unwrap(), 2).unwrap();

@@ -1,4 +1,4 @@
-//! Reads a job: a manifest or bare SQL, from a file or stdin, and remembers where its SQL stands.
+//! Reads a job: a manifest or bare SQL, from a file or stdin, and remembers the location of its SQL.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -23,7 +23,7 @@ pub struct SourceText {
     pub text: String,
 }
 
-/// A job as it stands in its file.
+/// A job as written in its file.
 #[derive(Clone, Debug)]
 pub struct JobFile {
     /// The file.
@@ -32,9 +32,9 @@ pub struct JobFile {
     pub name: String,
     /// The statements.
     pub sql: String,
-    /// How the lines of `sql` lie in `source`.
+    /// How the lines of `sql` map to `source`.
     lines: SqlLines,
-    /// The file of the statements, when it is another than the manifest.
+    /// The file with the statements, if separate from the manifest.
     statements: Option<SourceText>,
     /// The names of `spec.sql.secretRefs`.
     pub secret_names: Vec<String>,
@@ -44,9 +44,9 @@ pub struct JobFile {
     pub cores: Option<Cores>,
     /// The manifest's memory.
     pub memory: Option<MemorySize>,
-    /// Into how many partitions the state is cut.
+    /// The number of state partitions.
     pub max_parallelism: u32,
-    /// The folders of its pod, where it has a manifest.
+    /// The pod's folders, if the job has a manifest.
     pub(crate) folders: Option<PodFolders>,
 }
 
@@ -56,7 +56,7 @@ enum SqlLines {
     Whole,
     /// Offsets in the file of the lines of the SQL.
     Block(Vec<usize>),
-    /// The SQL doesn't stand in the file as it is.
+    /// The SQL doesn't appear verbatim in the file.
     Apart,
     /// The SQL is a file of its own.
     Other,
@@ -65,15 +65,15 @@ enum SqlLines {
 /// A job file that can't be used: what is wrong, and the text that the spans refer to.
 #[derive(Clone, Debug)]
 pub struct Unusable {
-    /// What is wrong; spans are places in `source`.
+    /// The errors; their spans refer to `source`.
     pub diagnostics: Diagnostics,
     /// The file, as far as it was read.
     pub source: SourceText,
 }
 
 impl JobFile {
-    /// Reads `path`; `-` is stdin, where a text that looks like a manifest is one; a folder holds `job.yaml`, and `job.sql` with the
-    /// statements where the manifest takes them from a ConfigMap.
+    /// Reads `path`; `-` is stdin, where a text that looks like a manifest is parsed as one. A folder holds `job.yaml`, and
+    /// `job.sql` with the statements if the manifest takes them from a ConfigMap.
     pub fn read(path: &Path) -> Result<Self, Unusable> {
         if path.is_dir() {
             let (source, _) = read_text(&path.join(MANIFEST_FILE))?;
@@ -151,7 +151,7 @@ impl JobFile {
         })
     }
 
-    /// The text that messages about the SQL quote: the file, or the SQL alone when it doesn't stand in the file as it is.
+    /// The text that messages about the SQL quote: the file, or the SQL alone when it doesn't appear verbatim in the file.
     #[must_use]
     pub fn quoted(&self) -> SourceText {
         match self.lines {
@@ -170,7 +170,7 @@ impl JobFile {
         (u32::try_from(line).unwrap_or(u32::MAX), u32::try_from(column).unwrap_or(u32::MAX))
     }
 
-    /// Where a place in the SQL stands in [`Self::quoted`].
+    /// Maps a span of the SQL to a range in [`Self::quoted`].
     #[must_use]
     pub fn locate(&self, span: Span) -> Range<usize> {
         let (start, end) = (self.offset(span.start), self.offset(span.end));
@@ -205,7 +205,7 @@ pub(crate) fn read_text(path: &Path) -> Result<(SourceText, bool), Unusable> {
     if bytes.len() as u64 > JOB_BYTES_MAX {
         return Err(unreadable(format!("it has more than {JOB_BYTES_MAX} bytes"), "is this really a job?"));
     }
-    // Editors and shells on Windows write UTF-16, or a mark before the text.
+    // Editors and shells on Windows write UTF-16, or a byte order mark.
     let text = text_of(bytes).map_err(|no_text| unreadable(format!("it {}", no_text.what), &no_text.hint))?;
     let text = with_plain_line_ends(text);
     let is_manifest = match path.extension().and_then(|e| e.to_str()) {

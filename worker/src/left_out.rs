@@ -1,4 +1,4 @@
-//! The warning at the end of a job that left out more rows than it kept: its result is hardly what was meant.
+//! Warns at the end of a job that dropped more rows than it kept, which is rarely intended.
 
 use serde_json::json;
 use tiderace_engine::connect::Rejected;
@@ -17,7 +17,7 @@ pub(crate) struct LeftOut(Vec<OfNode>);
 struct OfNode {
     name: String,
     rows_in: u64,
-    /// How many rows by cause, most first.
+    /// Row counts by cause, largest first.
     causes: Vec<(Code, u64)>,
     /// The last row of each cause, as far as it is known.
     examples: Vec<LastRejected>,
@@ -45,7 +45,7 @@ impl OfNode {
     }
 }
 
-/// What the positions of bad records count in `origin`.
+/// The unit of the positions of bad records in `origin`.
 pub(crate) fn unit(origin: &str) -> &'static str {
     if origin.starts_with(Rejected::PARTITION) { "offset" } else { "line" }
 }
@@ -59,7 +59,7 @@ impl LeftOut {
         (!nodes.is_empty()).then_some(Self(nodes))
     }
 
-    /// As text or as one JSON line a node.
+    /// As text or as one JSON line per node.
     pub fn render(&self, format: LogFormat) -> String {
         let each = self.0.iter().map(|node| match format {
             LogFormat::Text => text(node),

@@ -5,8 +5,8 @@
 //!                           │                   │                            │
 //!                           └── places ─────────┴─▶ report (stderr): errors, progress, summary
 //! ```
-//! Rows and listings go to stdout, everything else to stderr, so that a pipe gets rows alone. The library has no global state: the binary
-//! reads arguments, environment and signals once and hands on values.
+//! Rows and listings go to stdout, everything else to stderr, so that a pipe gets only rows. The library has no global state: the
+//! binary reads arguments, environment and signals once and passes them down as values.
 #![forbid(unsafe_code)]
 
 mod app;

@@ -24,12 +24,12 @@ fn formats() -> Vec<FormatSpec> {
     all
 }
 
-/// The options that a format shares with others: only those of files do.
+/// The options that a format shares with others: only file formats have any.
 fn common_options(spec: &FormatSpec) -> &'static [OptionSpec] {
     if format::format(spec.name).is_some() { format::COMMON_OPTIONS } else { &[] }
 }
 
-/// All connectors, or all about the one called `name`; `Err` names those there are.
+/// Lists all connectors, or describes the one called `name`; `Err` lists the valid names.
 pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String, String> {
     let Some(name) = name else {
         return Ok(match format {
@@ -155,7 +155,7 @@ fn all_functions() -> Vec<Listed> {
     all
 }
 
-/// `[text](page)` as `text`: the pages are another project's.
+/// Replaces `[text](page)` with `text`, since the pages belong to another project.
 fn without_links(doc: &str) -> String {
     let mut out = String::new();
     let mut rest = doc;

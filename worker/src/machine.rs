@@ -1,4 +1,4 @@
-//! What this process may use: cores by affinity and cgroup, memory by cgroup and machine.
+//! The cores and memory available to this process, given its affinity, cgroup and machine.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,8 @@ pub fn cores_available() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// How much memory the cgroup (v1 or v2, with all that are above it) and the machine leave to this process; `None` when neither says.
+/// How much memory the cgroup (v1 or v2, including its ancestors) and the machine leave to this process; `None` when neither
+/// reports a limit.
 #[must_use]
 pub fn memory_available_bytes() -> Option<u64> {
     memory_bytes_under(Path::new("/"))

@@ -1,4 +1,4 @@
-//! Plans a job that is not run, for programs: the answer of `/v1/plan:check` and of `tiderace check --format json`.
+//! Plans a job without running it, for the machine-readable reply of `/v1/plan:check` and of `tiderace check --format json`.
 
 use sha2::{Digest, Sha256};
 use tiderace_crds::admin::{PlanCheckReply, PlanCheckRequest, Problem};
@@ -11,9 +11,9 @@ use crate::command::{CheckArgs, JobArgs};
 use crate::job_file::{JobFile, SourceText};
 use crate::planning::{self, Given};
 
-/// The most errors of a reply.
+/// The maximum number of errors in a reply.
 pub(crate) const PROBLEMS_MAX: usize = 50;
-/// The longest message or hint of a problem, bytes: some quote the SQL, and a condition in the cluster has a bound.
+/// The longest message or hint of a problem, in bytes: some quote the SQL, and a Kubernetes condition has a size limit.
 pub(crate) const PROBLEM_TEXT_BYTES_MAX: usize = 2048;
 
 /// Checks the job that the command line names.
@@ -27,7 +27,7 @@ fn check_arguments(arguments: &JobArgs) -> Result<PlanCheckReply, Vec<Problem>> 
     check_file(&file, &given)
 }
 
-/// Checks the job of a request. Secrets are taken as given when the manifest names them: a planner has none.
+/// Checks the job of a request. Secrets are assumed to exist when the manifest names them: a planner has none.
 pub(crate) fn check_request(request: &PlanCheckRequest) -> PlanCheckReply {
     let source = SourceText { name: "job".to_owned(), text: request.job.to_string() };
     let statements = request.sql.clone().map(|text| SourceText { name: "job.sql".to_owned(), text });
@@ -53,7 +53,7 @@ fn check_file(file: &JobFile, given: &Given) -> Result<PlanCheckReply, Vec<Probl
     Ok(reply)
 }
 
-/// Tables whose files a pod of the job doesn't keep.
+/// Warnings for tables whose files don't outlive the job's pod.
 fn of_folders(plan: &JobPlan, file: &JobFile, given: &Given) -> Vec<Diagnostic> {
     let Some(folders) = &file.folders else { return Vec::new() };
     let warning = |node: &NodeSpec| match &node.role {
@@ -63,12 +63,13 @@ fn of_folders(plan: &JobPlan, file: &JobFile, given: &Given) -> Vec<Diagnostic> 
     plan.graph.nodes.iter().filter_map(warning).map(|one| given.secrets.redact_diagnostic(one)).collect()
 }
 
-/// The cores that a plan is hashed for: the manifest's, so that every process that plans the same manifest comes to the same hash.
+/// The cores that a plan is hashed for: the manifest's, so that every process that plans the same manifest computes the same
+/// hash.
 pub(crate) fn planned_cores(file: &JobFile) -> usize {
     file.cores.map_or(1, tiderace_crds::Cores::count).min(file.max_parallelism as usize).max(1)
 }
 
-/// SHA-256 over what runs: the nodes with their keys, times, state and routes, the settings and the number of partitions.
+/// SHA-256 over the physical plan: the nodes with their keys, times, state and routes, the settings and the number of partitions.
 pub(crate) fn plan_hash(plan: &JobPlan, file: &JobFile) -> String {
     let mut hash = Sha256::new();
     hash.update(plan.explain(ExplainFormat::Json));
@@ -83,7 +84,7 @@ pub(crate) fn plan_hash(plan: &JobPlan, file: &JobFile) -> String {
     format!("sha256:{digest}")
 }
 
-/// What the user should know of a job that can run: a line each, with its place in the SQL.
+/// Notes on a valid job, one line each, with their locations in the SQL.
 pub(crate) fn notes(plan: &JobPlan, file: &JobFile) -> Vec<String> {
     let line = |one: &Diagnostic| {
         let place = one.span.map(|span| file.line_and_column(span.start));
@@ -99,7 +100,7 @@ fn refused(errors: Vec<Problem>) -> PlanCheckReply {
     PlanCheckReply { valid: false, plan_hash: None, engine_version, errors, warnings: Vec::new() }
 }
 
-/// Problems with their places in the job's SQL.
+/// Problems with their locations in the job's SQL.
 pub(crate) fn problems_in(errors: &Diagnostics, file: &JobFile) -> Vec<Problem> {
     bounded(errors.0.iter().map(|one| problem(one, Some(file))), errors.0.len())
 }
@@ -117,7 +118,7 @@ fn bounded(problems: impl Iterator<Item = Problem>, count: usize) -> Vec<Problem
     out
 }
 
-/// One problem; its place is one in the SQL of `file`.
+/// Converts one diagnostic, whose span refers to the SQL of `file`.
 pub(crate) fn problem(one: &Diagnostic, file: Option<&JobFile>) -> Problem {
     let place = one.span.and_then(|span| file.map(|file| file.line_and_column(span.start)));
     Problem {
@@ -138,7 +139,7 @@ fn cut(text: &str) -> String {
 
 /// As one line of JSON.
 pub(crate) fn to_json(reply: &PlanCheckReply) -> String {
-    // A struct of texts and numbers: it always serializes.
+    // A struct of strings and numbers always serializes.
     serde_json::to_string(reply).unwrap_or_default()
 }
 
@@ -177,7 +178,7 @@ mod tests {
         assert!(checked.valid && checked.warnings[0].hint.as_ref().unwrap().contains("a || b"), "{checked:?}");
         // Without a table there is nothing that Flink would run.
         assert!(reply("SELECT log(10)").warnings.is_empty());
-        // What is the same in both is no difference.
+        // No warning where both systems behave the same.
         let same =
             reply(&format!("{SOURCE}SELECT left('abc', 2), CAST(a AS BIGINT), lower('A'), ln(a), concat('a', 'b') FROM t;"));
         assert!(same.warnings.is_empty(), "{same:?}");

@@ -1,20 +1,20 @@
-//! A plan as a picture: nodes in rows from sources down to sinks, an arrow for each way that rows take.
+//! A plan as a picture: nodes in rows from sources down to sinks, an arrow for each edge.
 
 use std::fmt::Write;
 
 use serde::Deserialize;
 
-/// Pixels: of a character, a line, and what is left free around boxes.
+/// Sizes in pixels: a character, a line, and the margins around boxes.
 const CHARACTER: usize = 7;
 const LINE: usize = 17;
 const PADDING: usize = 10;
 const GAP_X: usize = 36;
 const GAP_Y: usize = 56;
-/// Longer lines of a box go on in the next line.
+/// Longer lines of a box are wrapped.
 const CHARACTERS_MAX: usize = 56;
-/// What begins a line that goes on.
+/// The prefix of a continuation line.
 const INDENT: &str = "  ";
-/// A box has so many lines; all that is known of a node stands in the page's table and in the box's tooltip.
+/// The line limit of a box; a node's full details appear in the page's table and the box's tooltip.
 const LINES_MAX: usize = 12;
 
 const STYLE: &str = "\
@@ -31,7 +31,7 @@ path{fill:none;stroke:#59636e;stroke-width:1.5}
 .exchange{stroke-width:3}
 marker path{fill:#59636e;stroke:none}";
 
-/// What `explain` tells of a job, in its JSON.
+/// The JSON output of `explain`.
 #[derive(Debug, Deserialize)]
 struct Plan {
     nodes: Vec<Node>,
@@ -67,7 +67,7 @@ struct Input {
     exchange: String,
 }
 
-/// A node's place.
+/// A node's position.
 #[derive(Clone, Debug, Default)]
 struct Place {
     lines: Vec<String>,
@@ -78,7 +78,7 @@ struct Place {
 }
 
 impl Node {
-    /// All that is told of it, a fact a line.
+    /// The node's details, one per line.
     fn facts(&self) -> Vec<String> {
         let mut facts = vec![self.changelog.clone()];
         facts.extend(self.details.iter().cloned());
@@ -99,12 +99,12 @@ impl Node {
     }
 }
 
-/// The picture by itself.
+/// Renders a standalone SVG.
 pub(crate) fn svg(explained: &str) -> serde_json::Result<String> {
     Ok(draw(&serde_json::from_str(explained)?))
 }
 
-/// A page with the picture, what its colours mean, and a table of all nodes with their columns.
+/// A page with the picture, a legend, and a table of all nodes with their columns.
 pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
     let plan: Plan = serde_json::from_str(explained)?;
     let title = escaped(title);
@@ -185,7 +185,7 @@ fn draw(plan: &Plan) -> String {
     out
 }
 
-/// Gives each node a row below all that it reads from, and a place in it near what it reads.
+/// Places each node in a row below all of its inputs, and horizontally near them.
 fn arrange(plan: &Plan) -> Vec<Place> {
     let count = plan.nodes.len();
     let mut rows: Vec<Vec<usize>> = Vec::new();
@@ -233,7 +233,7 @@ fn arrange(plan: &Plan) -> Vec<Place> {
     places
 }
 
-/// A line in pieces that fit into a box, cut at spaces where there are some.
+/// Wraps a line to fit a box, at spaces where possible.
 fn wrapped(line: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in line.split_inclusive(' ') {
@@ -262,7 +262,7 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// Text that stays text in SVG and HTML.
+/// Escapes text for SVG and HTML.
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -271,7 +271,7 @@ fn escaped(text: &str) -> String {
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
             '"' => out.push_str("&quot;"),
-            // XML has no way to write the others.
+            // XML can't represent other control characters.
             c if c.is_control() && c != '\n' => out.push('\u{fffd}'),
             c => out.push(c),
         }

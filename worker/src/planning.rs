@@ -45,21 +45,21 @@ impl Demand {
 pub(crate) struct Given {
     /// Values of `${NAME}`.
     pub variables: BTreeMap<String, String>,
-    /// Settings that win over the manifest's.
+    /// Settings that override the manifest's.
     pub settings: BTreeMap<String, String>,
     /// Values of `SECRET 'name'`.
     pub secrets: Secrets,
 }
 
 impl Given {
-    /// What the command line gives.
+    /// The values given on the command line.
     pub fn by(arguments: &JobArgs) -> Result<Self, Diagnostic> {
         let secrets = arguments.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default();
         let variables = arguments.variables.iter().cloned().collect();
         Ok(Self { variables, settings: arguments.settings.iter().cloned().collect(), secrets })
     }
 
-    /// The same for a job that is not run: without a folder of secrets, those that the manifest names count as given.
+    /// The values for a job that is not run: without a folder of secrets, those that the manifest names are assumed to exist.
     pub fn to_plan(arguments: &JobArgs, file: &JobFile) -> Result<Self, Diagnostic> {
         let mut given = Self::by(arguments)?;
         if arguments.secrets.is_none() {
@@ -69,7 +69,7 @@ impl Given {
     }
 }
 
-/// Plans the job as it stands.
+/// Plans the job as written.
 pub(crate) fn plan(file: &JobFile, given: &Given, cores: usize, collect_results: bool) -> Result<JobPlan, Diagnostics> {
     plan_in(Edition::default(), file, given, cores, collect_results)
 }
@@ -96,15 +96,15 @@ pub(crate) fn definition(file: &JobFile, given: &Given) -> String {
     plan::definition_with(&crate::connectors::all(), Edition::default(), &file.sql, &given.variables, &config(file, given))
 }
 
-/// How a job goes on from checkpoints of an earlier edition.
+/// How a job resumes from checkpoints of an earlier edition.
 pub(crate) struct Earlier {
     /// What the checkpoints are compared with.
     pub definition: String,
-    /// The plan that their state was made with; `None`: there is no state to continue.
+    /// The plan that created their state; `None` if there is no state to restore.
     pub plan: Option<JobPlan>,
 }
 
-/// Looks for checkpoints of an earlier edition; `has` says whether there are some of a definition.
+/// Looks for checkpoints of an earlier edition; `has` returns whether any exist for a definition.
 pub(crate) fn earlier(
     plan: &JobPlan,
     file: &JobFile,

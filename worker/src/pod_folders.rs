@@ -1,4 +1,4 @@
-//! Which folders of a worker's pod outlive it, by the manifest.
+//! Which folders of a worker's pod outlive it, according to the manifest.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -6,7 +6,7 @@ use tiderace_crds::StreamingJobSpec;
 use tiderace_crds::admin::WORK_DIRECTORY;
 use tiderace_engine::error::{Code, Diagnostic};
 
-/// Folders of the pod that can be written to, and whether what is there outlives it.
+/// The pod's writable folders, and whether their contents outlive it.
 #[derive(Clone, Debug)]
 pub(crate) struct PodFolders {
     mounts: Vec<(PathBuf, bool)>,
@@ -14,7 +14,7 @@ pub(crate) struct PodFolders {
 }
 
 impl PodFolders {
-    /// As the operator mounts them, and the job's own template.
+    /// The mounts from the operator and from the job's own pod template.
     pub fn of(spec: &StreamingJobSpec) -> Self {
         let has_storage = spec.storage.is_some();
         let mut mounts = vec![(PathBuf::from(WORK_DIRECTORY), has_storage), (PathBuf::from("/tmp"), false)];
@@ -35,7 +35,7 @@ impl PodFolders {
         Self { mounts, has_storage }
     }
 
-    /// Whether a folder, named from the working directory, may lie on a lasting volume of the job's own template.
+    /// Whether a folder, relative to the working directory, may be on a persistent volume of the job's own template.
     pub fn may_outlive_job(&self, folder: &Path) -> bool {
         let folder = Path::new(WORK_DIRECTORY).join(folder);
         let goes_up = folder.components().any(|part| part == Component::ParentDir);
@@ -43,9 +43,9 @@ impl PodFolders {
         self.mounts.iter().skip(1).any(|(path, lasts)| *lasts && (goes_up || folder.starts_with(path)))
     }
 
-    /// What a user should know of a table that is written to `folder`.
+    /// The warning, if any, for a table written to `folder`.
     pub fn warning(&self, table: &str, folder: &Path) -> Option<Diagnostic> {
-        // The innermost mount counts, and of two at one place the job's own.
+        // The innermost mount wins; at the same path, the job's own does.
         let mount =
             self.mounts.iter().filter(|(path, _)| folder.starts_with(path)).max_by_key(|(path, _)| path.components().count());
         let what = match mount {

@@ -1,6 +1,6 @@
 //! The progress of a running job: live lines on a terminal, JSON lines for machines, some lines in a log.
 //!
-//! Made from plain [`Observation`]s, so that what is shown is a function of values.
+//! The output is a pure function of plain [`Observation`]s.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,15 +31,15 @@ pub struct SourceObservation {
     pub name: String,
     /// Rows read.
     pub rows: u64,
-    /// Rows in all, when the source knows.
+    /// Total rows, when the source knows.
     pub rows_total: Option<u64>,
     /// Bytes read from outside.
     pub bytes: u64,
-    /// Bytes in all, when the source knows that and not its rows.
+    /// Total bytes, if the source knows its size but not its row count.
     pub bytes_total: Option<u64>,
     /// The watermark in µs since 1970; `None` before there is one, and when the source has none.
     pub watermark_us: Option<i64>,
-    /// Rows that are known to wait at the source.
+    /// The source's known backlog, in rows.
     pub lag_rows: Option<u64>,
 }
 
@@ -72,12 +72,12 @@ pub struct Meter {
     last: Observation,
 }
 
-/// What has changed since the last observation, a second.
+/// Per-second rates since the last observation.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rates {
-    /// Rows read a second, per source in order.
+    /// Rows read per second, for each source in order.
     pub sources: Vec<f64>,
-    /// Changes written a second over all sinks.
+    /// Changes written per second over all sinks.
     pub out: f64,
 }
 
@@ -106,7 +106,7 @@ pub fn source_line(source: &SourceObservation, rate: f64, now_us: i64) -> String
     line += &format!("  {}/s", short_count(rate));
     if let Some(watermark) = source.watermark_us {
         line += &format!("  watermark {}", timestamp(watermark));
-        // Behind the clock by years is a file of old events, not a lag.
+        // A watermark that is years old indicates historical data, not lag.
         let behind = now_us.saturating_sub(watermark);
         if (0..86_400_000_000).contains(&behind) {
             line += &format!("  lag {}", duration(Duration::from_micros(behind.unsigned_abs())));
@@ -118,7 +118,7 @@ pub fn source_line(source: &SourceObservation, rate: f64, now_us: i64) -> String
     line
 }
 
-/// What a source without rows means for the windows that read it, and what to do.
+/// Explains how a silent source affects the windows that read it, and what to do.
 #[must_use]
 pub fn silence_text(silent: &SilentSource) -> String {
     let SilentSource { source, split, core, watermark, .. } = silent;
@@ -142,7 +142,7 @@ pub fn silence_text(silent: &SilentSource) -> String {
     format!("{whose} for {time}: {until} until later rows come there. Where other files, partitions or tables go on, {way_out}")
 }
 
-/// The same in the admin API.
+/// Describes a silent source for the admin API.
 pub(crate) fn silent_reply(silent: &SilentSource) -> SilentReply {
     SilentReply {
         source: silent.source.clone(),
@@ -166,7 +166,7 @@ pub struct Silences {
 const SAID_AFTER: Duration = Duration::from_secs(10);
 
 impl Silences {
-    /// The new ones.
+    /// Messages for the silences that are due to be reported.
     pub fn news(&mut self, now: &[SilentSource]) -> Vec<String> {
         self.holds.retain(|source, _| now.iter().any(|silent| silent.source == *source));
         let mut news = Vec::new();
@@ -186,7 +186,7 @@ impl Silences {
         news
     }
 
-    /// The sources that were silent when the job was stopped: why rows that were read are in no window that came out.
+    /// The sources that were silent when the job was stopped, which explains why some rows appear in no emitted window.
     #[must_use]
     pub fn at_end(self) -> Vec<String> {
         self.holds.into_values().collect()
@@ -251,11 +251,11 @@ pub fn json_line(now: &Observation, rates: &Rates) -> String {
         state_bytes: now.state_bytes,
         sources: sources.collect(),
     };
-    // A struct of texts and numbers: it always serializes.
+    // A struct of strings and numbers always serializes.
     serde_json::to_string(&record).unwrap_or_default()
 }
 
-/// `20 000`: groups of three, apart by a thin gap that every terminal has.
+/// `20 000`: groups of three, separated by a space that every terminal can show.
 #[must_use]
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
@@ -306,7 +306,7 @@ pub fn duration(time: Duration) -> String {
     }
 }
 
-/// µs since 1970 as `2026-11-21 15:40:00`, or as its number where no calendar reaches.
+/// µs since 1970 as `2026-11-21 15:40:00`, or as a plain number if out of the calendar's range.
 #[must_use]
 pub fn timestamp(us: i64) -> String {
     match us {
@@ -325,7 +325,7 @@ pub struct Live {
 }
 
 impl Live {
-    /// Lines for so many sources.
+    /// Creates the lines for `sources`.
     #[must_use]
     pub fn new(sources: &[SourceObservation]) -> Self {
         let board = MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(10));
@@ -354,7 +354,7 @@ impl Live {
         self.show_with(now, rates, now_us, "");
     }
 
-    /// The same with a remark behind the sinks' line.
+    /// Shows an observation, appending a remark to the sinks' line.
     pub(crate) fn show_with(&self, now: &Observation, rates: &Rates, now_us: i64, remark: &str) {
         for ((bar, source), rate) in self.sources.iter().zip(&now.sources).zip(&rates.sources) {
             if source.rows_total.is_some() {
@@ -371,7 +371,7 @@ impl Live {
 
     /// Writes lines above the live ones.
     pub fn print(&self, text: &str) {
-        // Fails when the terminal has gone: then nobody reads it.
+        // Fails only if the terminal is gone, so the error can be ignored.
         drop(self.board.println(text.trim_end()));
     }
 }

@@ -13,7 +13,7 @@ use crate::job_file::{JobFile, SourceText};
 /// The most errors that are shown; the rest is counted.
 pub const ERRORS_SHOWN_MAX: usize = 50;
 
-/// One error with its place in a text that can be quoted.
+/// One error with its location in a text that can be quoted.
 #[derive(Debug)]
 pub struct Located {
     diagnostic: Diagnostic,
@@ -22,13 +22,13 @@ pub struct Located {
 }
 
 impl Located {
-    /// Errors whose spans are places in `source`.
+    /// Errors whose spans refer to `source`.
     #[must_use]
     pub fn in_file(diagnostics: &Diagnostics, source: &SourceText) -> Vec<Self> {
         Self::each(diagnostics, source, |one| one.span.map(|span| span.start..span.end))
     }
 
-    /// Errors whose spans are places in the job's SQL.
+    /// Errors whose spans refer to the job's SQL.
     #[must_use]
     pub fn in_sql(diagnostics: &Diagnostics, job: &JobFile) -> Vec<Self> {
         Self::each(diagnostics, &job.quoted(), |one| one.span.map(|span| job.locate(span)))
@@ -43,7 +43,7 @@ impl Located {
         diagnostics.0.iter().map(locate).collect()
     }
 
-    /// Line and column of the place, both from 1; columns count characters.
+    /// Line and column of `offset`, both from 1; columns count characters.
     fn line_and_column(&self, offset: usize) -> (usize, usize) {
         let before = &self.source.inner()[..offset];
         let line_start = before.rfind('\n').map_or(0, |i| i + 1);
@@ -179,7 +179,7 @@ fn render_json(error: &Located, out: &mut String) {
         place,
         page: format!("docs/errors/{}.md", diagnostic.code),
     };
-    // A struct of texts and numbers always serializes; should it ever not, the message must still get out.
+    // A struct of strings and numbers always serializes; if it ever fails, the message must still be printed.
     out.push_str(
         &serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"level\":\"error\",\"code\":\"{}\"}}", diagnostic.code)),
     );

@@ -23,12 +23,12 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct ResultTable {
     rows: RecordBatch,
-    /// Indexes in `rows`; one that stands several times is shown as often.
+    /// Indexes into `rows`; a repeated index shows its row repeatedly.
     order: Vec<usize>,
 }
 
 impl ResultTable {
-    /// What a bare query says in the end, in its own order or else sorted by its columns.
+    /// The final result of a bare query, in its own order or else sorted by its columns.
     pub fn of_sink(result: &QueryResult) -> Result<Self> {
         let ordered = result.ordered_rows()?;
         let is_ordered = ordered.is_some();
@@ -43,7 +43,7 @@ impl ResultTable {
         Ok(Self { rows: on_clock(&net.rows, result.zone)?, order })
     }
 
-    /// What a query over materialized views says, in its own order.
+    /// The result of a query over materialized views, in its own order.
     pub fn of_query(query: &ViewQuery) -> Result<Self> {
         let rows = on_clock(&query.run(PATIENCE)?, query.zone())?;
         Ok(Self { order: (0..rows.num_rows()).collect(), rows })
@@ -79,7 +79,7 @@ impl ResultTable {
     }
 }
 
-/// The same rows, with instants as the clock of `zone` shows them.
+/// Converts the instants in `rows` to local time in `zone`.
 pub(crate) fn on_clock(rows: &RecordBatch, zone: Zone) -> Result<RecordBatch> {
     if zone.is_utc() {
         return Ok(rows.clone());
@@ -93,7 +93,7 @@ pub(crate) fn on_clock(rows: &RecordBatch, zone: Zone) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options).map_err(failed)
 }
 
-/// A column whose instants, also those inside of it, are of `zone`.
+/// Sets the time zone of a column's instants, including nested ones.
 fn in_zone(field: &FieldRef, zone: &Arc<str>) -> FieldRef {
     let moved = match field.data_type() {
         DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.clone())),
@@ -110,7 +110,7 @@ fn is_numeric(data_type: &DataType) -> bool {
     data_type.is_numeric()
 }
 
-/// The indexes of the rows in ascending order of the columns, NULLs last; as they stand when a type has no order.
+/// The indexes of the rows in ascending order of the columns, NULLs last; unsorted if a type has no order.
 fn sorted(rows: &RecordBatch) -> Vec<usize> {
     let mut order: Vec<usize> = (0..rows.num_rows()).collect();
     let options = arrow::compute::SortOptions { descending: false, nulls_first: false };

@@ -30,7 +30,7 @@ use crate::top::{self, Sample, Socket};
 const LOOK: Duration = Duration::from_millis(100);
 /// How often `--log json` gets a line.
 const JSON_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a log that is no terminal gets a line.
+/// How often a log that is not a terminal gets a line.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an aborted job may take before the process ends anyway: a thread may be stuck in a write.
 const ABORT_PATIENCE: Duration = Duration::from_millis(300);
@@ -159,7 +159,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
 enum Outcome {
     /// Every row that was read has reached the sinks.
     Drained,
-    /// The signal of that number ended it while it drained.
+    /// Aborted by this signal while draining.
     Aborted(u8),
     Failed(Diagnostic),
 }
@@ -365,21 +365,21 @@ fn summary(file: &JobFile, demand: &Demand, end: &JobProgress, ending: Ending) -
     }
 }
 
-/// Progress in the form that the console takes.
+/// Shows progress in the form that suits the console.
 struct Screen {
     live: Option<Live>,
     meter: Meter,
     interval: Option<Duration>,
     shown: Instant,
     is_json: bool,
-    /// What limits the job, as the end of the sinks' line.
+    /// The job's bottleneck, appended to the sinks' line.
     limit: String,
 }
 
 impl Screen {
     fn new(console: &Console, graph: &Graph, first: &Observation) -> Self {
         let is_json = console.style.format == LogFormat::Json;
-        // Rows on the same terminal would run through lines that are redrawn.
+        // Rows on the same terminal would garble the lines that are redrawn.
         let prints = console.is_stdout_terminal
             && graph.nodes.iter().any(|node| matches!(&node.role, Role::Sink(spec) if spec.sink.writes_stdout()));
         let live = (console.style.is_terminal && !is_json && !prints).then(|| Live::new(&first.sources));
@@ -417,7 +417,8 @@ fn now_us() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).ok().and_then(|t| i64::try_from(t.as_micros()).ok()).unwrap_or(0)
 }
 
-/// The number of each SIGINT or SIGTERM that comes. `None` when signals can't be had: they then end the process, as they do by default.
+/// Delivers the number of each SIGINT or SIGTERM. `None` if the handlers can't be installed; signals then terminate the process
+/// by default.
 pub(crate) fn listen() -> Option<Receiver<u8>> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;

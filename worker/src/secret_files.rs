@@ -1,4 +1,4 @@
-//! Secrets from a folder: one file a name, as Kubernetes mounts them.
+//! Secrets from a folder: one file per name, as Kubernetes mounts them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -9,9 +9,9 @@ use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::format::encoding::text_of;
 
-/// The largest value.
+/// The maximum size of a secret.
 pub(crate) const SECRET_BYTES_MAX: u64 = 64 << 10;
-/// The most files.
+/// The maximum number of files.
 pub(crate) const SECRETS_MAX: usize = 256;
 
 /// Reads every file of `folder` whose name doesn't begin with a dot (the kubelet keeps its own things there). One line break at the end of
@@ -33,7 +33,7 @@ pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
         if bytes.len() as u64 > SECRET_BYTES_MAX {
             return Err(unreadable(&path, io::Error::other(format!("a secret may have {SECRET_BYTES_MAX} bytes"))));
         }
-        // What is wrong with it in particular would tell some of it.
+        // A detailed error could leak part of the secret.
         let mut value = text_of(bytes).map_err(|_| unreadable(&path, io::Error::other("a secret must be text in UTF-8")))?;
         if value.ends_with('\n') {
             value.pop();
@@ -49,7 +49,7 @@ pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
     Ok(Secrets::new(values))
 }
 
-/// [`read`], where the folder need not be there.
+/// Like [`read`], but the folder may be missing.
 pub(crate) fn read_if_any(folder: &Path) -> Result<Secrets, Diagnostic> {
     if folder.exists() { read(folder) } else { Ok(Secrets::default()) }
 }

@@ -19,23 +19,23 @@ pub(crate) struct Slots(Vec<(String, SourceRef)>);
 
 impl Slots {
     pub fn of(graph: &Graph) -> Self {
-        // A slot moves with checkpoints. Other sources are freed with their job.
+        // A slot advances with checkpoints. Other sources are freed with their job.
         let followers = graph.sources().filter(|(_, source)| source.follows_checkpoints());
         Self(followers.map(|(name, source)| (name.to_owned(), source.clone())).collect())
     }
 
-    /// Those that the run has taken, by source.
+    /// The slots that this run has acquired, by source.
     pub fn taken(&self) -> Vec<(String, Slot)> {
         self.0.iter().filter_map(|(name, source)| Some((name.clone(), source.slot()?))).collect()
     }
 
-    /// Tries each, whatever became of the others.
+    /// Tries to drop every slot, even if some fail.
     pub fn drop_all(&self) -> Vec<Result<String, Diagnostic>> {
         self.0.iter().filter_map(|(_, source)| source.drop_slot().transpose()).collect()
     }
 }
 
-/// It is no variant of `Command`, which programs may match exhaustively.
+/// This is not a variant of `Command`, which programs may match exhaustively.
 pub(crate) fn command() -> clap::Command {
     JobArgs::augment_args(clap::Command::new(COMMAND))
         .about("Drop the PostgreSQL replication slots of a job that is gone for good")

@@ -25,7 +25,7 @@ pub struct Summary {
     pub late: Vec<(String, u64)>,
     /// Rows refused, by node and code.
     pub rejected: Vec<(String, Code, u64)>,
-    /// The most memory that the process held.
+    /// The peak memory of the process.
     pub memory_peak_bytes: Option<u64>,
     /// How it ended.
     pub ending: Ending,
@@ -169,7 +169,7 @@ impl Summary {
             rejected_by_code: rejected.collect(),
             memory_peak_bytes: self.memory_peak_bytes,
         };
-        // A struct of texts and numbers: it always serializes.
+        // A struct of strings and numbers always serializes.
         serde_json::to_string(&record).unwrap_or_default()
     }
 }

@@ -91,12 +91,12 @@ impl TextTable {
 }
 
 fn pad(cell: &str, width: usize, right: bool) -> String {
-    // By hand: a width in a format string has 16 bits.
+    // Pad manually: widths in format strings are limited to 16 bits.
     let blanks = " ".repeat(width.saturating_sub(cell.chars().count()));
     if right { blanks + cell } else { cell.to_owned() + &blanks }
 }
 
-/// One line of at most so many characters, without any that would move a terminal's cursor.
+/// One line of at most `chars_max` characters, without any that would move a terminal's cursor.
 pub(crate) fn shown(cell: &str, chars_max: usize) -> String {
     let mut out = String::new();
     for (count, c) in cell.chars().enumerate() {
@@ -105,7 +105,7 @@ pub(crate) fn shown(cell: &str, chars_max: usize) -> String {
             out.push('…');
             break;
         }
-        // Nor any that would turn the text behind it around.
+        // Also exclude bidirectional controls, which would reverse the text that follows.
         let is_turning = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         if c.is_control() || is_turning { out.extend(c.escape_default()) } else { out.push(c) }
     }

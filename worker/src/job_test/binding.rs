@@ -1,4 +1,4 @@
-//! A case with the names and types of its job: the timeline that the job reads, and the rows that its sinks must get.
+//! A case bound to the names and types of its job: the timeline that the job reads, and the rows that its sinks must get.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,26 +21,26 @@ use super::job::{TestedJob, given_columns};
 use super::sink_rows::{SinkColumns, SinkRow};
 use super::test_file::{Case, Named, Row, Rows, Step, Wanted};
 
-/// The most rows that a case may give, and the most that it may want of a sink.
+/// The limit on a case's input rows, and on its expected rows per sink.
 pub(super) const ROWS_MAX: usize = 100_000;
 
-/// What a case means for its job.
+/// A case resolved against its job.
 pub(super) struct Bound {
     pub timeline: Timeline,
     /// In the order of [`Case::wanted`].
     pub wanted: Vec<BoundWanted>,
 }
 
-/// What a sink must have got.
+/// The expected output of a sink.
 pub(super) struct BoundWanted {
-    /// The sink as the job calls it.
+    /// The sink's name in the job.
     pub sink: String,
     /// The columns that are compared.
     pub columns: SinkColumns,
     pub rows: Vec<SinkRow>,
 }
 
-/// The place of `name` among `names`: as it stands, or without regard to case where that is clear.
+/// The index of `name` in `names`: an exact match, or else an unambiguous case-insensitive one.
 fn find<'n>(name: &str, names: impl Iterator<Item = &'n str> + Clone) -> Option<usize> {
     let mut near = names.clone().enumerate().filter(|(_, other)| other.eq_ignore_ascii_case(name)).map(|(at, _)| at);
     names.clone().position(|other| other == name).or_else(|| near.next().filter(|_| near.next().is_none()))
@@ -56,7 +56,7 @@ fn unknown<'n>(what: &str, named: &Named, names: impl Iterator<Item = &'n str> +
 }
 
 impl Bound {
-    /// Looks up all that the case names; files stand in `folder`.
+    /// Resolves all names in the case; file paths are relative to `folder`.
     pub fn new(case: &Case, job: &TestedJob, folder: &Path) -> Result<Self, Diagnostics> {
         let mut problems = Vec::new();
         let timeline = timeline(case, job, folder, &mut problems);
@@ -76,7 +76,7 @@ impl Bound {
 struct Source<'j> {
     table: &'j JobTable,
     is_append_only: bool,
-    /// Its columns as declared, and the same where any may be NULL: a deletion names the key alone.
+    /// The declared columns, and a nullable copy: a deletion specifies only the key.
     declared: SchemaRef,
     schema: SchemaRef,
     computed: Vec<String>,
@@ -136,7 +136,7 @@ impl<'j> Source<'j> {
         Self { table, is_append_only, schema: nullable(&declared), declared, computed, key, present: Present::default() }
     }
 
-    /// What comes of `rows`, epoch by epoch.
+    /// Converts `rows` to steps, epoch by epoch.
     fn steps(&mut self, rows: &Rows, job: &TestedJob, folder: &Path, rows_max: usize) -> Result<Vec<GivenRows>, Vec<Diagnostic>> {
         let name = &self.table.name;
         let inline = match rows {
@@ -148,7 +148,7 @@ impl<'j> Source<'j> {
                     return Err(vec![self.only_adds(&file.place)]);
                 }
                 if !read.rejected.is_empty() {
-                    // Before all rows: where a job skips bad records, nobody can tell when they came.
+                    // Bad records go before all rows: if the job skips them, their position is unobservable.
                     let none = DeltaBatch::append(arrow::array::RecordBatch::new_empty(self.schema.clone()));
                     steps.insert(0, GivenRows { rows: none, rejected: read.rejected });
                 }
@@ -193,7 +193,7 @@ impl<'j> Source<'j> {
         if problems.is_empty() { Ok(steps) } else { Err(problems) }
     }
 
-    /// The columns that stand in a file: metadata doesn't.
+    /// The columns stored in a file, which excludes metadata.
     fn physical(&self) -> SchemaRef {
         let is_metadata = |name: &str| {
             let source = self.table.schema.index_of(name).ok().and_then(|at| self.table.sources.get(at));

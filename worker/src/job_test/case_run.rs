@@ -14,32 +14,32 @@ use super::job::{TestedJob, sink_name};
 use super::one_core_source::OneCoreSource;
 use super::sink_rows::{SinkRow, Written, of_view, sort};
 
-/// How long a job that was ended may take for it before the process goes on without its threads.
+/// How long to wait for an aborted job before abandoning its threads.
 const ABORT_PATIENCE: Duration = Duration::from_millis(300);
 /// How long a view of a job that has ended may take to answer.
 const VIEW_PATIENCE: Duration = Duration::from_secs(10);
-/// The memory of a case's state. What a test needs more for is no test of SQL.
+/// The state memory budget of a case; ample for any test of SQL.
 const STATE_BYTES: usize = 1 << 30;
 
-/// What a case left behind.
+/// The results of running a case.
 pub(super) struct Ran {
     sinks: BTreeMap<String, Vec<Written>>,
     views: BTreeMap<String, Vec<SinkRow>>,
     /// Rows that came too late for a window.
     pub late: u64,
-    /// Rows that the job refused and went on.
+    /// Rows that the job rejected without failing.
     pub rejected: u64,
 }
 
-/// How a case's job came to its end.
+/// How a case's job ended.
 pub(super) enum Ending {
     Ended(Ran),
     Failed(Diagnostic),
-    /// It was ended because it took too long.
+    /// It was aborted after the timeout.
     TimedOut,
 }
 
-/// Runs the job over `timeline` on so many cores.
+/// Runs the job over `timeline` on `cores` cores.
 pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores: usize, timeout: Duration) -> Ending {
     let mut sinks: BTreeMap<String, Vec<Written>> = BTreeMap::new();
     let names: Vec<String> = plan.graph.nodes.iter().map(|node| sink_name(&plan.graph.nodes, node).to_owned()).collect();
@@ -52,7 +52,7 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
                 } else {
                     timeline.with_clock(&spec.source)
                 };
-                // Sources wait for each other by the machine's clock, which has no meaning here.
+                // Sources are aligned using the wall clock, which has no meaning here.
                 if let Some(watermark) = &mut spec.watermark {
                     watermark.max_drift = None;
                 }
@@ -113,7 +113,7 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
 }
 
 impl Ran {
-    /// What came to a sink, or is in a view: each change, or the rows in the end.
+    /// The output of a sink or the contents of a view: every change, or the final rows.
     pub fn rows(&self, sink: &str, is_changes: bool) -> Result<Vec<SinkRow>> {
         let mut rows = Vec::new();
         match (self.sinks.get(sink), self.views.get(sink)) {

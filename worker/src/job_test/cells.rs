@@ -1,5 +1,5 @@
-//! Values as texts: from what a test file says to columns of a table, and from columns to one canonical text a value, which is JSON. Both ways go
-//! through the engine's own `json` format, so that a test reads and writes values as files do.
+//! Converts the values of a test file to columns, and columns to one canonical JSON string per value. Both directions go through
+//! the engine's own `json` format, so that a test reads and writes values as files do.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -28,24 +28,24 @@ fn json() -> Format {
 
 /// The columns that rows of a test file name.
 pub(super) struct Columns<'c> {
-    /// Whose they are.
+    /// The name of their table or sink.
     pub of: &'c str,
     pub schema: SchemaRef,
-    /// Those that can't be given because the table computes them.
+    /// Columns that can't be given because the table computes them.
     pub computed: &'c [String],
-    /// The zone of times without one in columns that are instants.
+    /// The time zone assumed for instants written without one.
     pub zone: Zone,
 }
 
 impl Columns<'_> {
-    /// The place of a name: as it stands, or without regard to case where that is clear.
+    /// The index of a column: an exact match, or else an unambiguous case-insensitive one.
     pub fn find(&self, name: &str) -> Option<usize> {
         let names = || self.schema.fields().iter().map(|field| field.name());
         let mut near = names().enumerate().filter(|(_, other)| other.eq_ignore_ascii_case(name)).map(|(at, _)| at);
         names().position(|other| other == name).or_else(|| near.next().filter(|_| near.next().is_none()))
     }
 
-    /// What is wrong with a name that [`Self::find`] doesn't know.
+    /// The error for a name that [`Self::find`] doesn't know.
     pub fn unknown(&self, name: &str, place: &std::ops::Range<usize>) -> Diagnostic {
         if self.computed.iter().any(|computed| computed.eq_ignore_ascii_case(name)) {
             return invalid(format!("`{}` computes its column `{name}`: leave it out", self.of), place);
@@ -57,7 +57,7 @@ impl Columns<'_> {
         })
     }
 
-    /// The rows with the types of the columns; what a row doesn't name is NULL.
+    /// Converts the rows to the column types; omitted columns are NULL.
     pub fn read(&self, rows: &[Row]) -> Result<RecordBatch, Vec<Diagnostic>> {
         let mut problems = Vec::new();
         let mut text = String::new();
@@ -70,7 +70,7 @@ impl Columns<'_> {
                     None => problems.push(self.unknown(&entry.key, &entry.key_place)),
                 }
             }
-            // All columns by name: a record without any would be taken for what stands around rows.
+            // Name every column: a record with none of them would be mistaken for an envelope around rows.
             text.push('{');
             for (at, (field, value)) in self.schema.fields().iter().zip(values).enumerate() {
                 text.push_str(if at > 0 { "," } else { "" });
@@ -95,7 +95,7 @@ impl Columns<'_> {
             return Ok(decoded.rows);
         }
         let told = decoded.rejected.into_iter().map(|bad| {
-            // Marks around values are for messages that leave them out.
+            // Strip the markers that delimit values for redaction.
             let message = bad.message.replace(['\u{2068}', '\u{2069}'], "");
             let row = bad.position.and_then(|line| rows.get(usize::try_from(line).ok()?.checked_sub(1)?));
             let entry = row.and_then(|row| row.columns.iter().find(|entry| message.contains(&format!("'{}'", entry.key))));
@@ -109,7 +109,7 @@ impl Columns<'_> {
         Err(told.collect())
     }
 
-    /// A value as the `json` format reads it: scalars are texts, which all types take.
+    /// Encodes a value for the `json` format. Scalars become strings, which all types accept.
     fn push(&self, node: &Node, kind: &DataType, out: &mut String) {
         match (&node.value, kind) {
             _ if node.is_null() => out.push_str("null"),
@@ -151,7 +151,7 @@ impl Columns<'_> {
         }
     }
 
-    /// A time as SQL takes it, in the one form that the format reads: a day is its midnight, an instant without offset is of the session's zone.
+    /// Normalizes a SQL time for the format: a date means its midnight, and an instant without offset is in the session's zone.
     fn time(&self, text: &str, is_instant: bool) -> String {
         let has_offset = text.trim().parse::<Timestamp>().is_ok();
         match text.trim().parse::<DateTime>() {
@@ -161,7 +161,7 @@ impl Columns<'_> {
                 let instant = clock_us.and_then(|us| Timestamp::from_microsecond(self.zone.last_instant_us(us)?).ok());
                 instant.map_or_else(|| text.to_owned(), |instant| instant.to_string())
             }
-            // What the format makes of it.
+            // Leave it to the format.
             _ => text.to_owned(),
         }
     }
@@ -205,7 +205,7 @@ pub(super) fn texts(rows: &RecordBatch) -> Result<Vec<Vec<String>>> {
     Ok(texts)
 }
 
-/// A value for people: texts without quotes where nothing is hidden by that.
+/// Formats a value for display; strings lose their quotes unless that would hide something.
 pub(super) fn for_people(json: &str) -> String {
     match serde_json::from_str(json) {
         _ if json == "null" => "NULL".to_owned(),
@@ -217,7 +217,7 @@ pub(super) fn for_people(json: &str) -> String {
     }
 }
 
-/// A value for a test file, inside of brackets.
+/// Formats a value for a test file, in YAML flow style.
 pub(super) fn for_yaml(json: &str) -> String {
     match serde_json::from_str(json) {
         _ if json == "null" => "NULL".to_owned(),
@@ -226,7 +226,7 @@ pub(super) fn for_yaml(json: &str) -> String {
     }
 }
 
-/// Whether YAML reads a text without quotes as itself, inside of brackets too.
+/// Whether `text` can be written as a plain YAML scalar, also in flow style.
 pub(super) fn is_plain(text: &str) -> bool {
     let first = text.chars().next();
     !super::document::is_null_word(text)

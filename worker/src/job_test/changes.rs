@@ -1,4 +1,4 @@
-//! The rows of a table as they stand while a case gives it changes: what an update or a deletion retracts.
+//! Tracks a table's current rows while a case applies changes, to find the row that an update or deletion retracts.
 
 use std::collections::HashMap;
 
@@ -12,16 +12,17 @@ use super::cells::texts;
 use super::document::invalid;
 use super::test_file::Row;
 
-/// The rows that are there, by key; without a key, by all of their columns.
+/// The current rows, by key; without a key, by all of their columns.
 #[derive(Default)]
 pub(super) struct Present {
     rows: HashMap<Vec<String>, Vec<RecordBatch>>,
-    /// Of an update whose new row comes next.
+    /// The old row of an update whose new row comes next.
     old: Option<RecordBatch>,
 }
 
 impl Present {
-    /// Takes the next of `rows`, which `row` is; gives what comes of it at once, nothing for the first half of an update. `key`: its columns.
+    /// Applies `row`, the next of `rows`, and returns the resulting changes (none for the first half of an update). `key` lists
+    /// the key columns.
     pub fn take(&mut self, rows: &RecordBatch, row: &Row, key: &[usize], is_last: bool) -> Result<Option<DeltaBatch>> {
         let all = texts(rows)?.pop().unwrap_or_default();
         let id: Vec<String> = if key.is_empty() { all } else { key.iter().map(|at| all[*at].clone()).collect() };

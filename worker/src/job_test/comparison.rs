@@ -1,4 +1,4 @@
-//! Rows wanted beside rows that came.
+//! Compares expected and actual rows.
 
 use std::collections::{HashMap, HashSet};
 
@@ -6,26 +6,26 @@ use tiderace_engine::connect::RowKind;
 
 use super::sink_rows::{SinkColumns, SinkRow};
 
-/// Beyond so many pairs nobody looks which missing row became which other one.
+/// Above this many pairs, missing rows are not matched with similar extra rows.
 const PAIRS_MAX: usize = 1_000_000;
 
-/// One row that is not as wanted; the numbers are places among the rows wanted and those that came.
+/// A mismatched row; the numbers are indexes into the expected and the actual rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Difference {
-    /// Wanted, and it did not come.
+    /// Expected but not emitted.
     Missing(usize),
-    /// It came, and nobody wanted it.
+    /// Emitted but not expected.
     Extra(usize),
-    /// Wanted, and one came that is like it.
+    /// Expected, but a similar row was emitted instead.
     Changed(usize, usize),
 }
 
 /// How rows compare.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Comparison {
-    /// In the order of the rows wanted; what came besides at the end.
+    /// In the order of the expected rows, with extra rows last.
     pub differences: Vec<Difference>,
-    /// The same rows came, but not in the order wanted.
+    /// The rows match, but their order doesn't.
     pub is_out_of_order: bool,
 }
 
@@ -51,9 +51,9 @@ impl Comparison {
 }
 
 impl Rule<'_> {
-    /// The rows wanted that have no equal, and those that came without being wanted.
+    /// The expected rows and the actual rows that have no match.
     fn unmatched(&self, wanted: &[SinkRow], came: &[SinkRow]) -> (Vec<usize>, Vec<usize>) {
-        // Rows that may be equal have the same values besides floats.
+        // Rows can match only if their non-float values are equal.
         let mut alike: HashMap<(Option<RowKind>, Vec<&str>), Alike> = HashMap::new();
         for (at, row) in wanted.iter().enumerate() {
             alike.entry((row.kind, self.exact(row))).or_default().wanted.push(at);
@@ -94,7 +94,7 @@ impl Rule<'_> {
         a.cells.iter().zip(&b.cells).all(|(a, b)| a == b || near(a, b, self.tolerance))
     }
 
-    /// Whether the rows of each moment stand together, and moments one after another.
+    /// Whether the rows of each moment are contiguous, and the moments in order.
     fn is_in_order(&self, wanted: &[SinkRow], came: &[SinkRow]) -> bool {
         let mut rest = wanted;
         came.chunk_by(|a, b| a.moment == b.moment).all(|together| {
@@ -113,19 +113,19 @@ struct Alike {
     came: Vec<usize>,
 }
 
-/// Finds partners within the tolerance so that as many rows as possible have one: a row may have to leave its own to another.
+/// Finds a maximum matching within the tolerance: a row may have to give up its partner to another.
 struct Search<'s> {
     rule: &'s Rule<'s>,
     wanted: &'s [SinkRow],
     came: &'s [SinkRow],
     rows: &'s Alike,
-    /// Of those that came: the row wanted.
+    /// Maps each matched actual row to its expected row.
     partners: &'s mut HashMap<usize, usize>,
     looks: usize,
 }
 
 impl Search<'_> {
-    /// How many rows may move up for one.
+    /// How many rows may be rematched to place one.
     const DEPTH_MAX: usize = 1_000;
 
     fn finds(&mut self, at: usize, seen: &mut HashSet<usize>, depth: usize) -> bool {
@@ -172,7 +172,7 @@ fn near(a: &str, b: &str, tolerance: f64) -> bool {
     }
 }
 
-/// Missing and extra rows that are alike, in at least half of their values, are one row that changed.
+/// Pairs a missing and an extra row as one changed row if at least half of their values are equal.
 fn paired(wanted: &[SinkRow], came: &[SinkRow], missing: Vec<usize>, mut extra: Vec<usize>) -> Vec<Difference> {
     let looks = missing.len().saturating_mul(extra.len()) <= PAIRS_MAX;
     let mut differences = Vec::with_capacity(missing.len() + extra.len());
@@ -183,7 +183,7 @@ fn paired(wanted: &[SinkRow], came: &[SinkRow], missing: Vec<usize>, mut extra: 
             (row.kind == other.kind && same > 0 && 2 * same >= row.cells.len()).then_some(same)
         };
         let best = extra.iter().enumerate().filter(|_| looks).filter_map(|(place, other)| Some((alike(*other)?, place)));
-        // The first of the best.
+        // Ties go to the first.
         match best.max_by_key(|(same, place)| (*same, std::cmp::Reverse(*place))) {
             Some((_, place)) => differences.push(Difference::Changed(at, extra.remove(place))),
             None => differences.push(Difference::Missing(at)),
@@ -233,7 +233,7 @@ mod tests {
         assert!(!compare(&[(0, "1 0.5")], &[(1, "1 0.51")], 0.001, false).is_equal());
         assert!(!compare(&[(0, "1 0.5")], &[(1, "2 0.5")], 5.0, false).is_equal());
         assert!(compare(&[(0, "1 0.0")], &[(1, "1 -0.0")], 0.0, false).is_equal());
-        // 0.6 has an equal, and leaves it to 0.5, which has nothing else near it.
+        // 0.6 has an exact match but yields it to 0.5, which has nothing else near it.
         assert!(compare(&[(0, "1 0.5"), (0, "1 0.6")], &[(1, "1 0.6"), (1, "1 0.7")], 0.15, false).is_equal());
     }
 

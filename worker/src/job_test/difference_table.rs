@@ -11,7 +11,7 @@ use crate::text_table::TextTable;
 /// The most rows that are shown; the rest is counted.
 const SHOWN_MAX: usize = 50;
 
-/// Rows wanted, rows that came, and what differs between them.
+/// Expected rows, actual rows, and their differences.
 pub(super) struct Differences<'d> {
     pub sink: &'d str,
     pub columns: &'d SinkColumns,
@@ -21,7 +21,7 @@ pub(super) struct Differences<'d> {
 }
 
 impl Differences<'_> {
-    /// A line that counts them, and the table.
+    /// Renders a summary line and the table.
     pub fn render(&self, is_terminal: bool) -> String {
         if self.comparison.is_out_of_order {
             return format!(
@@ -87,12 +87,12 @@ fn shown(cells: &[String]) -> Vec<String> {
     cells.iter().map(|cell| for_people(cell)).collect()
 }
 
-/// Rows in words, for one number.
+/// Formats a row count.
 pub(super) fn rows(count: u64) -> String {
     if count == 1 { "1 row".to_owned() } else { format!("{} rows", grouped(count)) }
 }
 
-/// What happens to a row, as it stands in a test file before it.
+/// The prefix that marks a row's change kind in a test file.
 pub(super) fn prefix(kind: Option<RowKind>) -> String {
     kind.map(|kind| format!("{}: ", kind.short())).unwrap_or_default()
 }

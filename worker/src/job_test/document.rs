@@ -15,7 +15,7 @@ pub(super) struct Node {
     pub value: Value,
     /// Byte range, without surrounding whitespace.
     pub place: Range<usize>,
-    /// Whether it stands inside of brackets.
+    /// Whether the node is inside a flow collection.
     pub is_in_flow: bool,
 }
 
@@ -77,7 +77,7 @@ impl Node {
         if let Value::Map(entries) = &self.value { Some(entries) } else { None }
     }
 
-    /// The items of a list; nothing is an empty one.
+    /// The items of a list; NULL counts as an empty list.
     pub fn items(&self) -> Option<&[Self]> {
         match &self.value {
             Value::List { items, .. } => Some(items),
@@ -86,7 +86,7 @@ impl Node {
         }
     }
 
-    /// What it is, for messages.
+    /// The kind of node, for messages.
     pub fn kind(&self) -> &'static str {
         match &self.value {
             _ if self.is_null() => "nothing",
@@ -102,7 +102,7 @@ pub(super) fn is_null_word(text: &str) -> bool {
     matches!(text, "" | "~" | "null" | "Null" | "NULL")
 }
 
-/// An error about a place of the test file.
+/// An error at a location in the test file.
 pub(super) fn invalid(message: impl Into<String>, place: &Range<usize>) -> Diagnostic {
     Diagnostic::new(Code::InvalidTest, message).at(Span { start: place.start, end: place.end })
 }
@@ -117,7 +117,7 @@ struct Reader<'t> {
 }
 
 impl<'t> Reader<'t> {
-    /// The next event that is no comment.
+    /// The next event that is not a comment.
     fn next(&mut self) -> Result<Option<(Event<'t>, Source)>, Diagnostic> {
         loop {
             match self.events.next_event() {
@@ -207,7 +207,7 @@ impl<'t> Reader<'t> {
         self.next()?.ok_or_else(|| invalid("the YAML ends in the middle", start))
     }
 
-    /// Without line ends behind it, which belong to block scalars.
+    /// Trims the trailing line breaks that block scalars include.
     fn trimmed(&self, place: Range<usize>) -> Range<usize> {
         let text = self.text.get(place.clone()).unwrap_or_default();
         place.start..place.start + text.trim_end().len()

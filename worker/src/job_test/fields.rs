@@ -1,4 +1,4 @@
-//! The keys of a map in a test file: each is asked for by its reader, and what nobody asked for is an error.
+//! Reads the keys of a map in a test file. Any key that is never looked up is an error.
 
 use tiderace_engine::error::Diagnostic;
 use tiderace_engine::sql::closest_name;
@@ -8,13 +8,13 @@ use super::document::{Entry, Node, invalid};
 /// The entries of a map while they are read.
 pub(super) struct Fields<'n> {
     entries: &'n [Entry],
-    /// Whose they are, for messages.
+    /// The name of the map, for messages.
     of: String,
     known: Vec<&'static str>,
 }
 
 impl<'n> Fields<'n> {
-    /// Those of `node`; an error if it is no map.
+    /// The entries of `node`; fails if it is not a map.
     pub fn of(node: &'n Node, of: impl Into<String>) -> Result<Self, Diagnostic> {
         let of = of.into();
         match node.entries() {
@@ -56,7 +56,7 @@ impl<'n> Fields<'n> {
         self.parsed(key, "true or false", problems, parse).unwrap_or(false)
     }
 
-    /// All keys have been asked for: tells of the others.
+    /// Reports the keys that were never looked up.
     pub fn finish(self, problems: &mut Vec<Diagnostic>) {
         for entry in self.entries.iter().filter(|entry| !self.known.contains(&entry.key.as_str())) {
             let error = invalid(format!("{} has no key `{}`", self.of, entry.key), &entry.key_place);

@@ -12,10 +12,10 @@ use tiderace_engine::ids::CoreId;
 use super::document::invalid;
 use super::test_file::FileRows;
 
-/// How many rows are asked for at once.
+/// The number of rows requested per poll.
 const POLL_ROWS: usize = 8192;
 
-/// What a file gives.
+/// The contents of a file.
 pub(super) struct Read {
     pub batches: Vec<DeltaBatch>,
     pub rejected: Vec<Rejected>,
@@ -41,7 +41,7 @@ impl FileRows {
             }
             values.push((key.clone(), value.clone(), invalid("", place).span));
         }
-        // Files that people write for tests name their columns.
+        // Test CSV files have a header by default.
         if format.eq_ignore_ascii_case("csv") && !values.iter().any(|(key, ..)| key == "csv.header") {
             values.push(("csv.header".to_owned(), "true".to_owned(), None));
         }
@@ -86,7 +86,7 @@ impl FileRows {
 }
 
 impl Read {
-    /// Rows step by step: a retracted row comes together with the one behind it that replaces it.
+    /// Splits the rows into steps; a retracted row shares a step with the replacement that follows it.
     pub fn steps(&self) -> impl Iterator<Item = DeltaBatch> {
         self.batches.iter().flat_map(|batch| {
             let mut at = 0;
@@ -119,7 +119,7 @@ impl Read {
     }
 }
 
-/// The format that a file's name says, whatever it is compressed with.
+/// Infers the format from a file name, ignoring any compression suffix.
 fn format_of(path: &str) -> Option<&'static str> {
     let mut parts = path.rsplit('.').map(str::to_ascii_lowercase);
     let last = parts.next()?;

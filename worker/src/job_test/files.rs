@@ -1,11 +1,11 @@
-//! Which test files there are, and which job each is about.
+//! Finds test files and their jobs.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
-/// How the names of test files end.
+/// The suffixes of test files.
 const ENDS: [&str; 2] = [".test.yaml", ".test.yml"];
 
 /// The name of `path` without its test-file suffix; `None` if it isn't a test file.
@@ -14,7 +14,7 @@ fn stem(path: &Path) -> Option<&str> {
     ENDS.iter().find_map(|end| name.strip_suffix(end)).filter(|stem| !stem.is_empty())
 }
 
-/// The test files that `paths` name: files, jobs that have one beside them, folders. Without paths those of the current folder.
+/// The test files that `paths` name: files, jobs that have one beside them, folders. Defaults to the current folder.
 pub(super) fn find(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let here = [PathBuf::from(".")];
     let mut found: Vec<PathBuf> = Vec::new();
@@ -81,7 +81,7 @@ pub(super) fn job_of(test: &Path, named: Option<&str>) -> Result<PathBuf> {
         )
         .hint("write `job:` with its path into the test file"));
     };
-    // The statements of a folder's job may stand beside its manifest.
+    // The statements of a folder's job may be in a file next to its manifest.
     let is_of_folder = job.file_name() == Some(OsStr::new("job.yaml")) && folder.join("job.sql").exists();
     let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
     Ok(if is_of_folder { folder.to_path_buf() } else { job.clone() })

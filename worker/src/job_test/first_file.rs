@@ -40,7 +40,7 @@ fn example(table: &JobTable, row: usize) -> String {
     format!("{{{}}}", cells.collect::<Vec<_>>().join(", "))
 }
 
-/// A value of that type, another one in each row.
+/// A sample value of the given type, different in each row.
 fn value(kind: &DataType, row: usize) -> String {
     let number = row + 1;
     match kind {

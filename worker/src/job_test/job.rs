@@ -1,4 +1,4 @@
-//! The job that is tested: planned as it stands, although what its connectors need is not there.
+//! The job under test, planned unchanged even though its connectors' prerequisites are missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::job_file::JobFile;
 use crate::planning::{self, Given};
 use crate::report::Located;
 
-/// What stands for a variable that only a connector would need. As a path, a number or a name it is as good as any.
+/// The placeholder for variables that only a connector needs. It is valid as a path, a number or a name.
 const UNNEEDED: &str = "1";
 
 /// A planned job.
@@ -28,7 +28,7 @@ pub(super) struct TestedJob {
     cores: usize,
 }
 
-/// Why a job or a test file can't be used, with places to quote.
+/// Why a job or a test file can't be used, with source locations to quote.
 pub(super) struct Refusal {
     pub located: Vec<Located>,
     pub diagnostics: Diagnostics,
@@ -58,12 +58,12 @@ impl TestedJob {
         }
     }
 
-    /// The plan for one more run: materialized views keep the rows of one.
+    /// A fresh plan for another run, since materialized views keep the rows of the previous one.
     pub fn plan_anew(&self) -> Result<JobPlan, Diagnostics> {
         planning::plan(&self.file, &self.given, self.cores, true)
     }
 
-    /// The tables that it reads, with what reads them.
+    /// The tables that the job reads, with their sources.
     pub fn sources(&self) -> impl Iterator<Item = (&JobTable, &SourceSpec)> {
         self.plan.graph.nodes.iter().filter_map(|node| match &node.role {
             Role::Source(spec) => Some((self.plan.tables.iter().find(|table| table.name == node.name)?, spec)),
@@ -71,7 +71,7 @@ impl TestedJob {
         })
     }
 
-    /// What can be looked at, with its columns: sinks, bare queries as `result1`, materialized views.
+    /// The outputs that can be checked, with their schemas: sinks, bare queries as `result1`, materialized views.
     pub fn outputs(&self) -> BTreeMap<String, SchemaRef> {
         let nodes = &self.plan.graph.nodes;
         let sinks = nodes.iter().filter(|node| matches!(node.role, Role::Sink(_)));
@@ -81,13 +81,13 @@ impl TestedJob {
     }
 }
 
-/// The sink's name: that of its node, or, where several statements write to it, what stands there before `#`.
+/// The sink's name: its node's name, or the part before `#` if several statements write to it.
 pub(super) fn sink_name<'n>(nodes: &'n [NodeSpec], node: &'n NodeSpec) -> &'n str {
     let first = node.name.strip_suffix(&format!("#{}", node.id));
     first.filter(|first| nodes.iter().any(|other| other.name == *first)).unwrap_or(&node.name)
 }
 
-/// The columns as they are compared: any may be NULL, intervals are texts.
+/// The schema used for comparison: all columns are nullable, and intervals are strings.
 fn shown(schema: &SchemaRef) -> SchemaRef {
     let nullable: Vec<Field> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
     let schema = std::sync::Arc::new(Schema::new(nullable));
@@ -102,7 +102,7 @@ pub(super) fn given_columns(table: &JobTable) -> (SchemaRef, Vec<String>) {
     (std::sync::Arc::new(Schema::new(given)), computed.into_iter().map(|(field, _)| field.name().clone()).collect())
 }
 
-/// What a job's text refers to and nobody has to give for a test.
+/// References in a job's text that a test doesn't have to supply.
 #[derive(Default)]
 struct Unneeded {
     /// Variables in options of tables.
@@ -125,7 +125,7 @@ impl Unneeded {
         let places: Vec<Span> =
             options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.span(key))).collect();
         let is_in_option = |span: &Span| places.iter().any(|place| place.start <= span.start && span.end <= place.end);
-        // One that also stands elsewhere has a meaning for the query.
+        // A variable that also appears elsewhere affects the query.
         let elsewhere: Vec<String> =
             unbound.iter().filter(|(_, span)| !is_in_option(span)).map(|(name, _)| name.clone()).collect();
         let secrets = options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.secret_name(key)));
@@ -135,7 +135,7 @@ impl Unneeded {
         }
     }
 
-    /// An error that comes from a value which nobody gave says so.
+    /// Adds an explanation to an error caused by a placeholder value.
     fn explain(&self, error: Diagnostic) -> Diagnostic {
         let meets = |span: &Span| error.span.is_some_and(|place| place.start < span.end && span.start < place.end);
         match self.variables.iter().find(|(_, span)| meets(span)) {

@@ -1,4 +1,4 @@
-//! JUnit's XML, which pipelines show.
+//! JUnit XML reports for CI.
 
 use std::io;
 use std::time::Duration;
@@ -91,7 +91,7 @@ fn write_fault(writer: &mut Writer<Vec<u8>>, element: &str, text: &str) -> io::R
     Ok(())
 }
 
-/// The text with a mark in place of what can't stand in XML, not even escaped.
+/// Replaces characters that XML can't represent, even escaped.
 fn valid(text: &str) -> String {
     let is_allowed = |c: char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
     text.chars().map(|c| if is_allowed(c) { c } else { '\u{fffd}' }).collect()

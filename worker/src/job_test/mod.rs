@@ -1,10 +1,11 @@
-//! `tiderace test`: a job's own SQL over given rows, and what comes out beside the rows wanted.
+//! `tiderace test`: runs a job's own SQL over given rows and compares the output with the expected rows.
 //!
 //! ```text
 //! JOB.test.yaml ─ document ─▶ test_file ─ binding ─▶ Timeline (rows, clock)  ─ case_run ─▶ rows of sinks ─ comparison ─▶ outcome
 //! JOB.yaml ─ job ─▶ plan ────────┴───────────────▶ graph, sources and sinks replaced ┘            update ◀─┴─▶ difference_table
 //! ```
-//! Nothing outside is opened: the graph is planned with the job's connectors, which do no I/O before they are opened, and runs without them.
+//! No external system is opened: the graph is planned with the job's connectors, which do no I/O before they are opened, and runs
+//! without them.
 
 mod binding;
 mod case_run;
@@ -77,7 +78,7 @@ pub(crate) fn run(console: &Console, arguments: &TestArgs) -> Exit {
     if is_well { Exit::Success } else { Exit::UserError }
 }
 
-/// Outcomes are what was asked for, and go to stdout; for machines they are events like all others.
+/// Outcomes are the command's result and go to stdout; in JSON mode they are ordinary log events.
 fn tell(console: &Console, text: &str) {
     match console.style.format {
         LogFormat::Text => {
@@ -87,7 +88,7 @@ fn tell(console: &Console, text: &str) {
     }
 }
 
-/// Writes first test files, with the rows that come from example rows.
+/// Writes initial test files that expect the job's output for sample rows.
 fn init(console: &Console, arguments: &TestArgs) -> Exit {
     for job in &arguments.paths {
         let path = files::beside(job);
@@ -129,7 +130,7 @@ impl Tester<'_> {
         TestedJob::read(path, variables, self.arguments.settings.iter().cloned().collect(), usize::from(self.arguments.cores))
     }
 
-    /// Runs the cases of a file and tells how they end.
+    /// Runs the cases of a file and reports their outcomes.
     fn suite(&self, path: &Path) -> Suite {
         let file = path.display().to_string();
         let mut outcomes = Vec::new();
@@ -156,7 +157,7 @@ impl Tester<'_> {
             return Err(refuse(&nowhere, error.into()));
         }
         let folder = path.parent().map(Path::to_path_buf).unwrap_or_default();
-        // All cases are looked at first, so that all errors come at once.
+        // Validate all cases first, so that all errors are reported together.
         let (mut cases, mut errors) = (Vec::new(), Vec::new());
         for case in &file.cases {
             match Bound::new(case, &job, &folder) {
@@ -183,7 +184,7 @@ impl Tester<'_> {
         Ok(())
     }
 
-    /// Runs one case. With `--update`, gives what has to change in the file so that it passes.
+    /// Runs one case. With `--update`, returns the file edits that make it pass.
     fn case(&self, text: &str, case: &Case, bound: &Bound, job: &TestedJob, plan: JobPlan) -> (Outcome, Vec<Edit>) {
         let started = Instant::now();
         let ending = case_run::run(job, plan, &bound.timeline, usize::from(self.arguments.cores), self.arguments.timeout);
@@ -217,7 +218,7 @@ impl Tester<'_> {
     }
 }
 
-/// What is not as wanted, and the edits that would make it so.
+/// The mismatches of a case, and the edits that would fix them.
 #[derive(Default)]
 struct Judged {
     failures: Vec<String>,
@@ -278,7 +279,7 @@ fn write(path: &Path, text: &str, edits: Vec<Edit>) -> Result<()> {
     } else {
         return Err(failed("it is not plain UTF-8, or was changed meanwhile".to_owned()).hint("save it as UTF-8 and try again"));
     };
-    // Whole or not at all, wherever a link leads to.
+    // Replace the file atomically, following symlinks.
     let replace = || {
         let target = path.canonicalize()?;
         let beside = PathBuf::from(format!("{}.new", target.display()));

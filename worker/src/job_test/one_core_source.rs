@@ -1,4 +1,4 @@
-//! A timeline on several cores: one of them reads all rows, and nobody waits for the others.
+//! A timeline on several cores: one of them reads all rows, and the others hold nothing back.
 
 use arrow::datatypes::SchemaRef;
 use tiderace_engine::connect::memory::Timeline;
@@ -6,8 +6,8 @@ use tiderace_engine::connect::{CoreInit, EventTime, Ring, Source, SourceEvent, S
 use tiderace_engine::error::Result;
 use tiderace_engine::ids::{CoreId, SplitId};
 
-/// Core 0 reads the rows. The others go through the same epochs without any, idle, until the input ends: had they ended at once, event time would
-/// be over whenever core 0 is idle.
+/// Core 0 reads the rows. The others go through the same epochs idle and without rows until the input ends: had they ended at
+/// once, event time would be over whenever core 0 is idle.
 #[derive(Debug)]
 pub(super) struct OneCoreSource {
     rows: SourceRef,
@@ -15,9 +15,9 @@ pub(super) struct OneCoreSource {
 }
 
 impl OneCoreSource {
-    /// What `table` reads in place of `source`.
+    /// Creates the replacement for the `source` of `table`.
     pub fn new(timeline: &Timeline, table: &str, source: &SourceRef) -> Self {
-        // No table has an empty name, so that there are no rows for it.
+        // No table has an empty name, so `none` yields no rows.
         Self { rows: timeline.in_place_of(table, source), none: timeline.in_place_of("", source) }
     }
 }

@@ -1,4 +1,4 @@
-//! How cases ended, for people, for programs and for pipelines.
+//! The outcomes of cases, and their rendering.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::command::LogFormat;
 pub(super) struct Outcome {
     pub name: String,
     pub elapsed: Duration,
-    /// What is not as wanted, each with its lines; empty when the case has passed.
+    /// The failure messages, which may span lines; empty if the case passed.
     pub failures: Vec<String>,
-    /// Rows that were left out although the case doesn't speak of them.
+    /// Rows that were dropped although the case doesn't mention them.
     pub late: u64,
     pub rejected: u64,
-    /// The rows wanted are now those that came.
+    /// The expected rows were replaced with the actual ones.
     pub is_updated: bool,
 }
 
@@ -37,7 +37,7 @@ impl Outcome {
         self.failures.is_empty() || self.is_updated
     }
 
-    /// A line, and what is not as wanted below it.
+    /// Renders a status line followed by the failures.
     pub fn render(&self, file: &str, format: LogFormat, has_colours: bool) -> String {
         let word = match (self.failures.is_empty(), self.is_updated) {
             (true, _) => "ok",
@@ -69,7 +69,7 @@ impl Outcome {
     }
 }
 
-/// The last line: all cases counted. Gives whether all is well.
+/// Returns the summary line and whether everything passed.
 pub(super) fn summary(suites: &[Suite], elapsed: Duration, format: LogFormat) -> (String, bool) {
     let outcomes = || suites.iter().flat_map(|suite| &suite.outcomes);
     let passed = outcomes().filter(|one| one.has_passed()).count();
@@ -91,7 +91,7 @@ pub(super) fn summary(suites: &[Suite], elapsed: Duration, format: LogFormat) ->
     (format!("{passed} passed, {failed} failed{unusable}, in {:.2} s\n", elapsed.as_secs_f64()), is_well)
 }
 
-/// A name that can't break the line.
+/// Makes a name safe to print on one line.
 fn one_line(name: &str) -> String {
     name.chars().flat_map(|c| if c.is_control() { c.escape_default().collect::<Vec<_>>() } else { vec![c] }).collect()
 }

@@ -1,4 +1,4 @@
-//! What came to a sink, as texts that can be compared.
+//! The output of a sink, as comparable strings.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
@@ -15,26 +15,26 @@ use super::cells::texts;
 #[derive(Clone, Debug)]
 pub(super) struct SinkColumns {
     pub names: Vec<String>,
-    /// Those whose values are, or hold, floats.
+    /// Which columns are, or contain, floats.
     pub floats: Vec<bool>,
     pub numeric: Vec<bool>,
-    /// Their places among all columns of the sink.
+    /// Their indexes among all columns of the sink.
     places: Vec<usize>,
 }
 
 /// A row, or a change of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SinkRow {
-    /// What happened to it; `None` for a final row.
+    /// The change kind; `None` for a final row.
     pub kind: Option<RowKind>,
     /// Each value as JSON.
     pub cells: Vec<String>,
-    /// When it came. Rows of the same moment have no order.
+    /// When the row was emitted. Rows of the same moment have no order.
     pub moment: u64,
 }
 
 impl SinkColumns {
-    /// The columns of `schema`, which stand at `places` in the sink.
+    /// The columns of `schema`, which are at the indexes `places` in the sink.
     pub fn new(schema: &SchemaRef, places: Vec<usize>) -> Self {
         let fields = schema.fields();
         Self {
@@ -45,7 +45,7 @@ impl SinkColumns {
         }
     }
 
-    /// These columns of rows that have all.
+    /// Projects full rows onto these columns.
     pub fn of(&self, rows: Vec<SinkRow>) -> Vec<SinkRow> {
         let cut = |row: SinkRow| SinkRow { cells: self.places.iter().map(|at| row.cells[*at].clone()).collect(), ..row };
         rows.into_iter().map(cut).collect()
@@ -81,7 +81,7 @@ impl Written {
         Ok(rows)
     }
 
-    /// The rows that are there in the end.
+    /// The final rows.
     pub fn last(&self) -> Result<Vec<SinkRow>> {
         let changes = self.changes()?;
         if self.mode == ChangelogMode::Upsert {
@@ -123,10 +123,10 @@ pub(super) fn of_view(batches: &[RecordBatch]) -> Result<Vec<SinkRow>> {
     Ok(rows)
 }
 
-/// By moments, then by values: an order that is the same in each run.
+/// Sorts by moment, then by values, for a deterministic order.
 pub(super) fn sort(rows: &mut [SinkRow]) {
     rows.sort_by(|a, b| {
-        // Old images stand before new ones.
+        // Old images sort before new ones.
         let is_new = |row: &SinkRow| !matches!(row.kind, Some(RowKind::UpdateBefore | RowKind::Delete));
         let cells = || a.cells.iter().zip(&b.cells).map(|(a, b)| in_order(a, b)).find(|order| order.is_ne());
         a.moment.cmp(&b.moment).then_with(|| is_new(a).cmp(&is_new(b))).then_with(|| cells().unwrap_or(Ordering::Equal))

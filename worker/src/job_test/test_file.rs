@@ -1,4 +1,4 @@
-//! A test file as it is written: cases with rows given and wanted. What its names mean is known to the job, see [`super::binding`].
+//! The syntax of a test file: cases with input and expected rows. [`super::binding`] resolves its names against the job.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +27,7 @@ pub(super) struct TestFile {
 pub(super) struct Case {
     pub name: String,
     pub place: Range<usize>,
-    /// What its clock shows first, µs since 1970.
+    /// The initial time of the case's clock, in µs since 1970.
     pub start_us: i64,
     pub given: Vec<Step>,
     pub wanted: Vec<Wanted>,
@@ -39,21 +39,21 @@ pub(super) struct Case {
     pub is_open: bool,
 }
 
-/// A number of rows, and where it stands.
+/// A row count and its source span.
 #[derive(Clone, Debug)]
 pub(super) struct Count {
     pub rows: u64,
     pub place: Range<usize>,
 }
 
-/// A name and where it stands.
+/// A name and its source span.
 #[derive(Clone, Debug)]
 pub(super) struct Named {
     pub name: String,
     pub place: Range<usize>,
 }
 
-/// What happens next.
+/// One step of a case.
 #[derive(Debug)]
 pub(super) enum Step {
     MoveTo(i64, Range<usize>),
@@ -61,7 +61,7 @@ pub(super) enum Step {
     Rows(Named, Rows),
 }
 
-/// Rows, here or in a file.
+/// Rows, inline or in a file.
 #[derive(Debug)]
 pub(super) enum Rows {
     Inline(InlineRows),
@@ -71,9 +71,9 @@ pub(super) enum Rows {
 #[derive(Debug)]
 pub(super) struct InlineRows {
     pub rows: Vec<Row>,
-    /// The list.
+    /// The span of the list.
     pub place: Range<usize>,
-    /// It is written in brackets, or not at all; and it stands inside of others.
+    /// Whether the list is in flow style (or omitted), and whether it is nested in a flow collection.
     pub is_flow: bool,
     pub is_in_flow: bool,
 }
@@ -81,7 +81,7 @@ pub(super) struct InlineRows {
 /// A row as it is written.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
-    /// What happened to it, when that is said.
+    /// The change kind, if specified.
     pub kind: Option<RowKind>,
     pub columns: Vec<Entry>,
     pub place: Range<usize>,
@@ -92,20 +92,20 @@ pub(super) struct Row {
 pub(super) struct FileRows {
     pub path: String,
     pub place: Range<usize>,
-    /// By its name when it isn't said.
+    /// Inferred from the file name if not specified.
     pub format: Option<String>,
-    /// Options of the format or of the connector `filesystem`, with their places.
+    /// Options of the format or of the connector `filesystem`, with their spans.
     pub options: Vec<(String, String, Range<usize>)>,
 }
 
-/// What a sink must have got.
+/// The expected output of a sink.
 #[derive(Debug)]
 pub(super) struct Wanted {
     pub sink: Named,
     pub rows: Rows,
-    /// In this order, as far as rows came one after another.
+    /// Whether order matters, for rows emitted at different moments.
     pub is_ordered: bool,
-    /// Each change, not the final rows.
+    /// Whether to compare every change instead of the final rows.
     pub is_changes: bool,
     /// The only columns that are compared.
     pub columns: Option<Vec<Named>>,
@@ -113,11 +113,11 @@ pub(super) struct Wanted {
     pub tolerance: f64,
 }
 
-/// The words for what happens to a row.
+/// The change kinds that a test file can name.
 const KINDS: [RowKind; 4] = [RowKind::Insert, RowKind::UpdateBefore, RowKind::UpdateAfter, RowKind::Delete];
 
 impl TestFile {
-    /// Reads the text of a file; all that is wrong is told at once.
+    /// Parses a test file, reporting all errors at once.
     pub fn parse(text: &str) -> Result<Self, Diagnostics> {
         let root = Node::parse(text)?;
         let mut problems = Vec::new();
@@ -229,7 +229,7 @@ fn time_us(text: &str) -> Option<i64> {
     Some(instant.as_microsecond())
 }
 
-/// Rows by table, and in a list of steps (`has_clock`) moves of the clock.
+/// Parses rows by table and, within a list of steps (`has_clock`), clock advances.
 fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec<Diagnostic>) {
     let Some(entries) = node.entries() else {
         let wanted = if has_clock { "a map of sources, `at` or `advance`" } else { "a map of sources, or a list of steps" };

@@ -1,4 +1,4 @@
-//! `--update`: puts the rows that came into the text of a test file, and leaves all else as it is.
+//! `--update`: writes the actual rows into a test file and preserves the rest of its text.
 
 use std::ops::Range;
 
@@ -8,14 +8,14 @@ use super::difference_table::prefix;
 use super::sink_rows::{SinkColumns, SinkRow};
 use super::test_file::InlineRows;
 
-/// A text in place of another.
+/// A replacement of a range of text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Edit {
     pub place: Range<usize>,
     pub text: String,
 }
 
-/// The text with all edits, whose places don't overlap.
+/// Applies the edits, whose ranges must not overlap.
 pub(super) fn apply(text: &str, mut edits: Vec<Edit>) -> String {
     edits.sort_by_key(|edit| (edit.place.start, edit.place.end));
     let mut out = String::with_capacity(text.len());
@@ -28,7 +28,7 @@ pub(super) fn apply(text: &str, mut edits: Vec<Edit>) -> String {
     out + &text[at..]
 }
 
-/// A row as it stands in a test file.
+/// Formats a row for a test file.
 pub(super) fn row_text(columns: &[String], row: &SinkRow) -> String {
     let name = |name: &String| if is_plain(name) { name.clone() } else { serde_json::Value::from(name.as_str()).to_string() };
     let cells: Vec<_> =
@@ -36,7 +36,7 @@ pub(super) fn row_text(columns: &[String], row: &SinkRow) -> String {
     format!("{}{{{}}}", prefix(row.kind), cells.join(", "))
 }
 
-/// The edits that make the rows wanted those that came.
+/// The edits that replace the expected rows with the actual ones.
 pub(super) fn edits(
     text: &str,
     list: &InlineRows,
@@ -66,7 +66,7 @@ pub(super) fn edits(
         }
     }
     if !added.is_empty() {
-        // Behind the last row, also when that one goes.
+        // Append after the last row, even if that row is removed.
         let end = line_end(text, list.place.end);
         if !text[..end].ends_with('\n') {
             added = format!("\n{}", added.trim_end());
@@ -76,12 +76,12 @@ pub(super) fn edits(
     edits
 }
 
-/// The whole list anew.
+/// Rewrites the whole list.
 fn whole(text: &str, list: &InlineRows, rows: Vec<String>) -> Edit {
     let mut place = list.place.clone();
     let is_nothing = place.is_empty();
     if is_nothing {
-        // What stands behind the key, if that is all there is.
+        // For a key without a value, the span may start at the colon.
         let is_colon = text[place.start..].starts_with(':');
         let colon = if is_colon { Some(place.start) } else { text[..place.start].rfind(':') };
         let colon = colon.map_or(place.start, |colon| colon + 1);
@@ -96,15 +96,15 @@ fn whole(text: &str, list: &InlineRows, rows: Vec<String>) -> Edit {
         // It begins at its first `-`.
         return Edit { place, text: format!("- {}", rows.join(&format!("\n{line}- "))) };
     }
-    // The lines of a list stand deeper than the key that it belongs to, which may itself stand behind the `-` of another.
+    // List items are indented deeper than their key, which may itself follow the `-` of an outer list.
     let depth = line.chars().take_while(|c| *c == ' ' || *c == '-').count() + 2;
     let lines: String = rows.iter().map(|row| format!("\n{}- {row}", " ".repeat(depth))).collect();
-    // The blank before the brackets goes with them.
+    // Also remove the whitespace before the brackets.
     let start = place.start - (text[..place.start].len() - text[..place.start].trim_end_matches(' ').len());
     Edit { place: start..place.end, text: lines }
 }
 
-/// What is blank before the `-` of an item that begins at `start`; `None` if more than that stands there.
+/// The indentation before the `-` of the item at `start`; `None` if anything else precedes it.
 fn marker(text: &str, start: usize) -> Option<&str> {
     let line = &text[line_start(text, start)..start];
     let blank = line.trim_end_matches(' ').strip_suffix('-')?;
@@ -115,7 +115,7 @@ fn line_start(text: &str, at: usize) -> usize {
     text[..at].rfind('\n').map_or(0, |line| line + 1)
 }
 
-/// Behind the line's end.
+/// The offset just past the end of the line.
 fn line_end(text: &str, at: usize) -> usize {
     text[at..].find('\n').map_or(text.len(), |line| at + line + 1)
 }
@@ -131,7 +131,7 @@ mod tests {
     use super::super::test_file::{Rows, TestFile};
     use super::*;
 
-    /// The text with the rows that came to the sink `s`, one `k v` each.
+    /// Updates `text` with the actual rows of the sink `s`, each given as `k v`.
     fn updated(text: &str, came: &[&str], is_ordered: bool) -> String {
         let file = TestFile::parse(text).unwrap();
         let Rows::Inline(list) = &file.cases[0].wanted[0].rows else { panic!("{file:?}") };
@@ -201,7 +201,7 @@ cases:
         );
         let nested = |rows: &str| format!("{head}\n      s:\n       rows:{rows}       ordered: true\n");
         assert_eq!(updated(&nested(rows), &["3 4", "1 2"], true), nested(turned));
-        // Without a line end behind the last row.
+        // No line break after the last row.
         assert_eq!(
             updated(&format!("{head}\n      s:\n        - {{k: 1, v: 2}}"), &["1 2", "3 4"], false),
             format!("{head}\n      s:{}", rows.trim_end())

@@ -1,4 +1,4 @@
-//! Asks the questions of a text, one after another.
+//! Runs the statements of a text in order.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Asker<'c> {
     console: &'c Console,
     pub session: BatchSession,
     interrupt: Interrupt,
-    /// In which form answers are written.
+    /// The output format.
     pub format: AnswerFormat,
     /// Size limits of a printed table.
     pub screen: Screen,
@@ -37,7 +37,7 @@ pub struct Asker<'c> {
 
 /// The outcome of running the statements.
 pub enum Asked {
-    /// All were answered.
+    /// All statements succeeded.
     Answered,
     /// The reader closed the output.
     Unread,
@@ -46,7 +46,7 @@ pub enum Asked {
 }
 
 impl<'c> Asker<'c> {
-    /// With the machine's cores, and half of its memory unless `memory_bytes` says otherwise.
+    /// Uses the machine's cores, and half of its memory unless `memory_bytes` is given.
     pub fn new(
         console: &'c Console,
         memory_bytes: Option<u64>,
@@ -65,7 +65,7 @@ impl<'c> Asker<'c> {
         Ok(Self { console, session, interrupt, format: AnswerFormat::Table, screen: Screen::default(), tells_time: false })
     }
 
-    /// Writes the answers to all statements of `source`, and says what is wrong with it.
+    /// Runs the statements of `source`, writes their results and reports errors.
     pub fn ask(&mut self, source: &SourceText, target: &mut Target) -> Asked {
         let refused = |errors: &Diagnostics| Asked::Refused(self.console.refuse(&Located::in_file(errors, source), errors));
         let statements = match self.session.parse(&source.text) {
@@ -107,7 +107,7 @@ impl<'c> Asker<'c> {
     }
 }
 
-/// Says how many records were left out, and why.
+/// Reports how many records were skipped, and why.
 fn tell_left_out(console: &Console, reading: &Reading) {
     let left_out = reading.left_out();
     if !left_out.is_empty() {

@@ -1,4 +1,4 @@
-//! An answer as a table for people: aligned, as wide as the terminal, and written while rows still come.
+//! Renders a result as an aligned table that fits the terminal, streaming it as rows arrive.
 
 use std::fmt::Write as _;
 use std::time::Instant;
@@ -17,24 +17,24 @@ use crate::progress::grouped;
 use crate::result_table::on_clock;
 use crate::text_table::shown;
 
-/// Columns are aligned by so many first rows; wider cells behind them push the line.
+/// Column widths come from this many leading rows; wider cells in later rows shift the rest of their line.
 const ALIGNED_ROWS: usize = 10_000;
-/// How many rows a terminal gets unless it is asked for more.
+/// The default row limit on a terminal.
 const TERMINAL_ROWS: usize = 100;
-/// The widest a cell is on a terminal, and how narrow a text may be made so that more columns have room.
+/// The maximum cell width on a terminal, and the minimum to which text is narrowed to fit more columns.
 const CELL_WIDTH_MAX: usize = 60;
 const CELL_WIDTH_MIN: usize = 12;
-/// The most characters of a cell that a terminal's table looks at.
+/// How many characters of a cell are considered on a terminal.
 const CELL_CHARS_MAX: usize = 200;
 
-/// What a table may take.
+/// The size limits of a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Screen {
-    /// The terminal's columns; `None`: as wide as it gets.
+    /// The terminal's width; `None` means unlimited.
     pub width: Option<usize>,
-    /// Its lines, if longer tables go through a pager, which shows them at any width.
+    /// The terminal's height, if longer tables go through a pager, which shows them at any width.
     pub height: Option<usize>,
-    /// The most rows.
+    /// The row limit.
     pub rows: Option<usize>,
 }
 
@@ -76,7 +76,7 @@ pub struct Grid {
 
 struct Layout {
     columns: Vec<(usize, usize)>,
-    /// Behind how many of them others are left out.
+    /// How many shown columns precede the omitted ones.
     gap: Option<usize>,
 }
 
@@ -104,11 +104,11 @@ impl Grid {
 
     /// Whether no more rows are wanted.
     pub fn is_full(&self) -> bool {
-        // One more than is shown tells that there are more.
+        // One row beyond the limit shows that the result is truncated.
         self.screen.rows.is_some_and(|rows| self.rows > rows)
     }
 
-    /// Takes rows; lines that can be written now.
+    /// Adds rows and returns the lines that can be written now.
     pub fn add(&mut self, batch: &RecordBatch) -> Result<Option<String>> {
         let internal = |error: String| Diagnostic::new(Code::Internal, format!("a value can't be shown: {error}"));
         let failed = |error: arrow::error::ArrowError| internal(error.to_string());
@@ -134,7 +134,7 @@ impl Grid {
         Ok(is_due.then(|| self.lines()))
     }
 
-    /// All lines that are left, and how many rows there were.
+    /// Returns the remaining lines and the row count.
     pub fn finish(mut self) -> String {
         let mut out = self.lines();
         let columns = self.layout.as_ref().map_or(0, |layout| layout.columns.len());
@@ -195,7 +195,7 @@ impl Grid {
         out.push('\n');
     }
 
-    /// Which columns have room, and how wide they are.
+    /// Chooses the columns that fit, and their widths.
     fn lay_out(&self) -> Layout {
         let width = |column: usize| {
             let cells = self.waiting.iter().map(|cells| cells[column].width());
@@ -203,7 +203,7 @@ impl Grid {
         };
         let natural: Vec<usize> = (0..self.names.len()).map(width).collect();
         let all = |widths: &[usize]| widths.iter().enumerate().map(|(column, width)| (column, *width)).collect();
-        // Header, rule, count and the line behind it stand there, too.
+        // Allow for the header, the rule, the count and the line after it.
         let is_paged = self.screen.height.is_some_and(|height| self.waiting.len() + 4 >= height);
         let Some(screen) = self.screen.width.filter(|_| !is_paged) else { return Layout { columns: all(&natural), gap: None } };
         let narrowed = |most: usize| -> Vec<usize> {
@@ -217,7 +217,7 @@ impl Grid {
                 return Layout { columns: all(&widths), gap: None };
             }
         }
-        // The first and the last columns, in turn.
+        // Take columns alternately from the start and the end.
         let widths = narrowed(CELL_WIDTH_MIN.max(20));
         let (mut first, mut last, mut used) = (0, widths.len(), 4);
         while first < last {
@@ -233,7 +233,7 @@ impl Grid {
     }
 }
 
-/// A text that takes at most so many places on a terminal.
+/// Truncates `text` to at most `width` terminal columns.
 fn cut(text: &str, width: usize) -> String {
     if text.len() <= width || text.width() <= width {
         return text.to_owned();

@@ -1,25 +1,25 @@
-//! Ctrl-C ends a question; the process, too, when it comes again and nothing has ended.
+//! Ctrl-C cancels a query. If it is repeated and the query still runs, the process exits.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tiderace_engine::plan::batch::Reading;
 
-/// What signals do.
+/// The signal handler.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     reading: Mutex<Option<Arc<Reading>>>,
-    /// The last signal that ended a question.
+    /// The last signal that cancelled a query.
     signal: AtomicU8,
 }
 
 const SIGTERM: u8 = 15;
 
 impl Interrupt {
-    /// Takes SIGINT and SIGTERM from now on. `patience`: how many signals a question is given to end.
+    /// Handles SIGINT and SIGTERM from now on. `patience` is the number of signals a query gets before the process exits.
     pub fn listen(patience: u8) -> Self {
         let interrupt = Self::default();
         let Some(signals) = crate::run::listen() else { return interrupt };
@@ -34,23 +34,23 @@ impl Interrupt {
                         shared.signal.store(signal, Ordering::Relaxed);
                         reading.stop();
                     }
-                    // A shell that waits for a line takes Ctrl-C as a key.
+                    // At the prompt, the shell reads Ctrl-C as a key.
                     None if patience > 1 && signal != SIGTERM => {}
                     _ => std::process::exit(128 + i32::from(signal)),
                 }
             }
         };
-        // Without the thread a signal is not heard until the question has ended.
+        // If the thread can't be spawned, signals go unnoticed until the query ends.
         drop(std::thread::Builder::new().name("interrupt".to_owned()).spawn(wait));
         interrupt
     }
 
-    /// The question that runs now.
+    /// Sets the running query.
     pub fn watch(&self, reading: Option<&Arc<Reading>>) {
         *self.0.reading.lock().unwrap_or_else(PoisonError::into_inner) = reading.cloned();
     }
 
-    /// The signal that has ended a question since this was asked last.
+    /// The signal that cancelled a query since the last call.
     pub fn signal(&self) -> Option<u8> {
         Some(self.0.signal.swap(0, Ordering::Relaxed)).filter(|signal| *signal != 0)
     }

@@ -1,4 +1,4 @@
-//! `tiderace query`, `tiderace schema` and the shell: questions about files, answered at once.
+//! `tiderace query`, `tiderace schema` and the shell: ad hoc queries over files.
 //!
 //! ```text
 //! SQL ─ ask ─ engine::plan::batch ─▶ Answer ─ output ─▶ grid (a table for people) | csv | json | parquet ─▶ target: stdout, a file, a pager
@@ -31,7 +31,7 @@ use crate::job_file::SourceText;
 
 pub(crate) use shell::shell;
 
-/// Answers the questions of `arguments`.
+/// Runs the queries of `arguments`.
 pub(crate) fn run(console: &Console, arguments: &QueryArgs) -> Exit {
     let format = match arguments.format.map_or_else(|| AnswerFormat::of_path(arguments.output.as_deref()), Ok) {
         Ok(format) => format,
@@ -66,7 +66,7 @@ pub(crate) fn run(console: &Console, arguments: &QueryArgs) -> Exit {
     }
 }
 
-/// Prints the statement that makes a table of a file.
+/// Prints the `CREATE TABLE` statement for a file.
 pub(crate) fn schema(console: &Console, arguments: &SchemaArgs) -> Exit {
     let input = match Input::for_path(&arguments.file) {
         Ok(input) => input,

@@ -1,4 +1,4 @@
-//! Writes an answer in the form that was asked for.
+//! Writes a query result in the requested format.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use crate::text_table::TextTable;
 
 /// How one answer is written.
 pub struct Output {
-    /// In which form.
+    /// The output format.
     pub format: AnswerFormat,
-    /// What a table may take.
+    /// The size limits of a table.
     pub screen: Screen,
-    /// The line to take away before the first row is written.
+    /// The progress line to clear before the first row is written.
     pub waiting: Waiting,
-    /// Since when somebody waits, if it is to be told.
+    /// The query's start time, if its duration is to be printed.
     pub started: Option<Instant>,
 }
 
 impl Output {
-    /// Writes a reply. False: nobody reads what is written any more.
+    /// Writes a reply. Returns false if the reader has closed the output.
     pub fn write(&mut self, console: &Console, reply: Reply, target: &mut Target) -> Result<bool> {
         let written = match reply {
             Reply::Done => return Ok(true),
@@ -103,7 +103,7 @@ impl Output {
     }
 }
 
-/// Whether somebody reads what is written. That a pipe's reader went away (`| head`) is no failure.
+/// Whether the output still has a reader. A closed pipe (`| head`) is not a failure.
 fn is_read(written: io::Result<()>, target: &Target) -> Result<bool> {
     match written {
         Ok(()) => Ok(true),
@@ -114,13 +114,13 @@ fn is_read(written: io::Result<()>, target: &Target) -> Result<bool> {
     }
 }
 
-/// Lines of cells between tabs, under the names of their columns.
+/// Formats tab-separated lines under their column names.
 fn listed(text: &str, columns: &[&str]) -> String {
     if columns.is_empty() {
         return format!("{}\n", text.trim_end());
     }
     let lines = || text.lines().map(|line| line.split('\t'));
-    // A column without a word in it says nothing.
+    // Omit empty columns.
     let filled = (0..columns.len()).filter(|at| lines().any(|mut cells| cells.nth(*at).is_some_and(|cell| !cell.is_empty())));
     let filled: Vec<usize> = filled.collect();
     let mut table = TextTable::new(filled.iter().map(|at| columns[*at]));
@@ -142,7 +142,7 @@ fn internal(error: impl std::fmt::Display) -> Diagnostic {
     Diagnostic::new(Code::Internal, format!("the answer can't be written: {error}"))
 }
 
-/// Spans of time as texts: no format has them.
+/// Converts intervals to strings, since no format supports them.
 fn with_intervals(batch: &RecordBatch) -> Result<RecordBatch> {
     with_interval_texts(batch).map_err(internal)
 }
@@ -151,7 +151,7 @@ fn with_texts(schema: &SchemaRef) -> SchemaRef {
     with_interval_texts(&RecordBatch::new_empty(schema.clone())).map_or_else(|_| schema.clone(), |batch| batch.schema())
 }
 
-/// The columns as cells can hold them: lists and records are JSON texts.
+/// The schema for flat output: lists and records become JSON strings.
 fn in_cells(schema: &SchemaRef) -> SchemaRef {
     let flat = |field: &FieldRef| match field.data_type().is_nested() {
         true => Arc::new(Field::new(field.name(), DataType::Utf8, true)),

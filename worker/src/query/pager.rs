@@ -3,23 +3,23 @@
 use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
 
-/// Long lines are not folded, and a pager that was left leaves the text on the screen.
+/// Don't wrap long lines, and keep the text on the screen when the pager exits.
 const DEFAULT: &str = "less -S -X -R";
 
-/// What is written, and the pager once there is one.
+/// The buffered output, and the pager once it has started.
 #[derive(Debug)]
 pub struct Pager {
-    /// The lines of the screen.
+    /// The screen height in lines.
     height: usize,
     begun: Vec<u8>,
     lines: usize,
     child: Option<Child>,
-    /// There is none, or it is not wanted.
+    /// No pager is available, or paging is disabled.
     is_off: bool,
 }
 
 impl Pager {
-    /// For a screen of so many lines.
+    /// Creates a pager for a screen of `height` lines.
     pub fn new(height: usize) -> Self {
         let is_off = std::env::var_os("PAGER").is_some_and(|pager| pager.is_empty() || pager == "cat");
         Self { height, begun: Vec::new(), lines: 0, child: None, is_off }
@@ -37,7 +37,7 @@ impl Pager {
         self.write_all(&begun)
     }
 
-    /// Writes what is left, and waits until the pager is left.
+    /// Writes the remaining output and waits for the pager to exit.
     pub fn finish(mut self) -> io::Result<()> {
         let written = io::stdout().write_all(&self.begun).and_then(|()| io::stdout().flush());
         if let Some(mut child) = self.child.take() {
@@ -73,7 +73,7 @@ impl Write for Pager {
 }
 
 impl Drop for Pager {
-    /// After an error, too, nobody writes to the terminal before the pager has left it.
+    /// Waits for the pager even after an error, so that nothing else writes to the terminal while it runs.
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
             drop(child.stdin.take());

@@ -1,4 +1,4 @@
-//! The shell: `tiderace` alone, on a terminal.
+//! The shell: `tiderace` without arguments, on a terminal.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ use crate::command::{AnswerFormat, SchemaArgs};
 use crate::exit::Exit;
 use crate::job_file::SourceText;
 
-/// The most lines that are remembered.
+/// The maximum number of history entries.
 const HISTORY_MAX: usize = 10_000;
 const PROMPT: &str = "tiderace> ";
 const HELP: &str = "\
@@ -64,7 +64,7 @@ pub(crate) fn shell(console: &Console) -> Exit {
     editor.set_helper(Some(Words::new()));
     let history = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".tiderace_history"));
     if let Some(history) = &history {
-        // There is none at the first time.
+        // There is no history on the first run.
         drop(editor.load_history(history));
     }
     console.rows(&format!("tiderace {}: SELECT * FROM 'orders.csv' LIMIT 10;   .help says more\n", env!("CARGO_PKG_VERSION")));
@@ -116,7 +116,7 @@ fn ask(console: &Console, asker: &mut Asker<'_>, source: &SourceText) {
     }
 }
 
-/// Does what a command of the shell says; false: the shell ends.
+/// Executes a shell command; returns false if the shell should exit.
 fn command(console: &Console, asker: &mut Asker<'_>, line: &str) -> bool {
     let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let rest = rest.trim().trim_end_matches(';').trim_matches('\'');

@@ -1,4 +1,4 @@
-//! What comes through a pipe, as a file: its columns have to be found before its rows are read.
+//! Spools piped input to a file, since its schema must be inferred before its rows are read.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -6,24 +6,24 @@ use std::path::PathBuf;
 use tempfile::NamedTempFile;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
-/// The standard input, if a question is about it.
+/// The standard input, if a query reads it.
 #[derive(Debug)]
 pub enum Input {
-    /// Nobody asks for it.
+    /// No query reads it.
     Unasked,
     /// It is a file already: `< events.csv`.
     File(PathBuf),
-    /// It was read to its end. The copy goes away with this.
+    /// A full temporary copy, deleted on drop.
     Copy(NamedTempFile),
 }
 
 impl Input {
-    /// For statements that may name it: `'-'`.
+    /// Prepares stdin if the statements refer to it as `'-'`.
     pub fn for_question(sql: &str) -> Result<Self> {
         if sql.contains("'-'") || sql.contains("/dev/stdin") { Self::take() } else { Ok(Self::Unasked) }
     }
 
-    /// For a path.
+    /// Prepares stdin if `path` refers to it.
     pub fn for_path(path: &str) -> Result<Self> {
         if matches!(path, "-" | "/dev/stdin") { Self::take() } else { Ok(Self::Unasked) }
     }

@@ -1,4 +1,4 @@
-//! Where an answer goes: stdout, or a file that is there when it is whole.
+//! The destination of a result: stdout, or a file that appears only once it is complete.
 
 use std::fs::{File, Permissions};
 use std::io::{self, BufWriter, Write};
@@ -15,17 +15,17 @@ use super::pager::Pager;
 pub enum Target {
     /// The standard output.
     Stdout(BufWriter<io::Stdout>),
-    /// A device or pipe that is there already.
+    /// An existing device or pipe.
     Device(File, PathBuf),
     /// A terminal's pager.
     Pager(Pager),
-    /// A file that gets its name at the end.
+    /// A temporary file that is renamed at the end.
     File {
-        /// What is written.
+        /// The temporary file.
         new: BufWriter<NamedTempFile>,
-        /// Its name.
+        /// The final path.
         path: PathBuf,
-        /// Whether it may take the place of another.
+        /// Whether an existing file may be overwritten.
         replaces: bool,
     },
 }
@@ -60,18 +60,18 @@ impl Target {
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut builder = tempfile::Builder::new();
-        // As any other new file: what the umask leaves of it.
+        // Like any new file, subject to the umask.
         let new = builder.prefix(".tiderace-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder);
         let new = BufWriter::with_capacity(256 * 1024, new.map_err(|error| failed(path, &error))?);
         Ok(Self::File { new, path: path.to_owned(), replaces })
     }
 
-    /// The terminal, by way of a pager if the answer is longer than so many lines.
+    /// The terminal, through a pager if the result is longer than `height` lines.
     pub fn pager(height: usize) -> Self {
         Self::Pager(Pager::new(height))
     }
 
-    /// Gives a file its name. Without it nothing is left of it.
+    /// Gives a file its final name. Without this call, the file is deleted.
     pub fn finish(self) -> Result<()> {
         match self {
             Self::Stdout(mut out) => match out.flush() {
@@ -98,7 +98,7 @@ impl Target {
         }
     }
 
-    /// What it is called in messages.
+    /// The target's name in messages.
     pub fn name(&self) -> &Path {
         match self {
             Self::Stdout(_) | Self::Pager(_) => Path::new("stdout"),

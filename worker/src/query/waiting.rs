@@ -1,4 +1,4 @@
-//! How far a question is, on a terminal, when the answer takes longer than a moment.
+//! Shows the progress of a slow query on a terminal.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -12,12 +12,12 @@ use crate::app::Console;
 use crate::command::LogFormat;
 use crate::progress::grouped;
 
-/// Who has an answer by then need not be told.
+/// Queries faster than this show no progress.
 const PATIENCE: Duration = Duration::from_millis(800);
-/// How often the line is drawn anew.
+/// How often the line is redrawn.
 const INTERVAL: Duration = Duration::from_millis(150);
 
-/// A line on the terminal that goes away with this.
+/// A progress line on the terminal, cleared on drop.
 pub struct Waiting(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Waiting {
@@ -37,7 +37,7 @@ impl Waiting {
                 bar.set_style(style);
             }
             while end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                // What the terminal writes for Ctrl-C would be drawn over.
+                // Don't draw over the terminal's echo of Ctrl-C.
                 if reading.is_stopped() {
                     continue;
                 }
@@ -52,7 +52,7 @@ impl Waiting {
         Self(std::thread::Builder::new().name("waiting".to_owned()).spawn(show).ok().map(|thread| (ended, thread)))
     }
 
-    /// Takes the line away, so that rows can be written.
+    /// Clears the line, so that rows can be written.
     pub fn end(&mut self) {
         if let Some((ended, thread)) = self.0.take() {
             drop(ended);

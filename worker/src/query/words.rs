@@ -1,4 +1,4 @@
-//! What the shell's line editor knows of SQL: where a statement ends, and how a word may go on.
+//! SQL support for the shell's line editor: end-of-statement detection and completion.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -53,25 +53,25 @@ const KEYWORDS: &[&str] = &[
     "COUNT",
     "VALUES",
 ];
-/// The most ways to go on that are offered.
+/// The maximum number of completions offered.
 const OFFERED_MAX: usize = 500;
 
-/// The words of the shell without `;`.
+/// Shell commands, which need no `;`.
 pub const COMMANDS: &[&str] = &["exit", "quit", "help", "\\q"];
 
-/// See the module.
+/// Completes words and validates input for the line editor.
 #[derive(Default)]
 pub struct Words {
     /// Tables, views and their columns.
     pub names: Vec<String>,
     functions: Vec<String>,
     history: HistoryHinter,
-    /// The columns of files that stand in a line.
+    /// The columns of files named in a line.
     columns: RefCell<HashMap<String, Vec<String>>>,
 }
 
 impl Words {
-    /// With all functions.
+    /// Starts with the names of all functions.
     pub fn new() -> Self {
         Self { functions: functions::list().into_iter().map(|function| function.name).collect(), ..Self::default() }
     }
@@ -86,7 +86,7 @@ impl Words {
     }
 }
 
-/// What stands open at the end of a text: a quote, or nothing; and where the last text in single quotes begins.
+/// The quote that is still open at the end of `text`, if any, and the offset after it.
 fn open_quote(text: &str) -> Option<(char, usize)> {
     let (mut open, mut is_comment, mut last) = (None, false, ' ');
     for (at, c) in text.char_indices() {
@@ -102,17 +102,17 @@ fn open_quote(text: &str) -> Option<(char, usize)> {
     open
 }
 
-/// Whether a statement is whole: it ends with `;`, or is a command of the shell.
+/// Whether a statement is complete: it ends with `;`, or is a command of the shell.
 pub fn is_whole(text: &str) -> bool {
     let text = text.trim();
     let is_command = text.is_empty() || text.starts_with('.') || COMMANDS.iter().any(|word| text.eq_ignore_ascii_case(word));
-    // A comment may stand behind it.
+    // A comment may follow the `;`.
     let line = text.rsplit('\n').next().unwrap_or_default();
     let code = line.split("--").next().unwrap_or_default().trim_end();
     is_command || (code.ends_with(';') && open_quote(text).is_none())
 }
 
-/// The files and folders whose paths begin so.
+/// The files and folders whose paths start with `begun`.
 fn paths(begun: &str) -> Vec<Pair> {
     let (folder, name) = begun.rsplit_once('/').map_or(("", begun), |(folder, name)| (&begun[..folder.len() + 1], name));
     let place = match folder.strip_prefix("~/") {
@@ -177,7 +177,7 @@ impl Hinter for Words {
     type Hint = String;
 
     fn hint(&self, line: &str, pos: usize, context: &Context<'_>) -> Option<String> {
-        // One of several lines would be drawn over the prompt.
+        // A multi-line hint would be drawn over the prompt.
         self.history.hint(line, pos, context).filter(|hint| !hint.contains('\n'))
     }
 }

@@ -23,9 +23,9 @@ use crate::plan_check;
 
 /// How long a request may take, its body included.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
-/// Plans are made one at a time, as a plan takes a whole core, and the job uses them all.
+/// Only one plan is built at a time: planning takes a whole core, and the job uses all cores.
 const PLANS_MAX: usize = 1;
-/// Checks that may wait; more are refused for now.
+/// How many checks may be queued; further ones are temporarily refused.
 const PLANS_WAITING_MAX: usize = 16;
 /// The longest `operationId`.
 const OPERATION_ID_BYTES_MAX: usize = 256;
@@ -66,7 +66,7 @@ pub(crate) fn routes(host: Option<Arc<Host>>, time_max: Duration) -> Router {
     router.layer(middleware::from_fn_with_state(time_max, answer::limit_time))
 }
 
-/// What was built, and from what.
+/// Version and build information.
 pub(crate) fn version_reply() -> VersionReply {
     VersionReply {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -79,7 +79,7 @@ async fn version() -> Response {
 }
 
 fn host(admin: &Admin) -> Result<&Host, Refusal> {
-    // A planner has no routes that need one.
+    // A planner has no routes that need a host.
     admin
         .host
         .as_deref()
@@ -160,7 +160,7 @@ async fn plan_check(State(admin): State<Admin>, body: Result<Bytes, BytesRejecti
     };
     let _place = admin.waiting.clone().try_acquire_owned().map_err(|_| busy())?;
     let turn = admin.planning.clone().acquire_owned().await.map_err(|_| busy())?;
-    // The permit belongs to the plan: if its caller gives up, it still takes its core to the end.
+    // The task holds the permit: planning occupies its core to the end even if the caller gives up.
     let planned = tokio::task::spawn_blocking(move || {
         let reply = plan_check::check_request(&request);
         drop(turn);

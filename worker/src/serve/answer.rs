@@ -28,7 +28,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// With a message and what to do.
+    /// Creates an error with a message and a hint.
     pub fn new(status: StatusCode, code: Code, message: impl Into<String>, hint: &str) -> Self {
         let hint = (!hint.is_empty()).then(|| hint.to_owned());
         Self { status, problem: Problem { code: code.to_string(), message: message.into(), hint, line: None, column: None } }
@@ -68,7 +68,7 @@ impl Refusal {
         )
     }
 
-    /// 403: only the operator may.
+    /// 403: only the operator may make this call.
     pub fn not_the_operator() -> Self {
         let message = "only the operator's certificate may order that";
         Self::new(StatusCode::FORBIDDEN, Code::BadRequest, message, "change the job instead: kubectl tiderace suspend stops it")
@@ -96,7 +96,7 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             response
         }
-        // Structs of texts and numbers always serialize.
+        // Structs of strings and numbers always serialize.
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }
@@ -113,7 +113,7 @@ pub(crate) fn body<T: DeserializeOwned>(body: Result<Bytes, BytesRejection>) -> 
     serde_json::from_slice(&bytes).map_err(|error| Refusal::bad(format!("the body is not as described: {error}")))
 }
 
-/// The body of an order. Unknown fields are refused, as half of an order may do harm.
+/// The body of an order. Unknown fields are refused, as a partly understood order may do harm.
 pub(crate) fn order<T: DeserializeOwned + Serialize>(
     query: Option<&str>,
     body: Result<Bytes, BytesRejection>,
@@ -131,7 +131,7 @@ pub(crate) fn order<T: DeserializeOwned + Serialize>(
     }
 }
 
-/// The routes of a port with answers for all that has no route, and a count of everything.
+/// Adds fallback handlers and request counting to the routes of a port.
 pub(crate) fn finished(routes: Router, requests: Requests) -> Router {
     routes
         .fallback(no_such_path)
@@ -145,7 +145,7 @@ async fn no_such_path(request: Request) -> Refusal {
     Refusal::new(StatusCode::NOT_FOUND, Code::BadRequest, message, "docs/reference/admin-api.md lists every path")
 }
 
-/// The path is there, the method isn't.
+/// The path exists but doesn't support the method.
 async fn no_such_method(request: Request) -> Refusal {
     let message = format!("{} can't be called by {}", cut(request.uri().path()), request.method());
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, Code::BadRequest, message, "")
@@ -174,14 +174,14 @@ pub(crate) async fn check_start(State(host): State<Arc<Host>>, request: Request,
     next.run(request).await
 }
 
-/// Notes the operator's token, and refuses orders of an operator that doesn't lead any more. Calls without a token (of a person) pass.
+/// Records the operator's token, and refuses orders from a former leader. Calls without a token (manual ones) pass.
 pub(crate) async fn check_token(State(host): State<Arc<Host>>, request: Request, next: Next) -> Response {
     let Some(token) = request.headers().get(TOKEN_HEADER) else { return next.run(request).await };
     let Some(token) = token.to_str().ok().and_then(|text| text.trim().parse::<u64>().ok()) else {
         return Refusal::bad(format!("the header {TOKEN_HEADER} is no number")).into_response();
     };
     let heard = if host.is_news(token) {
-        // It is written to the disk before the call goes on.
+        // The token is persisted before the call proceeds.
         match tokio::task::spawn_blocking(move || host.hear_token(token)).await {
             Ok(heard) => heard,
             Err(_) => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
@@ -195,7 +195,7 @@ pub(crate) async fn check_token(State(host): State<Arc<Host>>, request: Request,
     }
 }
 
-/// Gives up on a request that takes longer, its body included.
+/// Times out a request after `limit`, including the time to read its body.
 pub(crate) async fn limit_time(State(limit): State<Duration>, request: Request, next: Next) -> Response {
     match tokio::time::timeout(limit, next.run(request)).await {
         Ok(response) => response,
@@ -209,7 +209,7 @@ pub(crate) async fn limit_time(State(limit): State<Duration>, request: Request, 
 /// Counts requests by path and status for the metrics.
 async fn count(State(requests): State<Requests>, request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>().map_or("other", MatchedPath::as_str).to_owned();
-    // Probes and scrapes come every second and say nothing that a collector should keep.
+    // Probes and scrapes come every second and aren't worth tracing.
     let span = if path.starts_with("/v1/") {
         tracing::info_span!("request", method = %request.method(), path, status = tracing::field::Empty)
     } else {

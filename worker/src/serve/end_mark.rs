@@ -1,4 +1,4 @@
-//! The mark in the working directory that a job has ended (`ended.json`): a start of the same job in the same deploy epoch doesn't run it again.
+//! The marker file `ended.json` in the working directory, which keeps an ended job from running again in the same deploy epoch.
 //!
 //! The volume may outlive the job. So the mark is valid only for the job that left it, not for others of its name:
 //!
@@ -26,7 +26,7 @@ const VERSION: u32 = 1;
 #[derive(Serialize, Deserialize, Debug)]
 #[serde(rename_all = "camelCase")]
 struct EndMark {
-    /// Version of this file's form.
+    /// The version of the file format.
     version: u32,
     /// The last status, with job, epoch and state.
     status: StatusReply,
@@ -52,7 +52,7 @@ impl EndMark {
     }
 }
 
-/// The last status of the job, if it came to its end in this deploy epoch.
+/// The last status of the job, if it ended in this deploy epoch.
 pub(crate) fn find(folder: &Path, start: &Start) -> Option<StatusReply> {
     let mut text = Vec::new();
     File::open(folder.join(FILE)).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut text).ok()?;
@@ -61,7 +61,7 @@ pub(crate) fn find(folder: &Path, start: &Start) -> Option<StatusReply> {
     mark.holds_for(start).then_some(mark.status)
 }
 
-/// Stores that the job ended like this; durable when it returns.
+/// Durably records the job's final status.
 pub(crate) fn set(folder: &Path, start: &Start, status: &StatusReply) -> io::Result<()> {
     let (job_uid, definition) = (start.uid.clone(), Some(start.definition.clone()));
     let mark = EndMark { version: VERSION, status: status.clone(), job_uid, definition };
@@ -114,7 +114,7 @@ mod tests {
             (Running, Some("a"), Some("a"), false),
             (Finished, Some("a"), Some("b"), false),
             (Stopped, Some("a"), Some("b"), false),
-            // Of an operator that gives no uid, and then of one that does.
+            // Written under an operator that sets no uid, then read under one that does.
             (Finished, None, Some("a"), false),
             (Finished, None, None, true),
             (Finished, Some("a"), None, true),

@@ -35,16 +35,16 @@ pub(crate) struct Exceptions {
     entries: VecDeque<Exception>,
     /// Whether a cause was dropped to make room.
     truncated: bool,
-    /// Causes whose last occurrence is of this process, by operator and code; an older one isn't continued.
+    /// Causes whose last occurrence is from this process, by operator and code; an older one isn't continued.
     own: BTreeSet<(Option<String>, String)>,
     /// Rows refused so far, by node and code.
     seen: BTreeMap<(String, Code), u64>,
-    /// Since this process was started.
+    /// The count since this process started.
     total: u64,
     keeper: Option<Keeper>,
 }
 
-/// Where they are stored.
+/// The file in which exceptions are stored.
 #[derive(Debug)]
 struct Keeper {
     folder: PathBuf,
@@ -64,7 +64,7 @@ struct Kept {
     exceptions: ExceptionsReply,
 }
 
-/// A new content of the file.
+/// New contents for the file.
 #[derive(Debug)]
 pub(crate) struct ToWrite {
     folder: PathBuf,
@@ -72,20 +72,20 @@ pub(crate) struct ToWrite {
 }
 
 impl ToWrite {
-    /// Writes it; durable when it returns. One thread at a time.
+    /// Writes the file durably. Only one thread may call this at a time.
     pub fn write(&self) -> io::Result<()> {
         replace_file(&self.folder, FILE, &serde_json::to_vec(&self.kept).map_err(io::Error::other)?)
     }
 }
 
-/// Rows that were refused since the last look.
+/// Rows that were refused since the last poll.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     /// The node.
     pub node: String,
-    /// Why.
+    /// The cause.
     pub code: Code,
-    /// How many.
+    /// The number of rows.
     pub rows: u64,
 }
 
@@ -94,13 +94,13 @@ fn short(text: &str, bytes_max: usize) -> String {
 }
 
 impl Exceptions {
-    /// None yet, in a process of that deploy epoch.
+    /// Creates an empty list for a process of the given deploy epoch.
     pub fn new(epoch: u64) -> Self {
         Self { epoch, ..Self::default() }
     }
 
-    /// Stores them in `folder` from now on; those that an earlier process of `job` left there come first. A file that can't be read is
-    /// logged and overwritten.
+    /// Stores exceptions in `folder` from now on; those that an earlier process of `job` left there come first. A file that can't
+    /// be read is logged and overwritten.
     pub fn keep_in(&mut self, folder: &Path, job: &str) {
         self.keeper = Some(Keeper { folder: folder.to_owned(), job: job.to_owned(), is_changed: true, written_ms: i64::MIN });
         let before = match read(folder) {
@@ -119,7 +119,7 @@ impl Exceptions {
             self.entries.pop_front();
             self.truncated = true;
         }
-        // Those of this process from before it had its folder.
+        // Add the exceptions that this process recorded before it had a folder.
         for one in now {
             for occurrence in one.occurrences {
                 let problem = Problem { message: occurrence.message, ..one.problem.clone() };
@@ -181,7 +181,7 @@ impl Exceptions {
         entry.count = entry.count.saturating_add(count);
         let epoch = self.epoch;
         let is_own = !self.own.insert((operator.clone(), entry.problem.code.clone()));
-        // Refused rows come in crowds; each failure of the job is listed.
+        // Refused rows come in bursts and are merged; each job failure is listed separately.
         let goes_on =
             |last: &&mut Occurrence| operator.is_some() && is_own && now_ms.saturating_sub(last.first_ms) < OCCURRENCE_SPAN_MS;
         match entry.occurrences.last_mut().filter(goes_on) {
@@ -207,7 +207,7 @@ impl Exceptions {
         }
     }
 
-    /// All that came up at `since_ms` or later, without what `redact` takes out of a text.
+    /// The exceptions that occurred at `since_ms` or later, filtered through `redact`.
     pub fn reply(&self, since_ms: i64, redact: impl Fn(&str) -> String) -> ExceptionsReply {
         let mut reply = ExceptionsReply { exceptions: Vec::new(), truncated: self.truncated };
         for entry in self.entries.iter().filter(|entry| entry.at_ms >= since_ms) {
@@ -230,20 +230,20 @@ impl Exceptions {
         let keeper = self.keeper.as_ref().filter(|keeper| keeper.is_changed && due(keeper))?;
         let kept = Kept { version: FILE_VERSION, job: keeper.job.clone(), exceptions: self.reply(i64::MIN, redact) };
         let keeper = self.keeper.as_mut()?;
-        // A disk that is full is not asked ten times a second.
+        // Avoids retrying a full disk ten times a second.
         keeper.written_ms = now_ms;
         keeper.is_changed = false;
         Some(ToWrite { folder: keeper.folder.clone(), kept })
     }
 
-    /// The write of the last [`Self::to_write`] failed, so it is returned again.
+    /// Records that writing the result of [`Self::take_write`] failed, so that it is returned again.
     pub fn not_written(&mut self) {
         if let Some(keeper) = &mut self.keeper {
             keeper.is_changed = true;
         }
     }
 
-    /// How many there were since the start of the process.
+    /// The number of exceptions since the start of the process.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -254,7 +254,7 @@ pub(crate) fn of_directory(folder: &Path) -> io::Result<Option<ExceptionsReply>>
     Ok(read(folder)?.map(|kept| kept.exceptions))
 }
 
-/// What a process before this one left; `None` where there was none.
+/// Reads the file left by an earlier process, if any.
 fn read(folder: &Path) -> io::Result<Option<Kept>> {
     let file = match File::open(folder.join(FILE)) {
         Ok(file) => file,

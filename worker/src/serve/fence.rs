@@ -46,8 +46,8 @@ impl Fence {
         self.write()
     }
 
-    /// Notes a token; a higher one is durable when this returns. If it can't be written it is logged and valid as long as the process
-    /// lives: an order to stop must not fail because a disk is full.
+    /// Records a token; a higher one is durable when this returns. If it can't be written it is logged and valid as long as the
+    /// process lives: an order to stop must not fail because a disk is full.
     pub fn hear(&mut self, token: u64) -> Result<(), Stale> {
         if token < self.seen {
             return Err(Stale { seen: self.seen });

@@ -18,9 +18,9 @@ use super::{Requests, answer};
 
 /// How long a probe or a scrape may take.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
-/// A process that hasn't looked at its running job for this long is stuck.
+/// A process that hasn't polled its running job for this long is stuck.
 const UNATTENDED_MAX: Duration = Duration::from_secs(60);
-/// So is one whose opening has made no progress for this long.
+/// A process whose job has made no progress opening for this long is stuck.
 const OPENING_STANDS_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone)]
@@ -47,7 +47,7 @@ fn verdict(is_well: bool, text: &str) -> Response {
     (status, format!("{text}\n")).into_response()
 }
 
-/// Whether the process should be left alone. A job that failed or ended is no reason to start it again: the process ends by itself.
+/// Whether the process should be left alone. A job that failed or ended is no reason to restart it: the process exits by itself.
 async fn livez(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let is_running = matches!(host.state(), WorkerState::Running | WorkerState::Draining);
@@ -60,7 +60,7 @@ async fn livez(State(health): State<Health>) -> Response {
     verdict(true, "ok")
 }
 
-/// Whether rows flow, or the job came to its end as it should.
+/// Whether rows flow, or the job ended normally.
 async fn readyz(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let state = host.state();

@@ -20,13 +20,13 @@ use super::fence::{Fence, Stale};
 use super::notices::Notices;
 use crate::slots::Slots;
 
-/// How often a job is looked at.
+/// How often a job is polled.
 const LOOK: Duration = Duration::from_millis(100);
 /// A job that is open but whose first epoch takes longer counts as running: its tick may be long.
 const OPENING_PATIENCE: Duration = Duration::from_secs(1);
-/// How often rows refused at one node for one cause are logged at most.
+/// The minimum interval between log lines about refused rows, per node and cause.
 const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long slots wait for their cancelled job to end.
+/// How long to wait for a cancelled job to end before dropping its slots.
 const CANCEL_PATIENCE: Duration = Duration::from_secs(8);
 
 /// The plan of a job.
@@ -36,7 +36,7 @@ pub(crate) struct Planned {
     pub plan_hash: String,
     /// Pinned cores.
     pub cores: usize,
-    /// Bound of the state in memory.
+    /// The memory budget of the state.
     pub budget_bytes: usize,
     /// Nodes whose late rows go to a sink, and those whose refused rows do.
     pub kept: BTreeSet<(String, Kept)>,
@@ -91,16 +91,16 @@ pub(crate) struct Host {
     started_ms: i64,
     facts: Mutex<Facts>,
     exceptions: Mutex<Exceptions>,
-    /// The job while it runs; its end frees it.
+    /// The running job; freed when it ends.
     running: Mutex<Option<Arc<Job>>>,
     state: watch::Sender<WorkerState>,
-    /// When the job was last looked at.
+    /// When the job was last polled.
     looked: Mutex<Instant>,
-    /// The progress of its opening, and since when that hasn't changed; none before and after.
+    /// The job's progress while opening, and when it last changed; `None` at other times.
     opening: Mutex<Option<(u64, Instant)>>,
     /// Secrets, which no message may show.
     hidden: OnceLock<Secrets>,
-    /// The operator whose orders are taken.
+    /// The operator whose orders are accepted.
     fence: Mutex<Fence>,
 }
 
@@ -115,7 +115,7 @@ struct Facts {
     operation_id: Option<String>,
     /// How the job was asked to stop, if it was.
     asked: Option<StopMode>,
-    /// Since when rows flow.
+    /// When rows started to flow.
     running_since_ms: Option<i64>,
     /// How many checkpoints were completed, and the time of the last one; none where the job keeps none.
     checkpoints: Option<(u64, Option<i64>)>,
@@ -128,7 +128,7 @@ struct Facts {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind these locks is replaced field by field; a panic elsewhere leaves it usable.
+    // The guarded data is replaced field by field; a panic elsewhere leaves it usable.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn now_ms() -> i64 {
 }
 
 impl Host {
-    /// A process that was started just now.
+    /// Creates the host of a newly started process.
     pub fn new(job: &str, epoch: u64) -> Self {
         Self {
             job: job.to_owned(),
@@ -157,7 +157,7 @@ impl Host {
         }
     }
 
-    /// Of the job with this uid.
+    /// Sets the job's uid.
     pub fn with_uid(self, uid: Option<String>) -> Self {
         Self { uid, ..self }
     }
@@ -182,12 +182,12 @@ impl Host {
         lock(&self.fence).is_news(token)
     }
 
-    /// Notes the token of a calling operator.
+    /// Records the token of a calling operator.
     pub fn hear_token(&self, token: u64) -> Result<(), Stale> {
         lock(&self.fence).hear(token)
     }
 
-    /// No message shows these from now on.
+    /// Redacts these secrets from all later messages.
     pub fn hide(&self, secrets: Secrets) {
         // Set once: a process has one job.
         let _set: Result<(), Secrets> = self.hidden.set(secrets);
@@ -203,17 +203,17 @@ impl Host {
         self.epoch
     }
 
-    /// What the job is doing.
+    /// The job's current state.
     pub fn state(&self) -> WorkerState {
         *self.state.borrow()
     }
 
-    /// Follows what the job is doing.
+    /// Subscribes to changes of the job's state.
     pub fn follow(&self) -> watch::Receiver<WorkerState> {
         self.state.subscribe()
     }
 
-    /// How long ago the job was last looked at; grows if threads are stuck.
+    /// How long ago the job was last polled; grows if threads are stuck.
     pub fn unattended(&self) -> Duration {
         lock(&self.looked).elapsed()
     }
@@ -233,14 +233,14 @@ impl Host {
         }
     }
 
-    /// The job ended in an earlier process of the same epoch.
+    /// Records that the job ended in an earlier process of the same epoch.
     pub fn set_ended_before(&self, status: StatusReply) {
         let state = status.state;
         lock(&self.facts).before = Some(status);
         self.set_state(state);
     }
 
-    /// The job can't start, or failed.
+    /// Records that the job failed or couldn't start.
     pub fn fail(&self, problem: Problem) {
         let told = problem.clone();
         self.fail_and_tell(problem, told);
@@ -267,7 +267,7 @@ impl Host {
         lock(&self.facts).error.clone()
     }
 
-    /// Takes an order to stop. Idempotent; returns whether it is the same order as the last one.
+    /// Accepts an order to stop. Idempotent; returns whether it is the same order as the last one.
     pub fn stop(&self, operation_id: Option<&str>, mode: StopMode) -> bool {
         let mut facts = lock(&self.facts);
         if operation_id.is_some() && facts.operation_id.as_deref() == operation_id {
@@ -286,7 +286,7 @@ impl Host {
         false
     }
 
-    /// The slots of a job with checkpoints, and whether these may outlive the working directory.
+    /// Sets the slots of a checkpointed job, and whether its checkpoints may outlive the working directory.
     pub fn set_slots(&self, slots: Slots, are_kept: bool) {
         let mut facts = lock(&self.facts);
         (facts.slots, facts.keeps_slots) = (slots, are_kept);
@@ -349,8 +349,8 @@ impl Host {
         }
     }
 
-    /// Runs a job to its end; blocks. `start` isn't called when it was asked to stop before. `ended` gets the last status of a job that
-    /// finished or stopped, before anybody else sees that it did.
+    /// Runs a job to its end; blocks. `start` isn't called if a stop was already requested. `ended` gets the last status of a job
+    /// that finished or stopped, before that status is published.
     pub fn run(&self, planned: Planned, start: impl FnOnce() -> Job, ended: impl FnOnce(&StatusReply)) {
         let end = |state| {
             ended(&StatusReply { state, ..self.status() });
@@ -366,7 +366,7 @@ impl Host {
         }
         let job = Arc::new(start());
         *lock(&self.running) = Some(job.clone());
-        // An order that came before the job existed.
+        // Apply an order that arrived before the job existed.
         self.carry_out();
         let span = tracing::info_span!(
             "run",
@@ -413,7 +413,7 @@ impl Host {
             (facts.asked, facts.operation_id.clone())
         };
         let refused = job.refused_record();
-        // The process may stay for long, so the plan and the content of views are freed.
+        // The process may stay up for a long time, so the plan and the content of views are freed.
         *lock(&self.running) = None;
         drop(job);
         let rows_in = progress.sources().map(|node| node.rows_in).sum::<u64>();
@@ -439,7 +439,7 @@ impl Host {
             (Ok(_), None) => WorkerState::Finished,
         };
         span.record("outcome", tracing::field::debug(state));
-        // Ends the span before anybody learns of the end: the process may end then.
+        // Close the span before publishing the job's end, after which the process may exit.
         drop(span);
         end(state);
     }
@@ -477,7 +477,7 @@ impl Host {
         self.hidden.get().map_or_else(|| text.to_owned(), |secrets| secrets.redact(text))
     }
 
-    /// Where the job is now.
+    /// The job's current progress.
     pub fn moment(&self) -> Moment {
         let (planned, last, slots) = {
             let facts = lock(&self.facts);
@@ -525,7 +525,7 @@ impl Host {
         }
     }
 
-    /// The answer of `/v1/status`, with what it says besides.
+    /// The full response of `/v1/status`.
     pub fn full_status(&self) -> FullStatusReply {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
         let mut reply = FullStatusReply::new(self.status(), silent.iter().map(crate::progress::silent_reply).collect());

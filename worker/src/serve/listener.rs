@@ -24,13 +24,13 @@ use super::tls::{self, Certificates};
 /// Limits on connections and their duration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Connections at the same time; see [`Connections`] for who gives way to more.
+    /// The limit on concurrent connections; see [`Connections`] for which one is evicted.
     pub connections_max: usize,
-    /// For the TLS handshake.
+    /// Timeout for the TLS handshake.
     pub handshake: Duration,
-    /// For the head of a request, and between two requests.
+    /// Timeout for the head of a request, and between two requests.
     pub head: Duration,
-    /// A connection is closed after its current request when it is so old.
+    /// A connection is closed after its current request once it reaches this age.
     pub connection: Duration,
     /// Grace period for the current request when its connection expires or the process shuts down.
     pub last_request: Duration,
@@ -48,7 +48,7 @@ impl Default for Limits {
     }
 }
 
-/// How long no connection is taken after the system refused one (no file handles).
+/// How long to pause after `accept` fails (out of file descriptors).
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 /// How often shutdown checks whether all connections have closed.
 const LEAVING: Duration = Duration::from_millis(5);
@@ -57,7 +57,7 @@ const LEAVING: Duration = Duration::from_millis(5);
 pub(crate) async fn bind(address: Option<IpAddr>, port: u16) -> Result<TcpListener, Diagnostic> {
     let bound = match address {
         Some(address) => TcpListener::bind(SocketAddr::new(address, port)).await,
-        // A socket for IPv6 takes IPv4 too; a machine may have none.
+        // An IPv6 socket accepts IPv4 too, but the machine may lack IPv6.
         None => match TcpListener::bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)).await {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
                 TcpListener::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port)).await
@@ -71,14 +71,14 @@ pub(crate) async fn bind(address: Option<IpAddr>, port: u16) -> Result<TcpListen
     })
 }
 
-/// Who calls, as far as a certificate says it; an extension of each request.
+/// The caller's identity according to its certificate; attached to each request as an extension.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Caller {
     /// It has the operator's certificate.
     pub is_operator: bool,
 }
 
-/// Serves `router` until `shutdown` says true; then requests in hand are answered, within their limit.
+/// Serves `router` until `shutdown` is true, then finishes in-flight requests within their time limit.
 pub(crate) async fn serve(
     listener: TcpListener,
     certificates: Option<Arc<Certificates>>,
@@ -129,7 +129,7 @@ async fn connection(
     shutdown: watch::Receiver<bool>,
     place: Arc<Place>,
 ) {
-    // Small answers are not held back for more.
+    // Don't delay small responses.
     let _unimportant: io::Result<()> = stream.set_nodelay(true);
     let Some(certificates) = certificates else {
         return requests(stream, router, limits, shutdown, (place, Caller::default())).await;

@@ -1,4 +1,4 @@
-//! The log of a pod: JSON lines on stderr, without a secret's value whatever a library writes.
+//! The pod's log: JSON lines on stderr, with secrets redacted, including from library output.
 
 use std::io::{self, Write};
 use std::sync::{Arc, OnceLock};
@@ -11,11 +11,11 @@ use tracing_subscriber::{EnvFilter, Layer as _};
 
 use crate::command::ServeArgs;
 
-/// Where the log learns what it must not show.
+/// The secrets to redact, set once they are known.
 pub(crate) type Hidden = Arc<OnceLock<Secrets>>;
 
-/// Sends what is logged to stderr from now on, and spans to the collector of `arguments`, by the exporter that is given back. `Err` is the reason why
-/// the filter is none. Without effect in a process that logs already.
+/// Starts logging to stderr, and sends spans to the collector of `arguments` through the returned exporter. `Err` explains an
+/// invalid filter. Has no effect if logging is already set up.
 pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Exporter>, String> {
     let filter = &arguments.log_filter;
     let filter =
@@ -38,15 +38,15 @@ pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Expo
     Ok(exporter)
 }
 
-/// The engine's rooms log under the names of their crates: what a filter says of `tiderace_engine` holds for those, too.
+/// Extends a filter's directives for `tiderace_engine` to the engine's subcrates, which log under their own names.
 fn with_engine_crates(filter: &str) -> String {
     const CRATES: [&str; 6] = ["base", "connect", "functions", "operators", "runtime", "planner"];
     let of_engine = filter.split(',').filter_map(|directive| directive.trim().strip_prefix("tiderace_engine"));
     of_engine.flat_map(|rest| CRATES.map(|name| format!("tiderace_{name}{rest},"))).collect::<String>() + filter
 }
 
-/// Panics are told in the log as all else. What a thread says that works on rows may quote them: of it only the place is told, and `/v1/exceptions` has the
-/// rest.
+/// Sends panics to the log. A panic on a thread that processes rows may quote them, so only its location is logged;
+/// `/v1/exceptions` has the rest.
 pub(crate) fn tell_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
@@ -58,7 +58,7 @@ pub(crate) fn tell_panics() {
     }));
 }
 
-/// Who the spans come from. `attributes` as OpenTelemetry writes them; what is no `KEY=VALUE` is left out.
+/// The origin of the spans. `attributes` is in OpenTelemetry's syntax; entries that aren't `KEY=VALUE` are ignored.
 fn source(attributes: &str) -> Source {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let given = attributes.split(',').filter_map(|pair| pair.split_once('='));
@@ -85,7 +85,7 @@ impl<'a> MakeWriter<'a> for Redacting {
 }
 
 impl Write for Line<'_> {
-    /// The subscriber calls this once an event, with all of its text.
+    /// The subscriber calls this once per event, with all of its text.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut out = io::stderr().lock();
         match (self.hidden.get(), std::str::from_utf8(bytes)) {

@@ -1,6 +1,7 @@
-//! `/metrics`: the one table of what a worker measures, and the page that Prometheus reads.
+//! `/metrics`: the table of a worker's metrics, and the page that Prometheus reads.
 //!
-//! Everything is taken at the scrape from counts that the engine publishes at its marks anyway; nothing is counted for Prometheus alone.
+//! Everything is read at scrape time from counts that the engine publishes at its marks anyway; nothing is counted for Prometheus
+//! alone.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,7 +28,7 @@ pub enum MetricKind {
 /// One metric.
 #[derive(Clone, Copy, Debug)]
 pub struct MetricSpec {
-    /// Its name; the unit stands last.
+    /// The name, ending in the unit.
     pub name: &'static str,
     /// Whether it only grows.
     pub kind: MetricKind,
@@ -99,7 +100,7 @@ metrics! {
     CERTIFICATE_FAILURES = Counter "tiderace_certificate_reload_failures_total" [] "How often changed certificates could not be used.";
 }
 
-/// What a page is made of.
+/// The inputs of a scrape.
 pub(crate) struct Facts<'a> {
     /// The job, if there is one.
     pub host: Option<&'a Host>,
@@ -160,7 +161,7 @@ impl Page {
     }
 }
 
-/// The page.
+/// Renders the metrics page.
 pub(crate) fn render(facts: &Facts<'_>) -> prometheus::Result<String> {
     let page = Page::new()?;
     let version = super::admin::version_reply();
@@ -282,7 +283,7 @@ fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prom
         if let Some(us) = node.lag_us {
             page.set(LAG, &labels, us as f64 / 1e6)?;
         }
-        // From the first scrape on, so that a rate over it is a number and not nothing.
+        // Exported from the first scrape, so that a rate over it is always defined.
         if node.kind == NodeKind::Operator || node.late_rows > 0 {
             let name_of = if is_kept(name, Kept::Late) { ROWS_KEPT_ASIDE } else { ROWS_DROPPED };
             page.set(name_of, &[name, "late"], node.late_rows as f64)?;

@@ -7,8 +7,8 @@
 //!   operator ── mTLS ── admin ───────────┤
 //!   kubelet, Prometheus ── health, metrics
 //! ```
-//! The pod's process runs its job once. A job that came to its end leaves the process up, so that its end can be read and nothing starts it
-//! again; one that failed ends the process, and the kubelet starts it anew.
+//! The process runs its job once. If the job ends normally, the process stays up, so that the final status can be read and
+//! nothing restarts the job. If the job fails, the process exits and the kubelet restarts it.
 
 mod admin;
 mod answer;
@@ -62,20 +62,20 @@ use self::start::Start;
 use self::tls::Certificates;
 use self::work_directory::{WorkDirectory, remove_file};
 
-/// How long a failed process stays, so that who looks at its status sees why.
+/// How long a failed process stays up, so that the cause can be read from its status.
 const FAILED_LINGER: Duration = Duration::from_secs(2);
-/// How long a job may take to end after it was told to drop what it has in hand.
+/// How long a job may take to end after it is aborted.
 const ABORT_PATIENCE: Duration = Duration::from_secs(2);
-/// How long the end of the process waits for its last spans to be sent.
+/// How long shutdown waits for its last spans to be sent.
 const SPANS_PATIENCE: Duration = Duration::from_secs(2);
-/// Freed memory goes back to the system when the allocator handles the next piece of so many bytes, once so much time has passed.
+/// The allocator returns freed memory to the OS when it next handles a block of this size, once the delay has passed.
 const GIVEN_BACK_BYTES: usize = 1 << 20;
 const GIVEN_BACK_DELAY: Duration = Duration::from_secs(2);
-/// The part of the memory that the state may have, in hundredths; the rest is for rows under way, sources and sinks.
+/// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
 const STATE_MEMORY_PERCENT: u64 = 60;
 /// Threads for the admin API and probes.
 const SERVICE_THREADS: usize = 2;
-/// Plans of deeply nested SQL take much stack.
+/// Plans of deeply nested SQL need a large stack.
 const STACK_BYTES: usize = 16 << 20;
 
 /// Requests that were answered, by path and status. Paths are those of the routes, so their number is bounded.
@@ -92,7 +92,7 @@ impl Requests {
     }
 }
 
-/// Serves until a signal ends it, or its job failed.
+/// Serves until a signal arrives or the job fails.
 pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
     let hidden = log::Hidden::default();
     let exporter = match log::start(&arguments, hidden.clone()) {
@@ -117,19 +117,19 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
         let spans = exporter.map(|exporter| {
             tokio::spawn(exporter.run(async {
-                // Dropped or sent: the process ends.
+                // Whether the sender fired or was dropped, the process is exiting.
                 let _over = ended.await;
             }))
         });
         let exit = serve(Arc::new(arguments), hidden).await;
         drop(end);
         if let Some(spans) = spans {
-            // What is left of them; a collector that is away holds up nobody.
+            // Flush the remaining spans; an unreachable collector must not block shutdown.
             let _sent = tokio::time::timeout(SPANS_PATIENCE, spans).await;
         }
         exit
     });
-    // A plan that nobody waits for may still be made.
+    // An abandoned planning task may still be running.
     runtime.shutdown_timeout(Duration::from_secs(1));
     exit
 }
@@ -139,7 +139,7 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: log::Hidden) -> Exit {
         Ok(signals) => signals,
         Err(error) => return refuse(&arguments, &Diagnostic::new(Code::Internal, format!("no signal can be heard: {error}"))),
     };
-    // A planner has nothing to hide and changes nothing: it is asked in plain HTTP where nobody gave it certificates.
+    // A planner has no secrets and changes nothing, so it serves plain HTTP if it has no certificates.
     let is_plain = arguments.planner && !arguments.tls_directory.exists();
     let certificates = match (!is_plain).then(|| Certificates::load(&arguments.tls_directory)).transpose() {
         Ok(certificates) => certificates,
@@ -159,7 +159,7 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: log::Hidden) -> Exit {
         Err(error) => return refuse(&arguments, &error),
     };
     let started_ms = host::now_ms();
-    // The name comes from the manifest; what can't be read has none.
+    // The name comes from the manifest; a job with an unreadable manifest has none.
     let (file, host) = if arguments.planner {
         (None, None)
     } else {
@@ -228,7 +228,7 @@ fn local(listener: &TcpListener) -> String {
     listener.local_addr().as_ref().map_or_else(ToString::to_string, SocketAddr::to_string)
 }
 
-/// Tells why the process can't serve at all.
+/// Reports why the process can't serve at all.
 fn refuse(arguments: &ServeArgs, error: &Diagnostic) -> Exit {
     let problem = plan_check::problem(error, None);
     tracing::error!(code = problem.code, hint = problem.hint, "{}", problem.message);
@@ -256,7 +256,7 @@ impl Signals {
     }
 }
 
-/// Follows the job until the process has to end.
+/// Watches the job until the process must exit.
 async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) -> Exit {
     let mut state = host.follow();
     let is_over = |state: &WorkerState| matches!(state, WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed);
@@ -305,7 +305,7 @@ fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &OnceLoc
     } else if let Some(problem) = host.error() {
         termination::write_problems(&arguments.termination_log, &[problem]);
     }
-    // The process may stay for long, and the node has others.
+    // Return memory to the OS: the process may stay up for a long time, and it shares the node.
     std::thread::sleep(GIVEN_BACK_DELAY);
     drop(std::hint::black_box(Vec::<u8>::with_capacity(GIVEN_BACK_BYTES)));
 }
@@ -375,7 +375,7 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
     };
     let checkpoints = checkpoints.map(|options| {
         let options = CheckpointOptions { definition: definition.unwrap_or(options.definition), ..options };
-        // A job that has changed begins without state, and one that is changed back goes on.
+        // A changed job starts without state; a reverted job resumes from its old checkpoints.
         options.for_revision(demand.cores, file.max_parallelism).map_err(|e| {
             one(Diagnostic::new(Code::CheckpointFailed, format!("checkpoints below {}: {e}", arguments.work_directory.display())))
         })
@@ -404,7 +404,7 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
         view.start(demand.cores);
     }
     let write_end = |status: &StatusReply| {
-        // An end by a signal is the pod's, not the job's: the next pod runs it.
+        // A signal ends the pod, not the job: the next pod runs it.
         let is_end = status.state == WorkerState::Finished || status.operation_id.is_some();
         if is_end && let Err(error) = end_mark::set(work.path(), &start, status) {
             let folder = arguments.work_directory.display();
@@ -420,7 +420,7 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
     Ok(())
 }
 
-/// A job that was deleted and made again goes on with what the one before had not ended, and runs again what had come to its end.
+/// A job that was deleted and recreated resumes its predecessor's unfinished work, and reruns work that had finished.
 fn take_over_checkpoints(folder: &Path, uid: &str) -> Result<(), Diagnostic> {
     owner::take_over(folder, owner::OF_CHECKPOINTS, uid, || remove_finished(folder)).map_err(|error| {
         Diagnostic::new(Code::CheckpointFailed, format!("checkpoints of an earlier job in {}: {error}", folder.display()))
@@ -428,7 +428,7 @@ fn take_over_checkpoints(folder: &Path, uid: &str) -> Result<(), Diagnostic> {
     })
 }
 
-/// Says in the log where the job goes on. What can't be read is told by its start.
+/// Logs where the job resumes. Unreadable checkpoints are reported when the job starts.
 fn tell_where(checkpoints: &CheckpointOptions, cores: usize, max_parallelism: u32) {
     let Ok(Some(found)) = find_checkpoint(checkpoints, cores, max_parallelism) else { return };
     if found.finished {
@@ -442,7 +442,7 @@ fn tell_where(checkpoints: &CheckpointOptions, cores: usize, max_parallelism: u3
     }
 }
 
-/// What the state may hold when no setting says it: a part of what the container has.
+/// The default state budget: a fraction of the container's memory.
 fn state_budget_bytes(file: &JobFile) -> usize {
     let wished = file.memory.as_ref().map(tiderace_crds::MemorySize::bytes);
     let available = machine::memory_available_bytes();

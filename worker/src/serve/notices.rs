@@ -1,4 +1,5 @@
-//! What the job's conditions say of its sources and sinks. Each change is a write to the API server, so changes are rationed here.
+//! Notices about sources and sinks, for the job's conditions. Each change is a write to the API server, so changes are
+//! rate-limited here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,9 +10,9 @@ use tiderace_engine::runtime::SilentSource;
 
 use crate::connectors::{Told, kind_name};
 
-/// How long a silence or a wait lasts before it is told.
+/// How long a silence or a wait lasts before it is reported.
 const TOLD_AFTER: Duration = Duration::from_secs(30);
-/// So many changes may come in a row, and then one in each interval.
+/// The burst size; after a burst, one change is allowed per interval.
 const CHANGES_IN_A_ROW: u32 = 6;
 const CHANGE_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -20,9 +21,9 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(300);
 pub(crate) struct Notices {
     pub told: Vec<Notice>,
     pub version: u64,
-    /// Who waits: since when, and for what at first. Later attempts fail in other words.
+    /// For each waiting connector, the start time and the first reason; retries may fail with different messages.
     waits: BTreeMap<String, (Duration, String)>,
-    /// Up to when intervals are used up.
+    /// The time up to which the rate limit's intervals have been consumed.
     spent: Duration,
 }
 
@@ -42,7 +43,7 @@ impl Notices {
         let slots = slots.iter().map(|(_, slot)| (Notice::REPLICATION_SLOT, slot_text(slot)));
         let notices: Vec<_> =
             held.chain(waits).chain(slots).map(|(kind, message)| Notice { condition: kind.to_owned(), message }).collect();
-        // A deletion goes by the slots that were told, so a new one never waits.
+        // Deleting a job relies on the reported slots, so a new slot is reported without delay.
         let count = |all: &[Notice]| all.iter().filter(|one| one.condition == Notice::REPLICATION_SLOT).count();
         if count(&notices) <= count(&self.told) {
             if notices == self.told || self.spent > now + CHANGE_INTERVAL * (CHANGES_IN_A_ROW - 1) {

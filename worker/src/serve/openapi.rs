@@ -1,4 +1,4 @@
-//! The description of the admin API, made from the table of its calls and the wire types themselves.
+//! The description of the admin API, generated from the table of its calls and the wire types themselves.
 
 use std::fmt::Write as _;
 use std::sync::LazyLock;

@@ -1,5 +1,5 @@
-//! The owner of a folder on the volume. A job that is made again under the same name gets the same volume, and must know which data there
-//! isn't its own.
+//! The owner of a folder on the volume. A job that is recreated under the same name gets the same volume, and must know which
+//! data there isn't its own.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -24,8 +24,8 @@ struct Owner {
     job_uid: String,
 }
 
-/// Writes into the file `name` of a folder that it belongs to the job with this uid. If it was another job's, `forget` is called first, so
-/// that a crash in between calls it again. Without an owner the content counts as the job's own.
+/// Records in the file `name` that `folder` belongs to the job with this uid. If it was another job's, `forget` is called first,
+/// so that a crash in between calls it again. Without an owner the content counts as the job's own.
 pub(crate) fn take_over(folder: &Path, name: &str, uid: &str, forget: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     match read(folder, name)? {
         Some(owner) if owner == uid => return Ok(()),
@@ -37,7 +37,7 @@ pub(crate) fn take_over(folder: &Path, name: &str, uid: &str, forget: impl FnOnc
     replace_file(folder, name, &serde_json::to_vec(&owner).map_err(io::Error::other)?)
 }
 
-/// None if there is none, or it can't be read.
+/// The recorded owner; `None` if missing or unreadable.
 fn read(folder: &Path, name: &str) -> io::Result<Option<String>> {
     let mut text = Vec::new();
     match File::open(folder.join(name)) {
@@ -77,7 +77,7 @@ mod tests {
         assert_eq!([take_over("a"), take_over("a"), take_over("b"), take_over("b"), take_over("a")], [0, 0, 1, 1, 2]);
         std::fs::write(path.join(OF_WORK), "{").unwrap();
         assert_eq!(take_over("b"), 2, "nobody knows whose it was");
-        // What couldn't be forgotten is tried again.
+        // A failed `forget` is retried.
         let full = || Err(io::Error::other("no"));
         assert!(super::take_over(&path, OF_WORK, "c", full).is_err() && super::take_over(&path, OF_WORK, "c", full).is_err());
     }

@@ -5,7 +5,8 @@ use sha2::{Digest, Sha256};
 use crate::command::ServeArgs;
 use crate::job_file::JobFile;
 
-/// A job that is deleted and made again has the same name and deploy epochs, and may have the same volume: only the uid tells them apart.
+/// A job that is deleted and recreated has the same name and deploy epochs, and may have the same volume: only the uid tells them
+/// apart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
     /// The job's name.
@@ -14,12 +15,12 @@ pub(crate) struct Start {
     pub uid: Option<String>,
     /// The deploy epoch.
     pub epoch: u64,
-    /// SHA-256 of the manifest and its statements: in an epoch they stay as they are.
+    /// SHA-256 of the manifest and its statements, which don't change within an epoch.
     pub definition: String,
 }
 
 impl Start {
-    /// By the command line and the mounted files.
+    /// Builds it from the command line and the mounted files.
     pub fn of(file: &JobFile, arguments: &ServeArgs) -> Self {
         let mut hash = Sha256::new();
         hash.update(&file.source.text);

@@ -89,7 +89,7 @@ impl Authority {
     }
 }
 
-/// A worker of deploy epoch 3, its sockets and who may call it.
+/// A worker of deploy epoch 3, its sockets and an authorized client.
 struct Worker {
     admin: SocketAddr,
     health: SocketAddr,
@@ -130,7 +130,7 @@ impl Worker {
         Self::start(Limits::default(), PATIENCE).await
     }
 
-    /// A call of the operator's; its status and its JSON.
+    /// Calls the API as the operator; returns the status and the JSON body.
     async fn call(&self, method: &str, path: &str, headers: &str, body: &[u8]) -> (u16, Value) {
         let stream = connect(self.admin, &self.client).await.unwrap();
         let (status, text) = http(stream, method, path, headers, body).await;
@@ -149,7 +149,7 @@ impl Worker {
         http(TcpStream::connect(self.health).await.unwrap(), "GET", path, "", b"").await
     }
 
-    /// Runs a job on a thread; it ends when it is told to.
+    /// Runs a job on a thread until it is stopped.
     fn run(&self, sql: &str) -> std::thread::JoinHandle<()> {
         let text = format!(
             "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {{name: orders}}\nspec:\n  sql: {{inline: {}}}\n",
@@ -201,7 +201,7 @@ async fn http(
     stream.write_all(head.as_bytes()).await.unwrap();
     // A server that refuses a body by its length need not read it.
     let _refused: std::io::Result<()> = stream.write_all(body).await;
-    // TLS keeps what the socket had no room for until the next write or flush.
+    // TLS buffers the bytes that the socket didn't accept until the next write or flush.
     let _refused: std::io::Result<()> = stream.flush().await;
     answer(stream).await
 }
@@ -323,7 +323,7 @@ async fn a_client_that_takes_all_connections_keeps_no_probe_waiting() {
     for _ in 0..200 {
         crowd.push(TcpStream::connect(worker.health).await.unwrap());
     }
-    // The kubelet gives a probe 3 s; who says nothing is cut off after 10.
+    // The kubelet gives a probe 3 s; a silent client is disconnected after 10 s.
     let probe = tokio::time::timeout(Duration::from_secs(3), worker.plain("/livez"));
     assert_eq!(probe.await.unwrap().0, 200);
 }
@@ -596,7 +596,7 @@ async fn who_dawdles_is_cut_off() {
     stream.write_all(b"POST /v1/stop HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\nConnection: close\r\n\r\n{").await.unwrap();
     let (status, _) = tokio::time::timeout(PATIENCE, answer(stream)).await.unwrap();
     assert_eq!(status, 408);
-    // More at once than there is room for: who comes later is served when the dawdlers are gone.
+    // More connections than the limit: a later client is served once the slow ones are gone.
     let mut dawdlers = Vec::new();
     for _ in 0..8 {
         dawdlers.push(TcpStream::connect(worker.health).await.unwrap());
@@ -607,7 +607,7 @@ async fn who_dawdles_is_cut_off() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever comes in as a body gets an answer of the documented form, and the worker lives on.
+    /// Any request body gets a response of the documented form, and the worker survives.
     #[test]
     fn no_body_brings_the_worker_down(
         path in prop::sample::select(vec!["/v1/stop", "/v1/plan:check"]),

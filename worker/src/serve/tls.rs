@@ -13,13 +13,13 @@ use tiderace_engine::error::{Code, Diagnostic};
 
 /// How often the files are checked. The kubelet takes about a minute to update them.
 const LOOK: Duration = Duration::from_secs(2);
-/// The largest file.
+/// The maximum file size.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The DNS name in the operator's certificate: workers have certificates of the same CA, and give no orders.
 const OPERATOR: &str = "tiderace-operator";
 
-/// Whether a client's certificate, which the handshake has found to be the CA's, is the operator's.
+/// Whether a client's certificate, which the handshake has verified against the CA, is the operator's.
 pub(crate) fn is_operator(certificate: &CertificateDer<'_>) -> bool {
     let (Ok(certificate), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(OPERATOR)) else {
         return false;
@@ -38,7 +38,7 @@ pub(crate) struct Certificates {
 /// For the metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CertificateCounts {
-    /// When those in use were read, Unix milliseconds.
+    /// When the current certificates were read, Unix milliseconds.
     pub loaded_ms: i64,
     /// How often changed files could not be used.
     pub failures: u64,
@@ -70,7 +70,7 @@ impl Certificates {
         }))
     }
 
-    /// What a new connection gets.
+    /// The TLS configuration for a new connection.
     pub fn current(&self) -> Arc<ServerConfig> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
@@ -92,13 +92,13 @@ impl Certificates {
         Ok(true)
     }
 
-    /// Checks them for ever.
+    /// Polls the files forever.
     pub async fn follow(self: Arc<Self>) {
         let mut told: Option<String> = None;
         loop {
             tokio::time::sleep(LOOK).await;
             let this = self.clone();
-            // Files of a volume may block.
+            // Reading from a volume may block.
             let looked = tokio::task::spawn_blocking(move || this.look()).await;
             match looked {
                 Ok(Ok(true)) => {

@@ -9,19 +9,19 @@ use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_storage::{create_directory, sync_directory};
 
 const LOCK: &str = "lock";
-/// How long to wait for a process that is just ending.
+/// How long to wait for a process that is still exiting.
 const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The folder, locked as long as this lives.
+/// The folder, locked until this is dropped.
 #[derive(Debug)]
 pub(crate) struct WorkDirectory {
     path: PathBuf,
-    /// The lock ends with the file's handle.
+    /// Closing the file releases the lock.
     _lock: File,
 }
 
 impl WorkDirectory {
-    /// Makes the folder if it isn't there, and locks it.
+    /// Creates the folder if needed, and locks it.
     pub fn open(path: &Path) -> Result<Self, Diagnostic> {
         Self::open_within(path, LOCK_PATIENCE)
     }
@@ -53,7 +53,7 @@ impl WorkDirectory {
     }
 }
 
-/// Replaces a file as a whole: a crash leaves the old one or the new one. Durable when it returns.
+/// Replaces a file atomically: a crash leaves the old one or the new one. Durable when it returns.
 pub(crate) fn replace_file(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = folder.join(format!("{name}.new"));
     let mut file = File::create(&temporary)?;

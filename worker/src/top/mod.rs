@@ -22,7 +22,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// Moves to the top of the screen and clears it.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// Shows jobs until they end; once, if stdout is no terminal.
+/// Shows jobs until they end; once, if stdout is not a terminal.
 pub(crate) fn run(console: &Console, arguments: &TopArgs) -> Exit {
     show(console, arguments).unwrap_or_else(|error| {
         let error = Diagnostic::new(Code::InvalidConfig, format!("running jobs can't be looked for: {error}"));
@@ -67,7 +67,7 @@ fn not_running(wanted: Option<&str>, running: &[Sample]) -> Diagnostic {
     }
 }
 
-/// The lines that the terminal has room for: more would scroll the first ones away.
+/// Keeps the lines that fit the terminal; more would scroll the first ones away.
 fn fit_to_screen(text: &str) -> String {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2 && size.ws_col > 0);
     let Some(size) = size else { return text.to_owned() };

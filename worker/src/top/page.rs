@@ -1,4 +1,4 @@
-//! What `tiderace top` shows of a job, from two samples.
+//! Renders a job for `tiderace top` from two samples.
 
 use std::time::Duration;
 

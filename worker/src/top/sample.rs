@@ -5,11 +5,11 @@ use tiderace_engine::runtime::{Job, NodeKind};
 
 use crate::progress::silence_text;
 
-/// A core is the limit when it works for more than this share of its time.
+/// A core is the bottleneck when it works for more than this share of its time.
 const BUSY_SHARE: f64 = 0.85;
 /// A core has time to spare below this share.
 const SPARE_SHARE: f64 = 0.5;
-/// A shorter queue is rows on their way, not a backlog.
+/// A shorter queue is just rows in flight, not a backlog.
 const BACKLOG_BYTES: u64 = 128 << 10;
 
 /// Counts are totals since the job's start.
@@ -19,7 +19,7 @@ pub(crate) struct Sample {
     pub job: String,
     pub process: u32,
     pub elapsed_ms: u64,
-    /// Completed by this process; `None`: the job keeps none.
+    /// Checkpoints completed by this process; `None` if the job takes none.
     pub checkpoints: Option<u64>,
     pub cores: Vec<CoreSample>,
     pub nodes: Vec<NodeSample>,
@@ -91,7 +91,7 @@ impl Sample {
         self.cores.iter().zip(&before.cores).map(share).collect()
     }
 
-    /// What has kept the job from going faster since `before`.
+    /// Describes the job's bottleneck since `before`.
     pub fn bottleneck(&self, before: &Self) -> String {
         if self.cores.iter().zip(&before.cores).any(|(now, then)| now.pages_read > then.pages_read) {
             return "state on disk (more --memory helps)".to_owned();
@@ -104,7 +104,7 @@ impl Sample {
             Some(_) => return "CPU".to_owned(),
             None => {}
         }
-        // Cores with time to spare leave rows in a queue only if its reader waits for something outside.
+        // Cores with time to spare leave rows in a queue only if its reader waits for an external system.
         let waiting = self
             .nodes
             .iter()

@@ -1,5 +1,5 @@
-//! How `tiderace top` reaches jobs: each `tiderace run` listens on a socket in a folder of its user's alone, and answers a connection with
-//! one [`Sample`]. It reads nothing from it.
+//! How `tiderace top` reaches jobs: each `tiderace run` listens on a socket in a folder private to its user, and answers a
+//! connection with one [`Sample`]. It never reads from the connection.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::Sample;
 
-/// How long a job waits for somebody who doesn't read its answer.
+/// How long a job waits for a client that doesn't read its answer.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long a job's answer may take.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -18,7 +18,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 const EXTENSION: &str = "sock";
 
-/// The folder of this user's sockets; made if it is missing.
+/// The folder of this user's sockets; created if it is missing.
 pub(super) fn folder() -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let parent = std::env::var_os("XDG_RUNTIME_DIR").filter(|path| !path.is_empty());
@@ -32,7 +32,7 @@ pub(super) fn folder() -> io::Result<PathBuf> {
     Ok(folder)
 }
 
-/// A job's end of it. The socket is removed with it.
+/// A job's listening socket, removed on drop.
 pub(crate) struct Socket {
     listener: UnixListener,
     path: PathBuf,
@@ -41,7 +41,7 @@ pub(crate) struct Socket {
 impl Socket {
     pub fn open() -> io::Result<Self> {
         let path = folder()?.join(format!("{}.{EXTENSION}", std::process::id()));
-        // A killed process may have had this number. If its socket stays, `bind` says so.
+        // A killed process may have had the same pid. If its socket can't be removed, `bind` reports the error.
         drop(fs::remove_file(&path));
         let listener = UnixListener::bind(&path)?;
         listener.set_nonblocking(true)?;
@@ -58,7 +58,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // If it stays, the next `tiderace top` removes it.
+        // If this fails, the next `tiderace top` removes it.
         drop(fs::remove_file(&self.path));
     }
 }
@@ -75,7 +75,7 @@ pub(super) fn ask_all(folder: &Path) -> io::Result<Vec<Sample>> {
             Ok(sample) => samples.push(sample),
             // Its process was killed.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && !has_process(&path) => drop(fs::remove_file(&path)),
-            // It begins or ends just now, or is suspended.
+            // The job is starting, exiting or suspended.
             Err(_) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Answers that were wrong once, each by the shortest script that shows it.
+//! Regression tests for wrong results, each with a minimal script.
 
 use super::tiderace_with;
 
@@ -104,7 +104,7 @@ fn a_tables_own_on_error_holds_behind_a_shuffle_until_its_rows_meet_those_of_ano
     assert!(rows.iter().any(|row| row.contains("15")), "{rows:?}");
     let outcome = tiderace_with(&["run", "-"], &format!("{}{sums}", tables.replace("__", "dead_letter(bad)")));
     assert!(outcome.exit == 0 && outcome.rows.contains("TR-2001"), "{} {}", outcome.rows, outcome.notes);
-    // Rows that are the sum of several tables' are under the job's policy, and the hint says so.
+    // Rows combined from several tables fall under the job's policy, and the hint says so.
     let other =
         "CREATE TABLE other (g BIGINT, x BIGINT) WITH (connector = 'datagen', 'number-of-rows' = '1', 'rows-per-second' = '0');";
     let both = "SELECT g, sum(x) AS s FROM (SELECT g, x FROM ps UNION ALL SELECT g, 1 FROM other) GROUP BY g;";
@@ -135,7 +135,7 @@ fn constants_that_do_not_fit_their_type_are_refused_not_wrapped() {
     for sum in ["9223372036854775807 + 1", "CAST(32767 AS SMALLINT) + CAST(1 AS SMALLINT)", "3000000000 * 4000000000"] {
         refused(&format!("{T}SELECT {sum} AS s FROM t;"), "TR-2001");
     }
-    // Those that come together only when a filter is brought down through a view, too.
+    // Also when they are combined only by pushing a filter down through a view.
     let view = format!("{T}CREATE VIEW v AS SELECT 9223372036854775807 AS x, id FROM t;");
     refused(&format!("{view} SELECT id FROM v WHERE x + 1 > 0;"), "TR-2001");
     let outcome = tiderace_with(&["run", "-"], &format!("{view} SELECT x + 1 AS s FROM v;"));

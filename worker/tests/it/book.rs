@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 use crate::root;
 use crate::serve::Pod;
 
-/// Examples that need a cluster, a container engine or the operator: their beginning, and the test that has them, as a file and what it contains. The
-/// output that a page shows must be that of a snapshot.
+/// Examples that need a cluster, a container engine or the operator: the command's prefix, and the test that covers it (a file
+/// and a string in it). The output that a page shows must be that of a snapshot.
 const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("make run", "worker/tests/it/main.rs", "fn the_example_counts_every_bid_of_the_golden_events"),
     ("make test", ".ci/run", "make test"),
@@ -114,7 +114,7 @@ fn fits(shown: &str, text: &str) -> bool {
     rest.is_empty() || pieces.len() > 1
 }
 
-/// Runs a page's commands; what went wrong.
+/// Runs a page's commands and returns the failures.
 fn run(page: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(page).unwrap();
     let of_error = page.file_stem().and_then(|name| name.to_str()).filter(|name| name.starts_with("TR-"));
@@ -162,7 +162,7 @@ fn run(page: &Path) -> Vec<String> {
     ] {
         std::fs::write(folder.join(name), text).unwrap();
     }
-    // The README asks a file of the checkout.
+    // The README queries a file of the checkout.
     let events = "engine/tests/data/golden/events.jsonl.gz";
     std::fs::create_dir_all(folder.join(events).parent().unwrap()).unwrap();
     std::os::unix::fs::symlink(root().join(events), folder.join(events)).unwrap();

@@ -1,11 +1,11 @@
-//! `kill -9` again and again: a job with a directory for checkpoints goes on, and its files have each row once.
+//! Repeated `kill -9`: a job with a checkpoint directory resumes, and its files contain each row exactly once.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long all of it may take on a busy machine.
+/// How long the whole test may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 const ROWS: u64 = 30_000;
 const KILLS: u32 = 6;
@@ -39,7 +39,7 @@ fn the_views_of_a_job_that_has_ended_can_still_be_asked() {
                  'fields.a.start' = '1', 'fields.a.end' = '100');
                CREATE MATERIALIZED VIEW v AS SELECT a % 2 AS k, sum(a) AS s FROM n GROUP BY a % 2;";
     for run in 0..3 {
-        // A comment and the interval make no other job.
+        // Changing a comment or the interval doesn't make it a different job.
         let sql = format!("-- run {run}\nSET 'checkpoint.interval' = '{} s';\n{sql}", run + 1);
         let query = ["run", "-", "--cores", "1", "--checkpoint-dir", &directory, "--query", "SELECT k, s FROM v ORDER BY k"];
         let outcome = crate::tiderace_with(&query, &sql);
@@ -85,7 +85,7 @@ fn a_killed_job_goes_on_and_shows_each_row_once() {
     for kill in 0..KILLS {
         let before = newest(folder);
         let mut job = run(folder, &sql);
-        // Killed when it has committed something, sooner or later after that.
+        // Kill the job at a varying delay after it has committed something.
         while newest(folder) <= before + 1 {
             assert!(Instant::now() < deadline, "kill {kill}: no checkpoint");
             assert!(job.try_wait().unwrap().is_none(), "kill {kill}: it ended by itself");
@@ -111,7 +111,7 @@ fn a_killed_job_goes_on_and_shows_each_row_once() {
     sums.retain(|_, n| *n != 0);
     let expected: BTreeMap<_, _> = (0..10).map(|k| ((k, ROWS / 10, (0..ROWS).filter(|n| n % 10 == k).sum::<u64>()), 1)).collect();
     assert_eq!(sums, expected);
-    // Once more: there is nothing to do.
+    // A further run has nothing to do.
     let again = run(folder, &sql).wait_with_output().unwrap();
     let notes = String::from_utf8(again.stderr).unwrap();
     assert!(again.status.success() && notes.contains("come to its end before"), "{notes}");

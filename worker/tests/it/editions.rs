@@ -1,4 +1,4 @@
-//! A job goes on from checkpoints of the first edition with the types that their state has, and a new one has today's.
+//! A job resuming from first-edition checkpoints keeps the types of their state; a new job gets the current types.
 //!
 //! `fixtures/first-edition` was written by a program of that edition: `tiderace run job.sql --cores 1 --checkpoint-dir checkpoints`, which was
 //! stopped when it had read `in/a.jsonl`.
@@ -21,7 +21,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// What the cores noted for each checkpoint, by its number.
+/// The cores' notes for each checkpoint, by checkpoint number.
 fn notes(checkpoints: &Path) -> BTreeMap<u64, String> {
     let files = fs::read_dir(checkpoints).into_iter().flatten().flatten();
     let note = |file: fs::DirEntry| {
@@ -31,7 +31,8 @@ fn notes(checkpoints: &Path) -> BTreeMap<u64, String> {
     files.filter_map(note).collect()
 }
 
-/// Runs the job until it has read all files, which make three groups and as many rows of the view; the cells of that view.
+/// Runs the job until it has read all files, which make three groups and as many rows of the view. Returns the cells of that
+/// view.
 fn run(folder: &Path, checkpoints: &str) -> (Vec<String>, String) {
     let directory = folder.join(checkpoints);
     let before = notes(&directory).into_keys().max().unwrap_or(0);
@@ -49,7 +50,7 @@ fn run(folder: &Path, checkpoints: &str) -> (Vec<String>, String) {
     while !has_read() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(5));
     }
-    // Stopped, it takes a last checkpoint and answers.
+    // When stopped, the job takes a last checkpoint and prints its result.
     let stopped = Command::new("kill").args(["-TERM", &job.id().to_string()]).status().unwrap();
     assert!(stopped.success());
     let output = job.wait_with_output().unwrap();

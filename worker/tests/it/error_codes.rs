@@ -10,7 +10,7 @@ use tiderace_engine::plan::{PlanOptions, plan};
 
 use Reach::{Cli, Elsewhere, FullOutput, Plan, Run};
 
-/// What leads to an error.
+/// How to trigger an error.
 enum Reach {
     /// SQL that is refused; the tables of [`TABLES`] are there.
     Plan(&'static str),
@@ -18,9 +18,9 @@ enum Reach {
     Run(&'static str),
     /// A job whose stdout is a full disk.
     FullOutput(&'static str),
-    /// A command, its stdin, and a part of what it says.
+    /// A command and its stdin.
     Cli(&'static [&'static str], &'static str),
-    /// What no user can do: a file of the repository, and the test in it that makes the fault.
+    /// A fault that no user can trigger: a file in the repository, and the test in it that injects the fault.
     Elsewhere(&'static str, &'static str),
 }
 
@@ -264,7 +264,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::Datafusion, Elsewhere("engine/planner/src/plan/diagnose.rs", "what_has_no_code_of_its_own_is_a_gap_of_ours")),
 ];
 
-/// The codes on stderr, and all of it.
+/// Returns the error codes on stderr, and stderr itself.
 fn codes_of(arguments: &[&str], stdin: &str, stdout: Stdio) -> (Vec<String>, String) {
     use std::io::Write;
     let mut child = Command::new(env!("CARGO_BIN_EXE_tiderace"))

@@ -1,4 +1,4 @@
-//! A sink whose disk has no more room: a coded error, and no file that looks complete and is not.
+//! A sink whose disk is full: a coded error, and no file that looks complete and is not.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ fn a_full_disk_fails_the_job_and_leaves_no_half_file() {
         out.display()
     );
     std::fs::write(&job, sql).unwrap();
-    // Files may not grow beyond a few blocks. The signal that tells so is ignored: writes fail then, as they do on a full disk.
+    // Files may not grow beyond a few blocks. SIGXFSZ is ignored, so writes fail as they do on a full disk.
     let run = format!("trap '' XFSZ; ulimit -f 64; exec '{}' run --log json '{}'", env!("CARGO_BIN_EXE_tiderace"), job.display());
     let output = Command::new("sh").args(["-c", &run]).output().unwrap();
     let notes = String::from_utf8(output.stderr).unwrap();

@@ -1,4 +1,4 @@
-//! The binary as a user meets it: what is on stdout, what on stderr, how it exits.
+//! End-to-end tests of the binary: stdout, stderr and exit codes.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod answers;
@@ -74,7 +74,7 @@ fn the_example_counts_every_bid_of_the_golden_events() {
     assert_eq!(out.exit, 0, "{}", out.notes);
     let lines: Vec<&str> = out.rows.lines().filter(|line| line.contains(':')).collect();
     let bids: u64 = lines.iter().map(|line| line.split('|').nth(2).unwrap().trim().parse::<u64>().unwrap()).sum();
-    // The golden q0 says how many bids there are: golden/SUMMARY.txt.
+    // The golden q0 gives the number of bids: golden/SUMMARY.txt.
     assert_eq!((lines.len(), bids), (20, 18_400), "{}", out.rows);
     assert!(out.notes.contains("rows in      20 000"), "{}", out.notes);
 }

@@ -1,4 +1,4 @@
-//! Questions about files: `tiderace query` and `tiderace schema`.
+//! Queries over files: `tiderace query` and `tiderace schema`.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +27,7 @@ const ORDERS: &[u8] =
 #[test]
 fn the_golden_events_are_counted_by_one_line() {
     let out = tiderace(&["query", "SELECT count(*) AS n, count(bidder) AS bids FROM 'engine/tests/data/golden/events.jsonl.gz'"]);
-    // The golden q0 says how many bids there are: golden/SUMMARY.txt.
+    // The golden q0 gives the number of bids: golden/SUMMARY.txt.
     assert_eq!(
         (out.exit, out.rows.as_str()),
         (0, "     n |  bids\n-------+-------\n 20000 | 18400\n(1 row)\n\n"),
@@ -44,7 +44,7 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
     assert_eq!(table.rows, wanted, "{}", table.notes);
     let json = ask(dir.path(), "SELECT id, city FROM '@/orders.csv' LIMIT 2", &["--format", "json"]);
     assert_eq!(json.rows, "{\"id\":1,\"city\":\"Oslo\"}\n{\"id\":2,\"city\":\"Bern, CH\"}\n");
-    // NULL and the empty text are two things, also when they are read again, from each form.
+    // NULL and the empty string stay distinct after a round trip through each format.
     let csv = ask(dir.path(), "SELECT * FROM '@/orders.csv'", &["--format", "csv"]);
     assert_eq!(
         csv.rows,
@@ -62,7 +62,7 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
         assert_eq!(replaced.exit, 0, "{}", replaced.notes);
         assert_eq!(ask(dir.path(), &format!("SELECT * FROM '@/{name}'"), &["--format", "csv"]).rows, "id\n1\n");
     }
-    // Nothing is left beside them.
+    // No other files are left behind.
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
 }
 

@@ -85,7 +85,7 @@ impl Pod {
         let stderr = BufReader::new(child.stderr.take().unwrap());
         std::thread::spawn(move || {
             for line in stderr.lines().map_while(Result::ok) {
-                // A line that is no JSON is one that no log collector reads.
+                // Log collectors can't read a line that isn't JSON.
                 let line = serde_json::from_str(&line).unwrap_or_else(|_| json!({"message": "NOT JSON", "line": line}));
                 if sender.send(line).is_err() {
                     return;
@@ -115,7 +115,7 @@ impl Process {
         assert!(sent.success());
     }
 
-    /// Waits for the end; the exit code and the whole log.
+    /// Waits for the process to exit; returns the exit code and the whole log.
     fn end(mut self) -> (i32, Vec<Value>) {
         let deadline = Instant::now() + PATIENCE;
         let exit = loop {
@@ -233,7 +233,7 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
     let found = rows(&pod.path("out"));
     assert_eq!(found, (1..=found.len() as u64).collect::<Vec<_>>(), "each row once, over four processes");
 
-    // A change that can't start, and the way back: as after a rollback the job goes on from where it was.
+    // Apply a change that can't start, then revert it: as after a rollback, the job resumes where it was.
     let from_nowhere = "CREATE TABLE n (id INT) WITH (connector = 'filesystem', path = '/nowhere/at/all', format = 'csv'); \
                         INSERT INTO o SELECT id FROM n;";
     std::fs::write(pod.path("job/job.sql"), sql(from_nowhere)).unwrap();
@@ -254,7 +254,7 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
     let found = run(4, "", 100);
     assert_eq!(found, (1..=found.len() as u64).collect::<Vec<_>>(), "each row once, also over a change that failed");
 
-    // What is computed has changed: it begins anew. Changed back, it goes on from where it was.
+    // A changed query starts from scratch. Once reverted, the job resumes where it was.
     let changed = run(5, "\nINSERT INTO o SELECT id + 1000000 FROM t;", 100);
     assert_eq!(changed[..2], [1, 1], "from the start");
     let back = run(6, "", 100);
@@ -301,15 +301,15 @@ fn a_job_that_is_made_again_on_its_volume_runs() {
     assert_eq!(run(&bounded(50), 1, "a"), Some(50));
     assert_eq!(run(&bounded(50), 1, "a"), None, "it has ended");
     assert_eq!(run(&bounded(50), 1, "b"), Some(50), "another job, though nothing but its uid differs");
-    // Operators that give no uid: by what the job is.
+    // Without a uid from the operator, the job is identified by its definition.
     assert_eq!(run(&bounded(50), 1, ""), None);
     assert_eq!(run(&bounded(60), 1, ""), Some(60));
-    // Nor does an old mark wait for a later epoch of the same number.
+    // An old marker doesn't apply to a later epoch with the same number either.
     assert_eq!(run(&bounded(60), 2, ""), Some(60));
     assert_eq!(run(&bounded(70), 1, ""), Some(70));
     assert_eq!(run(&bounded(60), 2, ""), Some(60));
 
-    // With checkpoints: what had ended runs again, and only for another job.
+    // With checkpoints, finished work is rerun only for a different job.
     let kept = format!("SET 'checkpoint.directory' = 'checkpoints';\n{}", bounded(80));
     assert_eq!(run(&kept, 3, "b"), Some(80));
     assert_eq!(run(&kept, 4, "b"), Some(0), "all is read");
@@ -392,7 +392,7 @@ fn nothing_that_others_read_has_the_text_of_a_row() {
             let kept = std::fs::read_to_string(pod.path("work/exceptions.json")).unwrap();
             let all = format!("{log:?}{}", pod.termination());
             assert!(kept.contains("TR-") && !all.contains(TEXT), "{what}{on_error}: {all}");
-            // Only /v1/exceptions tells what a job failed on: its callers have a certificate of the job.
+            // Only /v1/exceptions reveals the row that a job failed on: its callers have a certificate of the job.
             assert_eq!(kept.contains(TEXT), on_error.is_empty(), "{what}{on_error}: {kept}");
             // An expression names its operator.
             if on_error.is_empty() && what != "an expression" {

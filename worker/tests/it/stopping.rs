@@ -1,4 +1,4 @@
-//! Jobs without an end: how they end all the same.
+//! How unbounded jobs are stopped.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 const ENDLESS: &str = "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '5000');\n";
 
-/// A running `tiderace run`, ended at the latest with the test, or when its patience is over.
+/// A running `tiderace run`, killed when the test ends or times out.
 struct Running(Child, #[expect(dead_code, reason = "dropping it calls the watchdog off")] Sender<()>);
 
 impl Running {
@@ -113,7 +113,7 @@ fn a_job_with_another_sink_goes_on_without_its_reader() {
     job.0.stdout.take().unwrap().read_exact(&mut first).unwrap();
     let mut notes = job.notes();
     let rows_in = |note: serde_json::Value| note["rows_in"].as_u64();
-    // Two more looks at it while rows keep coming: it would have ended at the first.
+    // Two more progress reports while rows keep coming; had the job stopped, it would have done so by the first.
     let seen: Vec<u64> = notes.by_ref().filter_map(rows_in).take(3).collect();
     assert!(seen.len() == 3 && seen[0] < seen[2], "{seen:?}");
     job.signal("INT");

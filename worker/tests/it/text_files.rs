@@ -1,4 +1,4 @@
-//! Files as people save them give the rows of a clean file, or a message that names the cause.
+//! Text files in real-world encodings yield the same rows as a clean file, or an error that names the cause.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn utf16(text: &str, is_big: bool) -> Vec<u8> {
     text.encode_utf16().flat_map(|unit| if is_big { unit.to_be_bytes() } else { unit.to_le_bytes() }).collect()
 }
 
-/// In the code page of western Europe, which has the characters below U+0100 as one byte.
+/// Encodes `text` as Latin-1: one byte for each character below U+0100.
 fn latin(text: &str) -> Vec<u8> {
     text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect()
 }

@@ -1,5 +1,5 @@
-//! Times as SQL sees them: zones, digits of a second, casts, rounding, and constants that can't be times. Values of Flink 2.x, where it has
-//! the function.
+//! Times as SQL sees them: zones, fractional seconds, casts, rounding, and constants that can't be times. Expected values are
+//! from Flink 2.x, where it has the function.
 
 use super::{Outcome, tiderace_with};
 
@@ -88,7 +88,7 @@ fn parts_of_an_instant_are_those_of_the_sessions_clock() {
             ("TO_TIMESTAMP_LTZ('1970-01-01 08:00:00') = TO_TIMESTAMP_LTZ(0, 0)", "true"),
             ("CAST('1970-01-01 08:00:00' AS TIMESTAMP_LTZ(3)) = TO_TIMESTAMP_LTZ(0, 0)", "true"),
             ("CAST('1970-01-01T00:00:00Z' AS TIMESTAMP_LTZ(3)) = TO_TIMESTAMP_LTZ(0, 0)", "true"),
-            // A TIMESTAMP is what a clock shows, whichever.
+            // A TIMESTAMP is a wall-clock time, independent of the zone.
             ("t3", "2020-02-29 20:01:02.123"),
             ("HOUR(t3)", "20"),
             ("l3 = t3 + INTERVAL '8' HOUR", "true"),
@@ -123,7 +123,7 @@ fn the_hour_that_comes_twice_is_two_and_a_day_has_its_own_length() {
     values("Europe/Berlin", &checks.iter().map(|(expr, expected)| (expr.as_str(), *expected)).collect::<Vec<_>>());
 }
 
-/// Each was asked of PostgreSQL.
+/// The expected values come from PostgreSQL.
 #[test]
 fn expressions_mean_what_they_mean_in_postgresql() {
     let (a, b) = ("TIMESTAMP '2024-03-01 01:00:00'", "TIMESTAMP '2024-03-02 02:10:00'");
@@ -336,7 +336,7 @@ fn group_windows_have_their_parts_and_maps_their_elements() {
     for time in ["2020-02-29 20:01:00.000", "2020-02-29 20:02:00.000", "2020-02-29 20:01:59.999"] {
         assert!(rows.contains(time), "{rows}");
     }
-    // The row time of a window is a time column: windows stand over it.
+    // The row time of a window is a time column, so further windows can use it.
     let rows = run(&format!(
         "{table}SELECT CAST(HOP_END(r, INTERVAL '1' HOUR, INTERVAL '1' HOUR) AS STRING) AS e, sum(n) AS n FROM
            (SELECT HOP_ROWTIME(at, {minute}, {minute}) AS r, count(*) AS n FROM e GROUP BY HOP(at, {minute}, {minute})) x
