@@ -1,4 +1,4 @@
-//! A program dies in the middle of its work. Its next start learns how far it had come, and no row is lost or counted twice.
+//! A program crashes midway. On restart it learns where to resume, and no row is lost or counted twice.
 //!
 //! `cargo run --example after_a_crash`
 
@@ -16,7 +16,7 @@ fn start(checkpoints: &Path) -> Result<Pipeline, Box<dyn std::error::Error>> {
     Ok(Pipeline::builder(SQL).checkpoints(checkpoints).checkpoint_interval(Duration::from_millis(100)).start()?)
 }
 
-/// Pushes words, each with the place behind it.
+/// Pushes words, each with the input position after it.
 fn push(pipeline: &Pipeline, places: Range<usize>) -> Result<(), Box<dyn std::error::Error>> {
     let words = pipeline.input("words")?;
     for (at, word) in TEXT.split(' ').enumerate().skip(places.start).take(places.len()) {
@@ -26,14 +26,14 @@ fn push(pipeline: &Pipeline, places: Range<usize>) -> Result<(), Box<dyn std::er
     Ok(())
 }
 
-/// Public, as a test runs it.
+/// Public so that a test can run it.
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let folder = tempfile::tempdir()?;
     let pipeline = start(folder.path())?;
     push(&pipeline, 0..5)?;
     pipeline.checkpoint()?;
     push(&pipeline, 5..8)?;
-    // As good as `kill -9`: what came behind the checkpoint is gone.
+    // Equivalent to `kill -9`: everything after the checkpoint is lost.
     drop(pipeline);
 
     let pipeline = start(folder.path())?;

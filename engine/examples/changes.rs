@@ -1,4 +1,4 @@
-//! Rows go in as structs, and the changes of a running result come out.
+//! Pushes structs as rows and reads the changes of a continuously updated result.
 //!
 //! `cargo run --example changes`
 
@@ -16,7 +16,7 @@ struct Customer {
     total: i64,
 }
 
-/// Public, as a test runs it.
+/// Public so that a test can run it.
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pipeline = Pipeline::start(
         "CREATE TABLE orders (customer STRING, amount BIGINT) WITH ('connector' = 'memory');
@@ -30,7 +30,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         vec![Order { customer: "ann", amount: 7 }],
     ] {
         orders.push_rows(&day)?;
-        // All that follows from it stands in the subscription then.
+        // After the flush, all resulting changes are in the subscription.
         pipeline.flush()?;
         while let Some(batch) = changes.try_next() {
             let batch = batch?;

@@ -1,4 +1,4 @@
-//! Threads push measurements, and the program asks for the state of things whenever it likes, in SQL.
+//! Threads push measurements, and the program queries the current state with SQL at any time.
 //!
 //! `cargo run --example current_rows`
 
@@ -21,7 +21,7 @@ struct Warmest {
     measurements: i64,
 }
 
-/// Public, as a test runs it.
+/// Public so that a test can run it.
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pipeline = Pipeline::builder(
         "CREATE TABLE measurements (sensor STRING, celsius DOUBLE) WITH ('connector' = 'memory');
@@ -42,7 +42,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
             });
         }
     });
-    // Holds all that was pushed before.
+    // The result reflects everything pushed so far.
     let rows = pipeline.query("SELECT * FROM sensors ORDER BY highest DESC, sensor LIMIT 3")?;
     let warmest: Vec<Warmest> = to_serde(&rows)?;
     for Warmest { sensor, highest, measurements } in &warmest {

@@ -4,7 +4,7 @@
 //! SQL ─ sql ─▶ Statement ─ catalog, plan ─▶ LogicalPlan (DataFusion) ─ plan ─▶ Graph ─ runtime ─▶ rows
 //!                                                                     nodes: operators, connect
 //! ```
-//! To run SQL inside a program of yours, take [`Pipeline`]:
+//! To run SQL inside your program, use [`Pipeline`]:
 //!
 //! ```
 //! use serde::Serialize;
@@ -31,8 +31,9 @@
 //! }
 //! ```
 //!
-//! The rest of this page is about how it works inside. Ring 0 (`runtime::core`) is one pinned thread a core: synchronous, no lock, no await, no allocation per row. Sources and sinks that block
-//! live on Ring 1 threads behind bounded rings. It knows no Kubernetes and no client of a foreign system.
+//! The rest of this page is about how it works inside. Ring 0 (`runtime::core`) is one pinned thread per core: synchronous, no
+//! lock, no await, no allocation per row. Sources and sinks that block live on Ring 1 threads behind bounded rings. The engine
+//! depends on neither Kubernetes nor clients of external systems.
 
 pub mod embed;
 

@@ -1,4 +1,4 @@
-//! How a pipeline runs, before it does.
+//! Configures a pipeline before it starts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,8 +21,8 @@ use crate::plan::{Edition, JobPlan, PlanOptions, definition_with, plan_for};
 use crate::runtime::graph::Role;
 use crate::runtime::{CheckpointOptions, JobOptions};
 
-/// Options of a [`Pipeline`]; made by [`Pipeline::builder`], and all may be left out. What the SQL says by `SET` wins over a default, and a call here
-/// over both.
+/// Options of a [`Pipeline`], created by [`Pipeline::builder`]. All are optional. `SET` in the SQL overrides a default, and a
+/// call here overrides both.
 #[derive(Clone)]
 #[must_use = "a pipeline runs when start() is called"]
 pub struct PipelineBuilder {
@@ -41,7 +41,7 @@ pub struct PipelineBuilder {
     patience: Duration,
     is_pinned: bool,
     changelogs: Vec<String>,
-    /// Tables that are made without a statement, and their rows, if those are given beforehand.
+    /// Tables created without a statement, and their rows if given up front.
     tables: Vec<(String, SchemaRef, Option<Vec<RecordBatch>>)>,
 }
 
@@ -53,11 +53,11 @@ impl fmt::Debug for PipelineBuilder {
 }
 
 impl PipelineBuilder {
-    /// What may wait in an input, if nothing else is said.
+    /// The default capacity of an input, in bytes.
     pub const INPUT_BYTES: usize = 16 << 20;
-    /// What may wait in a subscription, if nothing else is said.
+    /// The default capacity of a subscription, in bytes.
     pub const OUTPUT_BYTES: usize = 16 << 20;
-    /// How long those who ask wait, if nothing else is said.
+    /// The default timeout of blocking calls.
     pub const PATIENCE: Duration = Duration::from_secs(30);
 
     pub(super) fn new(sql: &str) -> Self {
@@ -81,13 +81,13 @@ impl PipelineBuilder {
         }
     }
 
-    /// Its name, in messages and in the names of its threads.
+    /// The pipeline's name, used in messages and thread names.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// On how many threads it computes, each with its part of the keys; 1 by default, at most [`JobOptions::CORES_MAX`].
+    /// The number of compute threads, each with its part of the keys; 1 by default, at most [`JobOptions::CORES_MAX`].
     pub fn cores(mut self, cores: usize) -> Self {
         self.cores = cores;
         self
@@ -117,73 +117,75 @@ impl PipelineBuilder {
         self
     }
 
-    /// What its state may take in memory, over all cores; 1 GiB by default. More ends the job
-    /// ([`Code::MemoryExceeded`]), unless `SET 'state.directory'` names a folder for the rest.
+    /// The memory budget of the state over all cores; 1 GiB by default. Exceeding it fails the job ([`Code::MemoryExceeded`]),
+    /// unless `SET 'state.directory'` names a folder to spill to.
     pub fn memory_bytes(mut self, bytes: usize) -> Self {
         self.memory_bytes = Some(bytes);
         self
     }
 
-    /// Keeps checkpoints in a directory of the pipeline's own, and goes on from the last one: see [`Input::resumed_from`](super::Input::resumed_from).
+    /// Keeps checkpoints in a dedicated directory, and resumes from the last one: see
+    /// [`Input::resumed_from`](super::Input::resumed_from).
     pub fn checkpoints(mut self, directory: impl Into<PathBuf>) -> Self {
         self.checkpoint_directory = Some(directory.into());
         self
     }
 
-    /// How long from one checkpoint to the next; 10 s by default.
+    /// The time between checkpoints; 10 s by default.
     pub fn checkpoint_interval(mut self, interval: Duration) -> Self {
         self.checkpoint_interval = Some(interval);
         self
     }
 
-    /// How many bytes of rows may wait in each input before [`Input::push`](super::Input::push) does; [`Self::INPUT_BYTES`] by default.
+    /// How many bytes of rows each input buffers before [`Input::push`](super::Input::push) blocks; [`Self::INPUT_BYTES`] by
+    /// default.
     pub fn input_bytes(mut self, bytes: usize) -> Self {
         self.input_bytes = bytes.max(1);
         self
     }
 
-    /// How many bytes of changes may wait in each subscription before the job does; [`Self::OUTPUT_BYTES`] by default.
+    /// How many bytes of changes each subscription buffers before the job blocks; [`Self::OUTPUT_BYTES`] by default.
     pub fn output_bytes(mut self, bytes: usize) -> Self {
         self.output_bytes = bytes.max(1);
         self
     }
 
-    /// How long [`Pipeline::rows`], [`query`](Pipeline::query), [`flush`](Pipeline::flush) and [`checkpoint`](Pipeline::checkpoint) wait before they
-    /// give up; [`Self::PATIENCE`] by default.
+    /// How long [`Pipeline::rows`], [`query`](Pipeline::query), [`flush`](Pipeline::flush) and
+    /// [`checkpoint`](Pipeline::checkpoint) wait before timing out; [`Self::PATIENCE`] by default.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
 
-    /// Whether each core keeps to one CPU. That is faster where the pipeline has the machine for itself, and else not: off by default.
+    /// Whether to pin each core to a CPU. Off by default: pinning helps only if the pipeline has the machine to itself.
     pub fn pin(mut self, is_pinned: bool) -> Self {
         self.is_pinned = is_pinned;
         self
     }
 
-    /// The program may also retract rows of this table in memory: see [`InputBatch::weights`](super::InputBatch::weights).
+    /// Allows the program to retract rows of this in-memory table: see [`InputBatch::weights`](super::InputBatch::weights).
     pub fn changelog(mut self, table: impl Into<String>) -> Self {
         self.changelogs.push(table.into());
         self
     }
 
-    /// Makes a table that the program feeds, as `CREATE TABLE … WITH ('connector' = 'memory')` in front of the SQL would.
+    /// Creates a table that the program feeds, as `CREATE TABLE … WITH ('connector' = 'memory')` at the start of the SQL would.
     pub fn table(mut self, name: impl Into<String>, schema: SchemaRef) -> Self {
         self.tables.push((name.into(), schema, None));
         self
     }
 
-    /// Makes a table of these rows, which are all that it will have. There must be a batch, if only an empty one: the first says the columns.
+    /// Creates a bounded table of these rows. At least one batch is required, even if empty: the first defines the schema.
     pub fn batches(mut self, name: impl Into<String>, batches: Vec<RecordBatch>) -> Self {
         let schema = batches.first().map_or_else(|| Arc::new(arrow::datatypes::Schema::empty()), RecordBatch::schema);
         self.tables.push((name.into(), schema, Some(batches)));
         self
     }
 
-    /// Plans the SQL and starts its job: when this returns, state is loaded and all inputs know where they go on.
+    /// Plans the SQL and starts its job: when this returns, state is loaded and every input knows its resume position.
     ///
     /// # Errors
-    /// All that is wrong with the SQL, each with its place in it; or why the job can't run.
+    /// All errors in the SQL, with their locations, or the reason why the job can't run.
     pub fn start(self) -> Result<Pipeline, Diagnostics> {
         let made: String = self.tables.iter().map(|(name, schema, _)| create_table(name, schema)).collect();
         let sql = made.clone() + &self.sql;
@@ -245,14 +247,14 @@ impl PipelineBuilder {
     }
 }
 
-/// Errors with their places in the program's own text, behind the `made` bytes that stand in front of it.
+/// Shifts error locations to the program's own SQL, which follows `made` bytes of generated statements.
 fn in_own_text(errors: Diagnostics, made: usize) -> Diagnostics {
     let place = |span: Span| (span.start >= made).then(|| Span { start: span.start - made, end: span.end - made });
     let own = |error: Diagnostic| Diagnostic { span: error.span.and_then(place), ..error };
     Diagnostics(errors.0.into_iter().map(own).collect())
 }
 
-/// What a pipeline without a directory says when it is asked for a checkpoint.
+/// The error for requesting a checkpoint from a pipeline without a checkpoint directory.
 pub(super) fn keeps_none() -> Diagnostic {
     Diagnostic::new(Code::InvalidConfig, "the pipeline keeps no checkpoints")
         .hint("name a directory: builder(…).checkpoints(directory)")

@@ -1,4 +1,4 @@
-//! What a [`Subscription`](super::Subscription) gives.
+//! The items that a [`Subscription`](super::Subscription) yields.
 
 use std::fmt;
 
@@ -11,13 +11,13 @@ use crate::connect::print::formatters;
 use crate::error::Result;
 use crate::functions::with_interval_texts;
 
-/// Changes of a result: rows, and what happened to each. Printed, it is one line a change: `+I[ann, 12]`.
+/// Changes of a result: rows with their change kinds. Displays as one line per change: `+I[ann, 12]`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ChangeBatch {
-    /// One row a change, in order.
+    /// One row per change, in order.
     pub rows: RecordBatch,
-    /// What happened to each row; `None`: all are inserted.
+    /// The change kind of each row; `None` if all are inserts.
     pub kinds: Option<Vec<RowKind>>,
 }
 
@@ -26,14 +26,14 @@ impl ChangeBatch {
         Self { rows, kinds }
     }
 
-    /// What happened to a row.
+    /// The change kind of a row.
     #[must_use]
     pub fn kind(&self, row: usize) -> RowKind {
         self.kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row])
     }
 
-    /// How often the row is added: 1 for one that comes ([`RowKind::Insert`], [`RowKind::UpdateAfter`]), −1 for one that goes. The sum over all
-    /// changes is the current result.
+    /// The row's weight: 1 if it is added ([`RowKind::Insert`], [`RowKind::UpdateAfter`]), −1 if it is retracted. The sum over
+    /// all changes is the current result.
     #[must_use]
     pub fn weight(&self, row: usize) -> i64 {
         match self.kind(row) {
@@ -42,7 +42,7 @@ impl ChangeBatch {
         }
     }
 
-    /// Each change with its row as a struct or map, columns as fields by name.
+    /// Deserializes the row of each change into a struct or map, matching columns to fields by name.
     ///
     /// # Errors
     /// When a row doesn't fit `T`.

@@ -1,4 +1,4 @@
-//! From the rows that a program has to the columns that a table declares.
+//! Converts a program's rows to the columns that a table declares.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub(super) fn fit(table: &str, columns: &SchemaRef, rows: &RecordBatch) -> Resul
     project(rows, columns)
 }
 
-/// Whether values of one type are given as the other without a change.
+/// Whether values of type `from` can be passed as `to` unchanged.
 fn may_be(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Dictionary(_, values), to) => may_be(values, to),
@@ -55,7 +55,7 @@ fn may_be(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// Structs or maps as rows of `table`, their fields by name.
+/// Serializes structs or maps into rows of `table`, matching fields by name.
 pub(super) fn from_serde<T: Serialize>(table: &str, columns: &SchemaRef, rows: &[T]) -> Result<RecordBatch> {
     if rows.is_empty() {
         return Ok(RecordBatch::new_empty(columns.clone()));
@@ -74,7 +74,7 @@ pub(super) fn from_serde<T: Serialize>(table: &str, columns: &SchemaRef, rows: &
     Ok(batch.unwrap_or_else(|| RecordBatch::new_empty(columns.clone())))
 }
 
-/// Rows as structs or maps, columns as fields by name.
+/// Deserializes rows into structs or maps, matching columns to fields by name.
 ///
 /// ```no_run
 /// # fn main() -> tiderace_engine::error::Result<()> {
@@ -98,7 +98,7 @@ pub fn to_serde<T: DeserializeOwned>(rows: &RecordBatch) -> Result<Vec<T>> {
     serde_json::from_slice(&writer.into_inner()).map_err(|e| refused(e.to_string()))
 }
 
-/// The statement that makes a table in memory with these columns.
+/// The statement that creates an in-memory table with these columns.
 pub(super) fn create_table(table: &str, columns: &SchemaRef) -> String {
     let quoted = |name: &str| format!("`{}`", name.replace('`', "``"));
     let column = |field: &Arc<Field>| {

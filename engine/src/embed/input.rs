@@ -24,14 +24,14 @@ pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Feeds a table of a running [`Pipeline`](super::Pipeline); clones feed the same one. Rows are taken in the order in which they are pushed.
 ///
-/// At most [`PipelineBuilder::input_bytes`](super::PipelineBuilder::input_bytes) wait here, and some more on their way into the job: then
-/// [`push`](Self::push) waits.
+/// At most [`PipelineBuilder::input_bytes`](super::PipelineBuilder::input_bytes) are buffered here, plus some in flight to the
+/// job; beyond that, [`push`](Self::push) blocks.
 #[derive(Clone, Debug)]
 pub struct Input {
     pub(super) feed: Arc<Feed>,
 }
 
-/// What an input, the job's source and the pipeline share.
+/// State shared by an input, the job's source and the pipeline.
 #[derive(Debug)]
 pub(super) struct Feed {
     pub(super) table: String,
@@ -44,7 +44,7 @@ pub(super) struct Feed {
     /// Rows that were put into the queue in this run.
     pub(super) pushed: AtomicU64,
     pub(super) has_watermark: AtomicBool,
-    /// All was read, and nothing comes any more.
+    /// Fires when everything has been read and no more rows will arrive.
     pub(super) end: End,
     /// Set when the job's source has been opened.
     pub(super) start: OnceLock<Start>,
@@ -64,7 +64,7 @@ impl End {
         self.news.notify_all();
     }
 
-    /// Whether it has come, now or within `patience`.
+    /// Waits up to `patience` for the event; returns whether it has occurred.
     pub(super) fn wait(&self, patience: Duration) -> bool {
         let has_come = self.has_come.lock().unwrap_or_else(PoisonError::into_inner);
         *self.news.wait_timeout_while(has_come, patience, |has_come| !*has_come).unwrap_or_else(PoisonError::into_inner).0
@@ -78,7 +78,7 @@ pub(super) enum Fed {
     Time(EventTime),
 }
 
-/// Where a source begins: what the checkpoint has of it.
+/// A source's starting position, from the checkpoint.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Start {
     pub(super) rows: u64,
@@ -94,7 +94,7 @@ pub struct InputBatch {
 }
 
 impl InputBatch {
-    /// The longest position, as JSON.
+    /// The maximum size of a position, in bytes of JSON.
     pub const POSITION_BYTES_MAX: usize = 64 << 10;
 
     /// Rows without a position of their own.
@@ -103,15 +103,15 @@ impl InputBatch {
         Self { rows, weights: None, at: None }
     }
 
-    /// The same with the place in the program's own input up to which it has then pushed all: an offset, a file and a line, whatever serde can
-    /// write. Checkpoints keep it with the rows; [`Input::resumed_from`] gives it back.
+    /// Attaches the position in the program's own input up to which everything is pushed with this batch: an offset, a file and
+    /// line, or anything else serializable. Checkpoints store it with the rows; [`Input::resumed_from`] returns it.
     #[must_use]
     pub fn at(self, position: impl Serialize) -> Self {
         let at = serde_json::to_value(position).map_err(|e| e.to_string());
         Self { at: Some(at), ..self }
     }
 
-    /// The same with a weight for each row: how often it is inserted, or, negative, retracted. Only for tables that were named as a
+    /// Attaches a weight to each row: how many times it is inserted or, if negative, retracted. Only for tables declared as a
     /// [`changelog`](super::PipelineBuilder::changelog). An update retracts the old row and inserts the new one, in one batch.
     #[must_use]
     pub fn weights(self, weights: Vec<i64>) -> Self {
@@ -135,9 +135,9 @@ impl From<RecordBatch> for InputBatch {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TryPushError {
-    /// There is no room now. The batch comes back.
+    /// The queue is full. The batch is returned.
     Full(InputBatch),
-    /// It can't be taken at all.
+    /// The batch was rejected; retrying won't help.
     Refused(Diagnostic),
 }
 
@@ -152,7 +152,7 @@ impl std::fmt::Display for TryPushError {
 
 impl std::error::Error for TryPushError {}
 
-/// What became of an offer.
+/// The outcome of an offer.
 enum Offered {
     Taken,
     Full(Fed),
@@ -171,10 +171,11 @@ impl Input {
         &self.feed.columns
     }
 
-    /// Hands rows to the job, and waits while its queue is full. Columns are found by name; their order has no meaning.
+    /// Hands rows to the job, and waits while its queue is full. Columns are matched by name, in any order.
     ///
     /// # Errors
-    /// When columns or types are not the table's, when the input was closed ([`Code::InputClosed`]), or with what the job has failed with.
+    /// When columns or types don't match the table's, when the input was closed ([`Code::InputClosed`]), or when the job has
+    /// failed.
     pub fn push(&self, batch: impl Into<InputBatch>) -> Result<()> {
         let (mut fed, bytes) = self.feed.prepare(batch.into())?;
         loop {
@@ -225,7 +226,7 @@ impl Input {
         .await
     }
 
-    /// Pushes structs or maps as rows: each field into the column of its name.
+    /// Pushes structs or maps as rows, matching fields to columns by name.
     ///
     /// # Errors
     /// As [`push`](Self::push).
@@ -233,8 +234,8 @@ impl Input {
         self.push(self.batch(rows)?)
     }
 
-    /// Structs or maps as a batch of this table, for [`push`](Self::push) with a position, [`try_push`](Self::try_push) or
-    /// [`push_async`](Self::push_async).
+    /// Converts structs or maps to a batch of this table, for [`push`](Self::push) with a position, [`try_push`](Self::try_push)
+    /// or [`push_async`](Self::push_async).
     ///
     /// # Errors
     /// When a field is none of the table's columns, or its value doesn't fit the column's type.
@@ -242,8 +243,8 @@ impl Input {
         columns::from_serde(&self.feed.table, &self.feed.columns, rows)
     }
 
-    /// No row whose event time is before `time_us` (µs since 1970) comes any more: windows that end by then close. Only needed where the table's
-    /// WATERMARK, which follows from the rows, is too slow.
+    /// Declares that no more rows with an event time before `time_us` (µs since 1970) will arrive, closing windows that end by
+    /// then. Needed only if the table's WATERMARK, which is derived from the rows, advances too slowly.
     ///
     /// # Errors
     /// When the table has no WATERMARK, or as [`push`](Self::push).
@@ -270,14 +271,15 @@ impl Input {
         self.feed.offer(Fed::Time(time), 0, usize::MAX).map(drop)
     }
 
-    /// No more rows come, ever. When all inputs of a job are closed and other sources are at their end, all windows close and the job ends.
+    /// Closes the input permanently. When all inputs of a job are closed and other sources are exhausted, all windows close and
+    /// the job ends.
     pub fn close(&self) {
         self.feed.close();
     }
 
-    /// Where the program's input was at the checkpoint that the job went on from: the position of the last batch that it holds
-    /// ([`InputBatch::at`]), or, when batches had none, the number of rows that were pushed in all. `None`: there is nothing of this table in a
-    /// checkpoint, so begin at the start. What comes behind that position is to be pushed again, and nothing else.
+    /// The input position at the checkpoint that the job resumed from: that of the last batch it includes ([`InputBatch::at`]),
+    /// or the total number of rows pushed if batches had no position. `None` if no checkpoint covers this table: start from the
+    /// beginning. Push exactly the rows after this position again.
     ///
     /// ```no_run
     /// # fn f<Order: serde::Serialize>(orders: tiderace_engine::Input, all: Vec<Order>) -> tiderace_engine::error::Result<()> {
@@ -294,13 +296,13 @@ impl Input {
     }
 }
 
-/// What a batch takes in a queue: texts count with their content.
+/// The size of a queued batch, including string contents.
 pub(super) fn held_bytes(rows: &RecordBatch) -> usize {
     let bytes: usize = rows.columns().iter().map(|column| values_bytes(column.as_ref(), 0, column.len())).sum();
     bytes.max(DeltaBatch::BYTES_MIN)
 }
 
-/// A position as the program wants it.
+/// Deserializes a position into the program's type.
 pub(super) fn read_position<P: DeserializeOwned>(table: &str, start: Start) -> Result<Option<P>> {
     let value = match start {
         Start { at: Some(at), .. } => at,
@@ -315,7 +317,7 @@ pub(super) fn read_position<P: DeserializeOwned>(table: &str, start: Start) -> R
 }
 
 impl Feed {
-    /// A batch with the table's columns, and what it takes in the queue.
+    /// Converts a batch to the table's columns and computes its size in the queue.
     fn prepare(&self, batch: InputBatch) -> Result<(Fed, usize)> {
         let rows = columns::fit(&self.table, &self.columns, &batch.rows)?;
         let weights = self.weights_of(&rows, batch.weights)?;
@@ -371,7 +373,7 @@ impl Feed {
         Ok(Offered::Taken)
     }
 
-    /// Rows that are given beforehand: they are in memory already, so that there is no limit to keep.
+    /// Queues rows given up front. They are already in memory, so the limit doesn't apply.
     pub(super) fn preload(&self, rows: &RecordBatch) -> Result<()> {
         let (fed, bytes) = self.prepare(InputBatch::new(rows.clone()))?;
         self.offer(fed, bytes, usize::MAX).map(drop)
@@ -383,14 +385,14 @@ impl Feed {
         self.queue.tell(waiting);
     }
 
-    /// Takes no more until the next start.
+    /// Rejects further rows until the next start.
     pub(super) fn stop(&self) {
         let mut waiting = self.queue.look();
         waiting.is_stopped = true;
         self.queue.tell(waiting);
     }
 
-    /// Why nothing is taken any more.
+    /// The error explaining why rows are no longer accepted.
     fn over(&self) -> Diagnostic {
         self.life.failure().unwrap_or_else(|| {
             Diagnostic::new(Code::InputClosed, format!("table `{}` takes no more rows: its input was closed, or the job has ended", self.table))

@@ -1,4 +1,4 @@
-//! What inputs and subscriptions know of the job that they belong to.
+//! The job's status, as seen by its inputs and subscriptions.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,13 +7,13 @@ use crate::connect::Secrets;
 use crate::error::Diagnostic;
 use crate::runtime::Pulse;
 
-/// See the module.
+/// Whether the job is running, draining or has ended.
 #[derive(Debug, Default)]
 pub(super) struct Life {
     /// Set when the job has been started.
     pulse: OnceLock<Pulse>,
     secrets: Secrets,
-    /// The job takes in nothing more, and what it has goes out.
+    /// The job accepts no more input and is flushing its output.
     is_draining: AtomicBool,
 }
 
@@ -34,7 +34,7 @@ impl Life {
         self.pulse.get().is_some_and(Pulse::is_finished)
     }
 
-    /// What the job failed with; no secret stands in it.
+    /// The job's error, with secrets redacted.
     pub(super) fn failure(&self) -> Option<Diagnostic> {
         self.pulse.get().and_then(Pulse::failure).map(|failure| self.secrets.redact_diagnostic(failure))
     }

@@ -15,12 +15,12 @@ use crate::connect::{ChangelogMode, Changes, CoreInit, Ring, Sink, SinkWriter};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
 
-/// How long the job waits for somebody to subscribe when it can't go on without.
+/// How long a blocked job waits for a subscriber.
 const SUBSCRIBER_PATIENCE: Duration = Duration::from_secs(10);
-/// What may wait for a reader once the job takes in nothing more: a program may then end the job first and read afterwards.
+/// The buffer limit while the job drains, so that a program can end the job first and read afterwards.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 
-/// See the module.
+/// The queue of changes between a sink and its subscription.
 #[derive(Debug)]
 pub(super) struct Outlet {
     pub(super) name: String,
@@ -28,13 +28,13 @@ pub(super) struct Outlet {
     bytes_max: usize,
     pub(super) queue: Queue<ChangeBatch>,
     life: Arc<Life>,
-    /// Whether somebody has subscribed.
+    /// Whether there has been a subscriber.
     is_taken: AtomicBool,
-    /// Batches that were put into the queue, given to the reader, and done with by him.
+    /// Counts of batches queued, handed to the reader, and acknowledged by it.
     put: AtomicU64,
     given: AtomicU64,
     done: AtomicU64,
-    /// The last epoch that each writer has ended; gone with the writer.
+    /// The last epoch that each writer has ended; removed with the writer.
     writers: Mutex<BTreeMap<u64, Epoch>>,
     opened: AtomicU64,
 }
@@ -56,7 +56,7 @@ impl Outlet {
         }
     }
 
-    /// Whether nobody had subscribed before.
+    /// Claims the outlet; returns false if it was already claimed.
     pub(super) fn subscribe(&self) -> bool {
         !self.is_taken.swap(true, Ordering::AcqRel)
     }
@@ -65,30 +65,30 @@ impl Outlet {
         self.writers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next changes, if there are any. Whoever calls tells the queue.
+    /// The next changes, if there are any. The caller must notify the queue.
     pub(super) fn take(&self, waiting: &mut Waiting<ChangeBatch>) -> Option<ChangeBatch> {
         let batch = waiting.take()?;
         self.given.fetch_add(1, Ordering::AcqRel);
         Some(batch)
     }
 
-    /// The reader is done with what he has been given; whether that is news. Whoever calls tells the queue.
+    /// Acknowledges all batches handed out so far; returns whether any was unacknowledged. The caller must notify the queue.
     pub(super) fn done_with_given(&self) -> bool {
         let given = self.given.load(Ordering::Acquire);
         self.done.swap(given, Ordering::AcqRel) != given
     }
 
-    /// Whether nothing comes any more.
+    /// Whether no more changes will arrive.
     pub(super) fn is_ended(&self) -> bool {
         self.life.is_finished() && self.writers().is_empty()
     }
 
-    /// What the job failed with.
+    /// The job's error, if it failed.
     pub(super) fn failure(&self) -> Option<Diagnostic> {
         self.life.failure()
     }
 
-    /// Whether all changes of this epoch and those before stand in the queue, or were read.
+    /// Whether all changes up to and including `epoch` have been queued or read.
     pub(super) fn has_come_to(&self, epoch: Epoch) -> bool {
         self.writers().values().all(|ended| *ended >= epoch)
     }
@@ -98,7 +98,7 @@ impl Outlet {
         !self.queue.look().has_room(self.bytes_max)
     }
 
-    /// Waits until `is_ready`, or nobody cares any more.
+    /// Waits until `is_ready`, or there is no longer a reason to wait.
     fn wait_for_reader<'a>(
         &'a self,
         mut waiting: MutexGuard<'a, Waiting<ChangeBatch>>,
@@ -133,7 +133,7 @@ impl Outlet {
         Ok(())
     }
 
-    /// Waits until the reader is done with all that was put in so far: a checkpoint that counts must not hold what nobody has seen.
+    /// Waits until the reader has acknowledged everything queued so far: a completed checkpoint must not cover unread changes.
     fn wait_until_read(&self) -> Result<()> {
         let waiting = self.queue.look();
         let put = self.put.load(Ordering::Acquire);

@@ -22,17 +22,17 @@ use crate::ids::Epoch;
 use crate::plan::{ExplainFormat, JobPlan, ViewQuery};
 use crate::runtime::{CheckpointOptions, Job, JobOptions, JobProgress, JobReport, panicked, positions};
 
-/// How often a job is looked at by those who wait for it.
+/// How often blocking calls poll the job.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// Stack of a thread that plans a query, of which only what is used takes memory: expressions are trees, and walked by recursion.
+/// The stack size for planning a query, since expression trees are walked recursively. Only the used part takes memory.
 const STACK_BYTES: usize = 64 << 20;
 
 /// SQL that runs inside a program, on threads of its own: the program pushes rows in, and reads changes or current rows out.
 ///
-/// All methods may be called from any thread. A program may have several pipelines; they share nothing. Dropping one ends it at once, as
-/// [`abort`](Self::abort) does, and leaves no thread behind. Methods that wait, wait on the calling thread: in async code call them by
-/// `spawn_blocking` or the like, or use [`Input::push_async`] and [`Subscription::next_async`].
+/// All methods may be called from any thread. A program may have several pipelines; they share nothing. Dropping one ends it at
+/// once, as [`abort`](Self::abort) does, and leaves no thread behind. Methods that wait block the calling thread: in async code
+/// call them through `spawn_blocking` or the like, or use [`Input::push_async`] and [`Subscription::next_async`].
 #[derive(Debug)]
 pub struct Pipeline {
     job: Job,
@@ -44,10 +44,10 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Starts a pipeline on one core. See [`builder`](Self::builder) for all else.
+    /// Starts a pipeline on one core. See [`builder`](Self::builder) for other options.
     ///
     /// # Errors
-    /// All that is wrong with the SQL.
+    /// All errors in the SQL.
     pub fn start(sql: &str) -> Result<Self, Diagnostics> {
         Self::builder(sql).start()
     }
@@ -57,8 +57,8 @@ impl Pipeline {
         PipelineBuilder::new(sql)
     }
 
-    /// Runs a job that was [planned](crate::plan::plan) before, with all options of the runtime. Its tables are those of their connectors: none
-    /// belongs to the program. [`wait`](Self::wait) tells what goes wrong, even at once.
+    /// Runs a job that was [planned](crate::plan::plan) before, with all options of the runtime. All its tables use their
+    /// connectors; the program feeds or reads none. [`wait`](Self::wait) reports errors, including those at startup.
     #[must_use]
     pub fn run(plan: impl Into<Arc<JobPlan>>, options: JobOptions) -> Self {
         let tables = Tables::new(Arc::default(), Vec::new(), PipelineBuilder::INPUT_BYTES, PipelineBuilder::OUTPUT_BYTES);
@@ -82,7 +82,7 @@ impl Pipeline {
         Self { job, plan, tables, checkpoints, _pressure: pressure, patience }
     }
 
-    /// Waits until all inputs know where they go on. The job's failure, if it has failed by then.
+    /// Waits until every input knows its resume position. Returns the job's error if it has failed by then.
     pub(super) fn wait_until_open(&self, look_again: Duration) -> Result<()> {
         for feed in self.tables.feeds() {
             let mut waiting = feed.queue.look();
@@ -93,9 +93,9 @@ impl Pipeline {
         if self.job.is_finished() { self.wait().map(drop) } else { Ok(()) }
     }
 
-    /// Gives a table all of its rows, but those that the checkpoint has.
+    /// Feeds a table all its rows, except those that the checkpoint already covers.
     pub(super) fn preload(&self, table: &str, batches: &[RecordBatch]) -> Result<()> {
-        // A table that no query reads needs none.
+        // A table that no query reads needs no rows.
         let Ok(feed) = self.tables.feed(table) else { return Ok(()) };
         let mut held = feed.start.get().map_or(0, |start| start.rows);
         if feed.queue.look().is_closed {
@@ -106,7 +106,7 @@ impl Pipeline {
             let passed = held.min(rows);
             held -= passed;
             if passed < rows {
-                // Fewer than there are rows in memory.
+                // The casts are safe: both counts are bounded by the rows in memory.
                 feed.preload(&batch.slice(passed as usize, (rows - passed) as usize))?;
             }
         }
@@ -114,7 +114,7 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Where rows for a table go in: one that is created `WITH ('connector' = 'memory')` and read by a query.
+    /// The input of a table that is created `WITH ('connector' = 'memory')` and read by a query.
     ///
     /// # Errors
     /// When there is none of that name ([`Code::UnknownTable`]).
@@ -122,11 +122,12 @@ impl Pipeline {
         self.tables.feed(table).map(|feed| Input { feed })
     }
 
-    /// The changes of a table in memory that the job writes (`INSERT INTO`), or of a bare `SELECT`: `result1`, `result2`, … in their order. Each has
-    /// one subscription; subscribe soon after the start, as the job waits for its reader when much has come together.
+    /// Subscribes to the changes of an in-memory table that the job writes (`INSERT INTO`), or of a bare `SELECT`: `result1`,
+    /// `result2`, … in their order. Each allows one subscription; subscribe soon after the start, as the job blocks once the
+    /// buffer is full.
     ///
     /// # Errors
-    /// When there is no such output ([`Code::UnknownTable`]), or it has a subscription ([`Code::OutputTaken`]).
+    /// When there is no such output ([`Code::UnknownTable`]), or it already has a subscription ([`Code::OutputTaken`]).
     pub fn subscribe(&self, output: &str) -> Result<Subscription> {
         let outlet = self.tables.outlet(output)?;
         if !outlet.subscribe() {
@@ -145,10 +146,10 @@ impl Pipeline {
         self.subscribe(&name)
     }
 
-    /// The current rows of a materialized view, at one moment: with all that was pushed before the call.
+    /// A consistent snapshot of a materialized view, reflecting everything pushed before the call.
     ///
     /// # Errors
-    /// When there is no such view ([`Code::UnknownView`]), or the job doesn't come that far within
+    /// When there is no such view ([`Code::UnknownView`]), or the job doesn't catch up within
     /// [`patience`](PipelineBuilder::patience).
     pub fn rows(&self, view: &str) -> Result<RecordBatch> {
         let views = &self.plan.views;
@@ -168,22 +169,22 @@ impl Pipeline {
         concat_batches(found.schema(), &batches).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))
     }
 
-    /// The answer of a query over the materialized views, with ORDER BY, LIMIT and joins if you like; with all that was pushed before the call.
-    /// Each view is read at one moment.
+    /// Runs a query over the materialized views; ORDER BY, LIMIT and joins are allowed. The result reflects everything pushed
+    /// before the call. Each view is read as a snapshot.
     ///
     /// # Errors
-    /// When the query is wrong, or as [`rows`](Self::rows).
+    /// When the query is invalid, or as [`rows`](Self::rows).
     pub fn query(&self, sql: &str) -> Result<RecordBatch> {
-        // Before anything is waited for.
+        // Plan first, so that an invalid query fails without waiting.
         let query = on_own_thread(|| ViewQuery::plan(&self.plan.views, self.plan.settings.zone, sql))?;
         self.flush()?;
         on_own_thread(|| query.run(self.patience))
     }
 
-    /// Waits until all that was pushed before the call has gone through: its changes stand in the subscriptions, and views hold them.
+    /// Waits until everything pushed before the call has been processed: its changes are in the subscriptions and views.
     ///
     /// # Errors
-    /// The job's failure, or when it doesn't come that far within [`patience`](PipelineBuilder::patience).
+    /// When the job has failed, or doesn't catch up within [`patience`](PipelineBuilder::patience).
     pub fn flush(&self) -> Result<()> {
         let pushed: Vec<_> = self.tables.feeds().into_iter().map(|feed| (feed.pushed.load(Ordering::Relaxed), feed)).collect();
         let deadline = Instant::now() + self.patience;
@@ -201,12 +202,14 @@ impl Pipeline {
         })
     }
 
-    /// Waits until a checkpoint holds all that was pushed before the call: none of it needs to be pushed again after a crash. One is taken each
-    /// [`checkpoint_interval`](PipelineBuilder::checkpoint_interval), so that this takes up to twice as long. Changes that subscriptions have given out count
-    /// as read; those that still wait in them must be read by another thread meanwhile.
+    /// Waits until a checkpoint covers everything pushed before the call: none of it needs to be pushed again after a crash. A
+    /// checkpoint is taken every [`checkpoint_interval`](PipelineBuilder::checkpoint_interval), so this takes up to two
+    /// intervals. Changes that subscriptions have yielded count as read; those still buffered must be read by another thread
+    /// meanwhile.
     ///
     /// # Errors
-    /// When the pipeline keeps no checkpoints, with the job's failure, or when none is complete within [`patience`](PipelineBuilder::patience).
+    /// When the pipeline keeps no checkpoints, the job has failed, or no checkpoint completes within
+    /// [`patience`](PipelineBuilder::patience).
     pub fn checkpoint(&self) -> Result<()> {
         let Some(checkpoints) = &self.checkpoints else { return Err(keeps_none()) };
         for outlet in self.tables.outlets() {
@@ -222,7 +225,7 @@ impl Pipeline {
             .map(|feed| (feed.table.clone(), feed.start.get().map_or(0, rows_at_start) + feed.pushed.load(Ordering::Relaxed)))
             .collect();
         let completed = || self.job.completed_checkpoints().map_or(0, |(count, _)| count);
-        // One that is on its way may have been cut before: the next one was not.
+        // A checkpoint in flight may have been cut before this call, so wait for the one after it.
         let (first, mut seen, mut failure) = (completed(), None, None);
         let deadline = Instant::now() + self.patience;
         self.wait_for(deadline, "complete a checkpoint", || {
@@ -244,11 +247,11 @@ impl Pipeline {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Up to which position of a table's input the newest complete checkpoint holds all rows: what is before it will never be asked for again. As
-    /// [`Input::resumed_from`] would say after a crash just now.
+    /// The input position covered by the newest complete checkpoint; earlier rows never need to be replayed. This is what
+    /// [`Input::resumed_from`] would return after a crash right now.
     ///
     /// # Errors
-    /// When the pipeline keeps no checkpoints, they can't be read, or the position is not what `P` can be read from.
+    /// When the pipeline keeps no checkpoints, they can't be read, or the position can't be deserialized as `P`.
     pub fn committed<P: DeserializeOwned>(&self, table: &str) -> Result<Option<P>> {
         let Some(checkpoints) = &self.checkpoints else { return Err(keeps_none()) };
         let feed = self.tables.feed(table)?;
@@ -256,22 +259,22 @@ impl Pipeline {
         read_position(&feed.table, start_of(held.get(&feed.table)))
     }
 
-    /// Closes all inputs and waits for the end: all windows close, and every row has its effect. For a pipeline with sources that never end, see
-    /// [`stop`](Self::stop). Changes may be read afterwards: up to 1 GiB of them waits.
+    /// Closes all inputs and waits for the job to end: all windows close, and every row is processed. For a pipeline with sources
+    /// that never end, see [`stop`](Self::stop). Changes may be read afterwards: up to 1 GiB is buffered.
     ///
     /// # Errors
-    /// What the job failed with.
+    /// The job's error, if it failed.
     pub fn finish(&self) -> Result<JobReport> {
         self.tables.feeds().iter().for_each(|feed| feed.close());
         self.drain();
         self.wait()
     }
 
-    /// Takes in nothing more, waits until every row that was pushed has gone through, and ends. Windows that are open stay so: with checkpoints the next
-    /// start goes on from here. Changes may be read afterwards, as with [`finish`](Self::finish).
+    /// Stops accepting input, waits until every pushed row is processed, and ends the job. Open windows stay open: with
+    /// checkpoints, the next start resumes from here. Changes may be read afterwards, as with [`finish`](Self::finish).
     ///
     /// # Errors
-    /// What the job failed with.
+    /// The job's error, if it failed.
     pub fn stop(&self) -> Result<JobReport> {
         let feeds = self.tables.feeds();
         feeds.iter().for_each(|feed| feed.stop());
@@ -286,21 +289,21 @@ impl Pipeline {
         self.wait()
     }
 
-    /// Ends at once, whatever is in hand. With checkpoints the next start goes on from the last one.
+    /// Ends the job immediately, discarding work in flight. With checkpoints, the next start resumes from the last one.
     pub fn abort(&self) {
         self.job.abort();
         self.tables.tell_all();
     }
 
-    /// Waits until the job has ended by itself: all inputs were closed, and other sources are at their end.
+    /// Waits until the job has ended by itself: all inputs were closed, and other sources are exhausted.
     ///
     /// # Errors
-    /// What the job failed with.
+    /// The job's error, if it failed.
     pub fn wait(&self) -> Result<JobReport> {
         self.job.wait().map_err(|error| self.tables.life.failure().unwrap_or(error))
     }
 
-    /// Whether the job has ended, well or not: [`wait`](Self::wait) returns at once.
+    /// Whether the job has ended, successfully or not, so that [`wait`](Self::wait) returns at once.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.job.is_settled()
@@ -312,13 +315,13 @@ impl Pipeline {
         self.job.progress()
     }
 
-    /// The record that the job failed on, if it was one. Errors don't show it, as they go to logs.
+    /// The record that the job failed on, if any. Errors don't show it, as they go to logs.
     #[must_use]
     pub fn refused_record(&self) -> Option<RefusedRecord> {
         self.job.refused_record()
     }
 
-    /// The plan, to be read: what runs, and what each part keeps.
+    /// The plan in readable form: the operators and the state that each keeps.
     #[must_use]
     pub fn explain(&self) -> String {
         self.plan.explain(ExplainFormat::Text)
@@ -330,7 +333,7 @@ impl Pipeline {
         &self.plan
     }
 
-    /// The job itself, for what only the runtime tells, or to stop it without waiting.
+    /// The underlying job, for runtime details or to stop it without waiting.
     #[must_use]
     pub fn job(&self) -> &Job {
         &self.job
@@ -341,7 +344,7 @@ impl Pipeline {
         self.job.abandon();
     }
 
-    /// What `SHOW`, `DESCRIBE` and `EXPLAIN` in the SQL say, in order.
+    /// The output of the SQL's `SHOW`, `DESCRIBE` and `EXPLAIN` statements, in order.
     #[must_use]
     pub fn texts(&self) -> &[String] {
         &self.plan.texts
@@ -352,14 +355,14 @@ impl Pipeline {
         self.tables.tell_all();
     }
 
-    /// Looks until `is_so`.
+    /// Polls until `is_so` returns true.
     fn wait_for(&self, deadline: Instant, what: &str, mut is_so: impl FnMut() -> bool) -> Result<()> {
         loop {
             if is_so() {
                 return Ok(());
             }
             if self.job.is_finished() {
-                // Threads that write may end later than the cores.
+                // Writer threads may end later than the cores.
                 self.wait()?;
                 if is_so() {
                     return Ok(());
@@ -382,14 +385,14 @@ impl Pipeline {
     }
 }
 
-/// Where an input is by the positions of its source on all cores, of which one has any.
+/// Derives an input's position from its source's positions on all cores, only one of which is non-empty.
 fn start_of(positions: Option<&Vec<Position>>) -> Start {
     let entry = positions.into_iter().flatten().find_map(|position| position.values().next());
     let field = |name: &str| entry.and_then(|entry| entry.get(name));
     Start { rows: field("rows").and_then(Value::as_u64).unwrap_or(0), at: field("at").cloned() }
 }
 
-/// Runs `work` on a thread that belongs to no async runtime: some of ours wait for futures, which panics inside another one.
+/// Runs `work` on a thread that belongs to no async runtime: some of our code blocks on futures, which panics inside a runtime.
 pub(super) fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     thread::scope(|scope| {
         match thread::Builder::new().name("pipeline".to_owned()).stack_size(STACK_BYTES).spawn_scoped(scope, work) {

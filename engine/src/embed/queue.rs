@@ -1,27 +1,27 @@
-//! What waits between a program and its job: for threads that sleep until there is news, and for tasks of any async runtime.
+//! The queue between a program and its job. Both blocking threads and tasks of any async runtime can wait on it.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-/// See the module.
+/// A queue that wakes waiting threads and tasks when it changes.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     waiting: Mutex<Waiting<T>>,
     news: Condvar,
 }
 
-/// What is behind the lock. Whoever changes it hands the guard to [`Queue::tell`].
+/// The state guarded by the lock. After changing it, pass the guard to [`Queue::tell`].
 #[derive(Debug)]
 pub(super) struct Waiting<T> {
     items: VecDeque<(T, usize)>,
     bytes: usize,
-    /// Nothing is put in any more, ever.
+    /// No more items will ever be added.
     pub(super) is_closed: bool,
-    /// Nothing is put in any more until the next start.
+    /// No more items will be added until the next start.
     pub(super) is_stopped: bool,
-    /// Nothing is taken any more.
+    /// The consumer is gone.
     pub(super) is_abandoned: bool,
     wakers: Vec<Waker>,
 }
@@ -42,16 +42,16 @@ impl<T> Default for Queue<T> {
 
 impl<T> Queue<T> {
     pub(super) fn look(&self) -> MutexGuard<'_, Waiting<T>> {
-        // Each change is one call: a panic elsewhere leaves it whole.
+        // Each change is a single call, so a panic elsewhere leaves the state consistent.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for news, or for `patience`.
+    /// Waits for a notification, at most for `patience`.
     pub(super) fn wait<'a>(&'a self, waiting: MutexGuard<'a, Waiting<T>>, patience: Duration) -> MutexGuard<'a, Waiting<T>> {
         self.news.wait_timeout(waiting, patience).unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// Tells all who wait that something has changed.
+    /// Wakes all waiters.
     pub(super) fn tell(&self, mut waiting: MutexGuard<'_, Waiting<T>>) {
         let wakers = std::mem::take(&mut waiting.wakers);
         drop(waiting);
@@ -76,24 +76,25 @@ impl<T> Waiting<T> {
         self.items.is_empty()
     }
 
-    /// Whether one more may wait: as long as there are fewer bytes than `bytes_max`, so that an item of any size gets in.
+    /// Whether another item is accepted. True while fewer than `bytes_max` bytes are queued, so that an item of any size can
+    /// enter.
     pub(super) fn has_room(&self, bytes_max: usize) -> bool {
         self.bytes < bytes_max
     }
 
-    /// Whether nothing is put in any more.
+    /// Whether no more items will be added.
     pub(super) fn is_over(&self) -> bool {
         self.is_closed || self.is_stopped || self.is_abandoned
     }
 
-    /// A task that wants to hear of news.
+    /// Registers a task's waker.
     pub(super) fn remember(&mut self, cx: &Context<'_>) {
         if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
             self.wakers.push(cx.waker().clone());
         }
     }
 
-    /// Nobody takes any more: what waits is gone.
+    /// Marks the consumer as gone and discards the queued items.
     pub(super) fn abandon(&mut self) {
         self.is_abandoned = true;
         self.items.clear();

@@ -1,4 +1,4 @@
-//! The job's side of an [`Input`](super::Input): one core reads it, and can say what it has read.
+//! The job's side of an [`Input`](super::Input): one core reads it and tracks the position.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,16 +14,16 @@ use crate::error::Result;
 use crate::ids::SplitId;
 
 const SPLIT: SplitId = SplitId(0);
-/// What a poll takes before it hands over, or one batch: some dozens of polls wait for the core.
+/// The byte limit of a poll, which always takes at least one batch. Dozens of polls may be queued for the core.
 const POLL_BYTES_MAX: usize = 256 << 10;
-/// The one entry of its position.
+/// The only entry in the source's position.
 const ENTRY: u64 = 0;
 
 /// The source of a table that the program feeds.
 #[derive(Debug)]
 pub(super) struct FeedSource {
     pub(super) feed: Arc<Feed>,
-    /// What the plan needs of the table's columns.
+    /// The columns that the plan needs.
     pub(super) schema: SchemaRef,
 }
 
@@ -83,8 +83,8 @@ impl Source for FeedSource {
     }
 }
 
-/// On the cores that don't read the table: holds nothing back, and ends with it. Were it to end before, event time would be over on this core,
-/// also for other tables that rest and come back.
+/// The reader on cores that don't read the table. It holds nothing back and ends with the table. Ending earlier would end event
+/// time on this core, even for other tables that are idle and later resume.
 struct Elsewhere {
     feed: Arc<Feed>,
     is_announced: bool,
@@ -115,7 +115,7 @@ struct FeedReader {
     schema: SchemaRef,
     is_announced: bool,
     is_finished: bool,
-    /// What was delivered last, and whether that has changed since somebody asked.
+    /// The last delivered position, and whether it has changed since it was last queried.
     at: Start,
     has_moved: bool,
     told: Vec<(SplitId, EventTime)>,
@@ -148,7 +148,7 @@ impl SourceReader for FeedReader {
                 }
                 Fed::Time(time) => {
                     self.told.push((SPLIT, time));
-                    // Meant as of here.
+                    // The message applies from this point, so end the poll here.
                     break;
                 }
             }

@@ -15,9 +15,10 @@ use crate::error::Result;
 /// The changes of one result, from the job's start on: an iterator that waits for the next ones and ends with the job. If the job fails, the last
 /// item says why.
 ///
-/// At most [`PipelineBuilder::output_bytes`](super::PipelineBuilder::output_bytes) wait here, then the job does: read, or drop the subscription.
-/// A checkpoint counts only when the changes before it were read, and a batch counts as read when the next one is asked for. So after a crash
-/// no change is missing, and those since the last checkpoint come again.
+/// At most [`PipelineBuilder::output_bytes`](super::PipelineBuilder::output_bytes) are buffered, then the job blocks, so keep
+/// reading or drop the subscription. A checkpoint completes only when the changes before it were read, and a batch counts as read
+/// when the next one is requested. So after a crash no change is missing, and those since the last checkpoint are delivered
+/// again.
 #[derive(Debug)]
 pub struct Subscription {
     outlet: Arc<Outlet>,
@@ -35,7 +36,8 @@ impl Subscription {
         &self.outlet.schema
     }
 
-    /// The next changes if they are there: never waits. `None`: not now, or never again ([`is_ended`](Self::is_ended)).
+    /// Returns the next changes without blocking. `None` if none are ready or the subscription has ended
+    /// ([`is_ended`](Self::is_ended)).
     pub fn try_next(&mut self) -> Option<Result<ChangeBatch>> {
         match self.look(None) {
             Poll::Ready(next) => next,
@@ -43,7 +45,7 @@ impl Subscription {
         }
     }
 
-    /// Whether all was read and nothing comes any more.
+    /// Whether all changes have been read and no more will arrive.
     #[must_use]
     pub fn is_ended(&self) -> bool {
         self.is_over || self.outlet.is_ended() && self.outlet.queue.look().is_empty()
@@ -54,12 +56,12 @@ impl Subscription {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// What [`next_async`](Self::next_async) is made of.
+    /// The polling form of [`next_async`](Self::next_async).
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<ChangeBatch>>> {
         self.look(Some(cx))
     }
 
-    /// The same as a [`futures::Stream`].
+    /// Converts the subscription into a [`futures::Stream`].
     pub fn into_stream(mut self) -> impl Stream<Item = Result<ChangeBatch>> + Send + Unpin {
         futures::stream::poll_fn(move |cx| self.poll_next(cx))
     }
@@ -68,7 +70,7 @@ impl Subscription {
         if self.is_over {
             return Poll::Ready(None);
         }
-        // Before the queue is looked at: what comes before the end is in it then.
+        // Check this before the queue, so that everything sent before the end is already queued.
         let is_ended = self.outlet.is_ended();
         let mut waiting = self.outlet.queue.look();
         let is_done_with_more = self.outlet.done_with_given();
@@ -83,7 +85,7 @@ impl Subscription {
             waiting.remember(cx);
             let has_more = !waiting.is_empty();
             drop(waiting);
-            // What came before anybody knew of this task.
+            // Handle changes that arrived before the waker was registered.
             if has_more || self.outlet.is_ended() {
                 cx.waker().wake_by_ref();
             }

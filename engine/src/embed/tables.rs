@@ -16,7 +16,7 @@ use crate::connect::{SinkRef, SourceRef, TableSpec, memory};
 use crate::error::{Code, Diagnostic, Result};
 use crate::plan::Program;
 
-/// See the module. Filled while the job is planned.
+/// The job's inputs and outputs. Filled while the job is planned.
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) life: Arc<Life>,
@@ -26,7 +26,7 @@ pub(super) struct Tables {
     output_bytes: usize,
     feeds: Mutex<BTreeMap<String, Arc<Feed>>>,
     outlets: Mutex<BTreeMap<String, Arc<Outlet>>>,
-    /// Of bare queries.
+    /// The outputs of bare queries.
     results: Mutex<BTreeMap<String, Arc<Outlet>>>,
 }
 
@@ -34,7 +34,7 @@ fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
     map.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// By its exact name, or without regard to case.
+/// Looks up a name exactly, or else case-insensitively.
 fn find<T: Clone>(map: &BTreeMap<String, T>, name: &str) -> Option<T> {
     map.get(name).or_else(|| map.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, found)| found)).cloned()
 }
@@ -58,7 +58,7 @@ impl Tables {
         }
     }
 
-    /// Forgets tables that no query reads: nobody would take their rows.
+    /// Forgets tables that no query reads: their rows would never be consumed.
     pub(super) fn keep_read(&self, is_read: impl Fn(&str) -> bool) {
         lock(&self.feeds).retain(|name, _| is_read(name));
     }
@@ -93,7 +93,7 @@ impl Tables {
         })
     }
 
-    /// Of the first bare query.
+    /// The output of the first bare query.
     pub(super) fn first_result(&self) -> Result<Arc<Outlet>> {
         let first = lock(&self.results).get("result1").cloned();
         first.ok_or_else(|| {
@@ -102,7 +102,7 @@ impl Tables {
         })
     }
 
-    /// All who wait look again.
+    /// Wakes all waiters.
     pub(super) fn tell_all(&self) {
         for feed in self.feeds() {
             feed.queue.tell(feed.queue.look());
@@ -113,14 +113,14 @@ impl Tables {
     }
 }
 
-/// The job's end is news for all.
+/// Wakes all waiters when the job ends.
 impl Wake for Tables {
     fn wake(self: Arc<Self>) {
         self.tell_all();
     }
 }
 
-/// Whether the program stands for the connector. With a name, a table is what was registered under it.
+/// Whether the program acts as the table's connector. A table with a `name` uses whatever was registered under that name.
 fn is_own(table: &TableSpec<'_>) -> bool {
     let is_memory = table.options.text("connector").is_some_and(|name| name.eq_ignore_ascii_case(memory::SPEC.name));
     is_memory && table.options.text("name").is_none()

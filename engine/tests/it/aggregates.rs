@@ -1,4 +1,4 @@
-//! Aggregates of doubles over rows of any magnitude that come and go: what is left is what the rows that are there give.
+//! Aggregates of doubles of any magnitude under inserts and retractions: the result depends only on the remaining rows.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use arrow::datatypes::Float64Type;
 use crate::data::{Rng, Table, cut, run};
 use crate::slt::batch_rows;
 
-/// What instruments say when they say nothing, and what breaks sums that round.
+/// Sentinel values of sensors, and values that break inexact sums.
 const WRONG: [f64; 10] =
     [1e20, -1e20, 9.969_209_968_386_869e36, 1e308, -1.7e308, 1e-300, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 3e7];
 
@@ -34,7 +34,7 @@ fn wrong_readings_that_are_taken_back_leave_nothing_behind() {
     for seed in 1..7_u64 {
         let mut rng = Rng::new(seed);
         let mut table = Table::parse(&format!("t rows=120 seed={seed} noise=90"), &columns);
-        // Thirds, so that no sum is a short number.
+        // Thirds, so that no sum has a short binary representation.
         table.rows = with(&table.rows, &mut |v| v / 3.0);
         table.noise = table.noise.map(|noise| with(&noise, &mut |_| WRONG[rng.below(10) as usize]));
         let tables = [table];

@@ -1,4 +1,4 @@
-//! What lies beside a job's checkpoints: those of its other revisions, files that were shown and taken away, what the system puts there.
+//! Files next to a job's checkpoints: other revisions' checkpoints, output that was published and then removed, and system files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -60,7 +60,7 @@ impl Revisions {
         find_checkpoint(&self.options(sql, cores), cores, 256).unwrap()
     }
 
-    /// Runs until so many rows are in `out` and a checkpoint has been made, then stops.
+    /// Runs until `rows` rows are in `out` and a checkpoint has been taken, then stops.
     fn run(&self, sql: &str, cores: usize, rows: usize) -> Result<JobReport, Diagnostic> {
         let (job, deadline) = (self.start(sql, cores), Instant::now() + PATIENCE);
         while !job.is_finished() && (self.rows().values().sum::<usize>() < rows || self.found(sql, cores).is_none()) {
@@ -71,7 +71,7 @@ impl Revisions {
         job.wait()
     }
 
-    /// The rows that can be seen, and how often.
+    /// The visible rows with their counts.
     pub fn rows(&self) -> BTreeMap<u64, usize> {
         let mut rows = BTreeMap::new();
         for file in names(&self.path("out")).into_iter().filter(|name| !name.starts_with('.')) {
@@ -89,7 +89,7 @@ fn names(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Each of them one time.
+/// Each row with a count of one.
 pub fn once(rows: impl IntoIterator<Item = u64>) -> BTreeMap<u64, usize> {
     rows.into_iter().map(|row| (row, 1)).collect()
 }
@@ -116,7 +116,7 @@ fn who_goes_back_goes_on_from_there_whatever_ran_meanwhile() {
     job.run(&new, 1, 7).unwrap();
     job.run(&old, 1, 8).unwrap();
     assert_eq!(job.rows(), once((1..=4).chain(101..=104)), "each revision has shown each row once");
-    // Another number of cores is another revision, too: it begins anew, and who goes back doesn't.
+    // A different core count is a new revision too: it starts from scratch, while reverting resumes.
     job.run(&old, 2, 12).unwrap();
     fs::write(job.path("in/c.csv"), "5\n").unwrap();
     job.run(&old, 1, 13).unwrap();
@@ -131,7 +131,7 @@ fn the_newest_revisions_are_kept_and_nothing_is_left_of_the_others() {
     let mut hidden = Vec::new();
     for (change, sql) in revisions.iter().enumerate() {
         job.run(sql, 1, (change + 1) * 3).unwrap();
-        // As a process leaves it that was killed.
+        // Simulate what a killed process leaves behind.
         let text = fs::read_to_string(job.options(sql, 1).directory.join("job.json")).unwrap();
         let name: String = serde_json::from_str(text.split_once('\n').unwrap().1).unwrap();
         hidden.push(format!(".part-{name}-1-0-0.csv.inprogress"));

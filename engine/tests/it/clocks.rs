@@ -1,4 +1,5 @@
-//! Instants around changes of clocks, through SQL, against what PostgreSQL makes of them: `data/clocks/postgresql.tsv`, written by `make` there.
+//! Instants around clock changes, through SQL, against PostgreSQL's results: `data/clocks/postgresql.tsv`, written by `make`
+//! there.
 
 use std::collections::BTreeMap;
 use std::path::Path;

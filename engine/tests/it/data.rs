@@ -1,8 +1,8 @@
 //! Test data: tables of random rows, cut into batches and shuffled inside their watermark bound, and the net rows of a result.
 //!
-//! A table block of an `.slt` file: `table NAME rows=N [seed=N] [noise=N]`, then a line a column:
-//! `name TYPE [lo..hi] [words=N] [step=700ms] [null=PERCENT]`, and `watermark COLUMN BOUND` (`5s`). `noise=N` adds N rows that are inserted
-//! and retracted again: the table's input retracts.
+//! A table block of an `.slt` file: `table NAME rows=N [seed=N] [noise=N]`, then one line per column:
+//! `name TYPE [lo..hi] [words=N] [step=700ms] [null=PERCENT]`, and `watermark COLUMN BOUND` (`5s`). `noise=N` adds N rows that
+//! are inserted and retracted again: the table's input retracts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub struct Table {
     pub types: Vec<String>,
     /// The time column and its bound in µs.
     pub watermark: Option<(usize, i64)>,
-    /// Rows that come and go again.
+    /// Rows that are inserted and later retracted.
     pub noise: Option<RecordBatch>,
 }
 
@@ -168,7 +168,8 @@ fn column(kind: &str, words: &[String], n: usize, rng: &mut Rng) -> ArrayRef {
 /// Rows with a weight each, in the order in which they arrive, as random batches.
 pub type Input = Vec<(RecordBatch, Vec<i64>)>;
 
-/// Cuts a table into random batches, in an order that is shuffled inside the watermark's bound; noise comes, and goes later.
+/// Cuts a table into random batches, in an order that is shuffled inside the watermark's bound; noise is inserted and later
+/// retracted.
 pub fn cut(table: &Table, rng: &mut Rng) -> Input {
     let n = table.rows.num_rows();
     let bound = table.watermark.map_or(0, |(_, b)| b);
@@ -196,7 +197,7 @@ pub fn cut(table: &Table, rng: &mut Rng) -> Input {
             table.watermark.map(|(at, _)| noise.column(at).as_any().downcast_ref::<TimestampMicrosecondArray>().unwrap().clone());
         for i in 0..noise.num_rows() {
             let time = column.as_ref().map_or(i as i64, |c| if c.is_null(i) { times[0] } else { c.value(i) });
-            // It comes, and goes, while its window is still open.
+            // The row is inserted and retracted while its window is still open.
             let come = time + rng.between(0, disorder.max(0) / 2);
             let go = come + rng.between(0, disorder.max(0) / 2);
             arrivals.push((come, n + i, 1));
@@ -256,7 +257,7 @@ fn canonical(column: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// Numbers with a fraction are compared to 9 digits: an average is a DECIMAL with us and a DOUBLE in the oracle.
+/// Numbers with a fraction are compared to 9 digits: an average is a DECIMAL here and a DOUBLE in the oracle.
 fn rounded(text: &str, kind: &DataType) -> Option<String> {
     if !matches!(kind, DataType::Float64 | DataType::Float32 | DataType::Decimal128(..)) {
         return None;
@@ -264,7 +265,7 @@ fn rounded(text: &str, kind: &DataType) -> Option<String> {
     Some(format!("{:.8e}", text.parse::<f64>().ok()?).parse::<f64>().ok()?.to_string())
 }
 
-/// The CREATE TABLE of a table without rows under a name of its own, and what keeps that name.
+/// The CREATE TABLE of an empty table with a unique name, and the registration that holds the name.
 pub fn empty(table: &Table, name: &str) -> (String, Registration) {
     let name = format!("{name}-{}", table.name);
     let registration = MemoryInput::new(table.rows.schema(), Vec::new()).unwrap().register(&name).unwrap();
@@ -276,7 +277,7 @@ pub fn run(tables: &[Table], inputs: Vec<Input>, sql: &str, cores: usize, seed: 
     run_with(tables, inputs, sql, seed, JobOptions { cores, ..JobOptions::default() }).map(|(rows, _)| rows)
 }
 
-/// The same with options of its own; how the job ended besides.
+/// Like [`run`], with custom options; also returns how the job ended.
 pub fn run_with(
     tables: &[Table],
     inputs: Vec<Input>,
@@ -287,7 +288,7 @@ pub fn run_with(
     run_by(tables, inputs, sql, seed, options, |start| start().wait().map_err(|e| e.to_string()))
 }
 
-/// As [`run_with`], by whoever starts the job as often as it takes.
+/// Like [`run_with`], but the caller starts the job, as many times as needed.
 pub fn run_by(
     tables: &[Table],
     inputs: Vec<Input>,
@@ -300,7 +301,7 @@ pub fn run_by(
     let mut text = String::new();
     let mut names = Vec::new();
     for (table, input) in tables.iter().zip(inputs) {
-        // Names are given out once in a process, and tests run side by side.
+        // Names must be unique within the process, and tests run in parallel.
         let unique = format!("{}-{seed}-{:?}", table.name, std::thread::current().id());
         let batches =
             input.into_iter().map(|(rows, weights)| DeltaBatch::new(rows, Weights::from_vec(weights))).collect::<Vec<_>>();
@@ -319,7 +320,7 @@ pub fn run_by(
     }
     text.push_str(sql);
     let mut options = PlanOptions { cores, collect_results: true, ..PlanOptions::default() };
-    // Both ways to aggregate are taken, whatever the planner would choose.
+    // Cover both aggregation strategies, whatever the planner would choose.
     let phases = if seed.is_multiple_of(2) { "two" } else { "auto" };
     options.config.insert("engine.aggregate-phases".into(), phases.into());
     let job = plan(&text, &options).map_err(|e| e.to_string())?;

@@ -1,4 +1,4 @@
-//! Pipelines inside a program: what goes in, what comes out, and what is left when they end or are killed.
+//! Embedded pipelines: input, output, and what remains after they end or are killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ mod current_rows;
 
 #[test]
 fn the_examples_run() {
-    // They check what they print.
+    // The examples check their own output.
     changes::main().unwrap();
     current_rows::main().unwrap();
     after_a_crash::main().unwrap();
@@ -308,7 +308,7 @@ fn the_program_can_say_how_far_event_time_is() {
         let mut changes = pipeline.results().unwrap();
         let (a, b) = (pipeline.input("a").unwrap(), pipeline.input("b").unwrap());
         let mut closed = || {
-            // A window fires at the mark behind the one that brought the watermark.
+            // A window fires at the mark after the one that brought the watermark.
             pipeline.flush().unwrap();
             pipeline.flush().unwrap();
             std::iter::from_fn(|| changes.try_next()).map(|batch| batch.unwrap().to_string()).collect::<Vec<_>>().join("\n")
@@ -340,7 +340,8 @@ struct Row {
     ts: i64,
 }
 
-/// The program is killed at random places and goes on by what it is told: the rows are those of a batch over the whole input.
+/// The program is killed at random points and resumes from the reported position; the result matches a batch over the whole
+/// input.
 #[test]
 fn killed_programs_replay_exactly_what_is_missing() {
     for (cores, seed) in [(1, 1), (3, 2)] {
@@ -372,7 +373,7 @@ fn killed_programs_replay_exactly_what_is_missing() {
             let mut at: usize = t.resumed_from().unwrap().unwrap_or(0);
             assert!(begun.last().is_none_or(|last| *last <= at), "never back");
             begun.insert(at);
-            // Every other start comes to a checkpoint for certain, however soon it dies.
+            // Every other run is guaranteed to reach a checkpoint, however early it dies.
             let mut is_due = run % 2 == 0;
             let dies_at = if run < 8 { at + 1 + random.below(5000) as usize } else { rows.len() };
             while at < rows.len().min(dies_at) {
@@ -405,12 +406,12 @@ fn killed_programs_replay_exactly_what_is_missing() {
             }
         }
         assert!(begun.len() > 3, "it went on from checkpoints: {begun:?}");
-        // Each window came at least once, and always with the same numbers.
+        // Each window was emitted at least once, and always with the same numbers.
         assert_eq!(windows.len(), per_window.len());
         let sums: i64 =
             windows.iter().map(|row| serde_json::from_str::<serde_json::Value>(row).unwrap()["s"].as_i64().unwrap()).sum();
         assert_eq!(sums, rows.iter().map(|row| row.v).sum::<i64>());
-        // The end is an end.
+        // A finished job stays finished.
         let pipeline = start();
         let t = pipeline.input("t").unwrap();
         assert_eq!(t.resumed_from().unwrap(), Some(rows.len()));

@@ -1,5 +1,5 @@
 //! Plans as a user reads them, kept as snapshots: one query for each operator and form, and the Nexmark queries.
-//! `INSTA_UPDATE=always cargo test … explain` writes them anew; read the difference.
+//! `INSTA_UPDATE=always cargo test … explain` regenerates them; review the diff.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -92,7 +92,7 @@ fn explained(sql: &str, cores: usize, variables: BTreeMap<String, String>, forma
     plan(sql, &options).unwrap_or_else(|e| panic!("{e}\n{sql}")).explain(format)
 }
 
-/// Nothing of the planner's own may show: not its names, not Arrow's or DataFusion's types.
+/// No planner internals may appear: neither its names nor Arrow's or DataFusion's types.
 fn check_words(name: &str, text: &str) {
     for word in ["__", "Int64(", "Utf8", "MonthDayNano", "Timestamp(", "Field {", "Some(", "Decimal128", "Boolean("] {
         assert!(!text.contains(word), "{name} shows `{word}`:\n{text}");

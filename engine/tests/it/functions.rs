@@ -36,7 +36,7 @@ fn context() -> SessionContext {
     context
 }
 
-/// The values of an expression over the four rows of `t`, as text; parsed by our parser, so rewrites count.
+/// The values of an expression over the four rows of `t`, as text; parsed by our parser, so rewrites apply.
 fn values(expr: &str) -> Result<Vec<String>, String> {
     let script =
         tiderace_engine::sql::parse(&format!("SELECT {expr} AS x FROM t"), &Default::default()).map_err(|e| e.to_string())?;

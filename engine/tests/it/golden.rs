@@ -1,4 +1,4 @@
-//! The published Nexmark queries over recorded events, against what Apache Flink 2.3 finally answers (`tests/data/golden`).
+//! The published Nexmark queries over recorded events, against the final results of Apache Flink 2.3 (`tests/data/golden`).
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -39,7 +39,7 @@ fn tables() -> String {
     )
 }
 
-/// One form for timestamps and decimals, as the recorded rows have them.
+/// Normalizes timestamps and decimals to the form of the recorded rows.
 fn canonical(text: &str) -> String {
     let is_time = text.len() >= 19 && text.as_bytes()[4] == b'-' && text.as_bytes()[7] == b'-' && text.as_bytes()[13] == b':';
     if is_time {
@@ -111,12 +111,12 @@ fn queries_answer_as_flink_does() {
     }
 }
 
-/// The published script of a query, whole, over generated events; what its sink has taken in the end.
+/// Runs a query's full published script over generated events; returns its sink's final totals.
 fn generated(query: &str, cores: usize, project: bool) -> Total {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/nexmark");
     let parts = ["ddl_gen.sql".to_owned(), "ddl_views.sql".to_owned(), format!("{query}.sql")];
     let text: String = parts.iter().map(|part| std::fs::read_to_string(folder.join(part)).unwrap() + "\n").collect();
-    // Totals are kept by table name, and tests run side by side.
+    // Totals are kept by table name, and tests run in parallel.
     let table = format!("nexmark_{query}_{cores}_{project}");
     let text = text
         .replace(&format!("nexmark_{query}"), &table)

@@ -1,4 +1,4 @@
-//! Tables whose columns are found from files.
+//! Tables whose columns are inferred from files.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Expressions with a short way give what the long way gives, at its bounds, too.
+//! The fast paths of expressions match the general path, including at their boundaries.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

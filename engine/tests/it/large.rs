@@ -1,4 +1,4 @@
-//! SQL as programs write it: thousands of terms, columns, branches and views. Planning takes a time that grows no faster than the text, and the
+//! Machine-generated SQL: thousands of terms, columns, branches and views. Planning time grows no faster than the text, and the
 //! rows are those of the same query written by hand.
 
 use std::fmt::Write as _;
@@ -32,10 +32,10 @@ fn views(count: usize, query: &str) -> String {
     sql + &format!("SELECT * FROM v{};", count - 1)
 }
 
-/// A kind of SQL that is written in any length.
+/// A kind of SQL that can be generated at any length.
 type Kind = (&'static str, usize, fn(usize) -> String);
 
-/// Name, a length that takes some time, the text of that length.
+/// The name, a length that takes measurable time, and the generator.
 const KINDS: &[Kind] = &[
     ("OR over one column", 200, |n| {
         table(1, "BIGINT") + "SELECT k FROM t WHERE " + &list(n, " OR ", |n| format!("id = {n}")) + ";"
@@ -90,8 +90,8 @@ fn time(sql: &str) -> Duration {
 fn planning_takes_time_by_the_length_of_the_text() {
     for (name, length, text) in KINDS {
         let (short, long) = (text(*length), text(4 * length));
-        // Four times the text, four times the time: sixteen times is what a pass over all for each part would take. The machine may be busy
-        // with other things at one time or the other, but not at all times.
+        // Four times the text should take four times as long; a quadratic pass would take sixteen. Measure repeatedly, since the
+        // machine may be busy at times.
         let ratios = (0..6).map(|_| time(&long).as_secs_f64() / time(&short).as_secs_f64());
         let mut seen = Vec::new();
         let is_right = ratios.inspect(|ratio| seen.push(*ratio)).any(|ratio| ratio < 9.0);
@@ -115,7 +115,7 @@ fn what_stands_for_itself_twice_is_planned_once() {
     time(&views(50, "SELECT c0 % 7 + c0 % 5 AS c0 FROM {}").replace("FROM v49;", "FROM v49 WHERE c0 > 3;"));
 }
 
-/// Long forms and short ones of the same, over `t (k, v, s, d)`.
+/// Equivalent long and short queries over `t (k, v, s, d)`.
 fn same() -> Vec<(&'static str, String, String)> {
     let nested = |count: usize, last: &str| {
         list(count, "", |n| format!("CASE WHEN v = {n} THEN {n} * 2 ELSE ")) + last + &" END".repeat(count)
@@ -135,7 +135,7 @@ fn same() -> Vec<(&'static str, String, String)> {
         }),
         ("functions", "abs(-".repeat(100) + "v" + &")".repeat(100), "abs(v)".into()),
         ("CASE", nested(120, "-1"), format!("CASE WHEN {} THEN v * 2 ELSE -1 END", one_of(120))),
-        // What a branch is not taken for is not computed: here it would divide by zero.
+        // A branch is not evaluated for rows that don't take it: here it would divide by zero.
         ("CASE over what may fail", nested(120, "CASE WHEN v < 0 THEN 100 / v ELSE NULL END"), {
             format!("CASE WHEN {} THEN v * 2 WHEN v < 0 THEN 100 / v ELSE NULL END", one_of(120))
         }),

@@ -1,5 +1,5 @@
-//! State that is several times larger than the memory it may use: SQL whose groups, different values and windows go to a directory and come
-//! back, against DataFusion as a batch; and the same without the directory, which can't end well.
+//! State several times larger than the memory budget: groups, distinct values and windows spill to a directory, and results are
+//! compared with DataFusion as a batch. Without the directory, the same jobs must fail.
 
 use std::path::Path;
 
@@ -40,7 +40,7 @@ fn pages(report: &JobReport) -> (u64, u64) {
     io.fold((0, 0), |(written, read), io| (written + io.pages_written, read + io.pages_read))
 }
 
-/// `sql` in batch SQL is `batch`, or itself.
+/// `batch` is the batch equivalent of `sql`, if it differs.
 pub fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u64) {
     let tables = [table];
     let expected = batch_rows(&tables, batch.unwrap_or(sql)).unwrap();
@@ -118,7 +118,7 @@ fn it_is_reached_by_threads_where_io_uring_is_switched_off() {
         let (rows, report) = run_with(&tables, input, sql, 19, options).unwrap();
         assert!(rows == expected, "with io_uring {io_uring}");
         let backend = report.progress.cores[0].state_io.map(|io| io.backend);
-        // Where the kernel refuses io_uring, threads are right.
+        // Where the kernel refuses io_uring, the thread backend is expected.
         let may_be = if io_uring { &[IoBackend::IoUring, IoBackend::Threads][..] } else { &[IoBackend::Threads] };
         assert!(may_be.iter().any(|may| Some(*may) == backend), "{backend:?}");
     }

@@ -1,4 +1,4 @@
-//! What batch SQL can't say: late rows, and what each EMIT form lets out when.
+//! Behaviour that batch SQL can't express: late rows, and what each EMIT form emits and when.
 
 use std::sync::Arc;
 
@@ -155,7 +155,7 @@ fn after_watermark_holds_rows_until_they_are_passed() {
     let (held, _, _) = run("emit-after", &[&[5, 1], &[3], &[30]], insert);
     let (through, _, _) = run("emit-through", &[&[5, 1], &[3], &[30]], "INSERT INTO out SELECT ts, k FROM t;");
     assert_eq!(held.len(), through.len());
-    // In order of release: 30 is passed by the end of the input only.
+    // In order of release: the watermark passes 30 only at the end of the input.
     assert_eq!(held.last().unwrap().1, "30s 1");
 }
 

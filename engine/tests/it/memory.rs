@@ -1,4 +1,4 @@
-//! What a job holds when it no longer needs it.
+//! Jobs release memory that they no longer need.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn the_memory_of_a_window_that_is_through_is_given_back() {
     drop(names);
     let rows: u64 = report.progress.nodes.iter().map(|node| node.rows_out).max().unwrap();
     assert_eq!(rows, keys as u64);
-    // The window's table had more than 60 000 records of 40 bytes: a megabyte twice over.
+    // The window's table had more than 60 000 records of 40 bytes: over two megabytes.
     let held: u64 = report.progress.cores.iter().map(|core| core.state_bytes).sum();
     assert!(held < 1 << 20, "{held} bytes are still held");
 }

@@ -41,7 +41,7 @@ fn cells(rows: &RecordBatch) -> Vec<(String, String)> {
     rows.schema().fields().iter().zip(rows.columns()).map(|(field, column)| (sql_name(field), shown(column))).collect()
 }
 
-/// What expressions give in a job, and in a query over its view.
+/// The results of expressions in a job, and in a query over its view.
 fn both(name: &str, exprs: &[&str]) -> (Vec<(String, String)>, Vec<(String, String)>) {
     let input = MemoryInput::with_splits(row().schema(), vec![vec![DeltaBatch::append(row())]]).unwrap();
     let _name = input.register(name).unwrap();
@@ -96,7 +96,7 @@ fn values_are_those_of_postgresql() {
     check(
         "numbers-values",
         &[
-            // A double beside what is written with a point.
+            // A double combined with a decimal literal.
             ("x * 1e-20 > 0.0", "", "true"),
             ("x * 1e-20 = 0.0", "", "false"),
             ("x * 1e-20 BETWEEN 0.0 AND 0.1", "", "true"),
@@ -111,7 +111,7 @@ fn values_are_those_of_postgresql() {
             ("d > x", "", "true"),
             ("x * 12e9 = 3e9", "", "true"),
             ("x * 12e9 / 1e9", "DOUBLE", "3.0"),
-            // Exponents beside whole numbers and decimals.
+            // Exponent literals combined with integers and decimals.
             ("CAST(n * 1e3 AS BIGINT)", "BIGINT", "3000"),
             ("n < 1e1", "", "true"),
             ("n + 1E2", "", "103"),
@@ -191,7 +191,7 @@ fn unions_and_values_have_one_type_for_a_column() {
     }
 }
 
-/// What has no value is refused when it is planned, with a code; nothing panics.
+/// Unrepresentable numbers are rejected at planning time with an error code; nothing panics.
 #[test]
 fn numbers_without_a_type_are_refused() {
     for (expr, code) in [
@@ -266,7 +266,7 @@ fn random_arithmetic_is_that_of_doubles() {
     assert!(compared > 30, "{compared} compared");
 }
 
-/// A job that goes on from older state has the types that it had.
+/// A job that resumes from older state keeps its types.
 #[test]
 fn the_first_edition_keeps_its_types() {
     let sql = "CREATE TABLE t (a DECIMAL(10, 2)) WITH (connector = 'datagen'); SELECT a / 3 AS y, a FROM t;";

@@ -1,5 +1,6 @@
-//! Expressions as people write them, in a job and in a query over its view, against what PostgreSQL makes of them:
-//! `data/postgresql/values.tsv` has a zone, an expression, and its value for each row of `rows.json`. `groups.txt` has queries with their rows.
+//! Expressions as people write them, in a job and in a query over its view, against PostgreSQL's results:
+//! `data/postgresql/values.tsv` has a zone, an expression, and its value for each row of `rows.json`. `groups.txt` has queries
+//! with their rows.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +18,7 @@ const TABLE: &str =
     "CREATE TABLE t (id INT, i INT, n BIGINT, d DECIMAL(10, 2), m DECIMAL(12, 4), r REAL, x DOUBLE, y DOUBLE, s STRING,
     b BOOLEAN, ts TIMESTAMP(6), at TIMESTAMP_LTZ(6), dt DATE, xs ARRAY<DOUBLE>, ns ARRAY<INT>, u STRING)";
 
-/// The cells of each column behind the first, by the number in the first.
+/// The cells of each column after the first, keyed by the number in the first.
 fn cells(rows: &RecordBatch) -> Vec<BTreeMap<i32, String>> {
     let options = FormatOptions::default().with_null("NULL");
     let ids = rows.column(0).as_primitive::<Int32Type>();
@@ -28,7 +29,7 @@ fn cells(rows: &RecordBatch) -> Vec<BTreeMap<i32, String>> {
     (1..rows.num_columns()).map(column).collect()
 }
 
-/// PostgreSQL writes `t` for true, and times without zeros at their end; a quotient may have more digits there or here.
+/// PostgreSQL writes `t` for true, and times without trailing zeros; a quotient may have more digits on either side.
 fn is_same(ours: &str, theirs: &str) -> bool {
     if ours == theirs {
         return true;
@@ -125,7 +126,7 @@ fn groups_have_the_rows_of_postgresql() {
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n\n"));
 }
 
-/// What was found, if it isn't `rows`, in any order.
+/// Describes `found` if it differs from `rows`, ignoring order.
 fn difference(found: &DeltaBatch, rows: &str) -> Option<String> {
     let options = FormatOptions::default().with_null("NULL");
     let columns: Vec<_> = found.rows.columns().iter().map(|c| ArrayFormatter::try_new(c, &options).unwrap()).collect();

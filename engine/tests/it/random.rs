@@ -105,7 +105,7 @@ fn random_queries_end_with_the_rows_of_the_batch() {
         let table = table(seed, seed.is_multiple_of(3));
         let sql = query(&mut rng);
         let tables = [table];
-        // What the oracle itself refuses says nothing about us.
+        // Skip queries that the oracle itself rejects.
         let Ok(expected) = batch_rows(&tables, &sql) else { continue };
         let cores = 1 + rng.below(4) as usize;
         let input = cut(&tables[0], &mut rng);

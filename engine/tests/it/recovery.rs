@@ -1,5 +1,4 @@
-//! Jobs that are killed again and again, and go on from their last checkpoint: what they have shown in the end is what a job shows that was
-//! never killed.
+//! Jobs that are killed repeatedly and resume from their last checkpoint produce the same final output as an uninterrupted job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -42,7 +41,7 @@ fn time(second: u64) -> String {
     format!("2026-03-01 10:{:02}:{:02}", second / 60, second % 60)
 }
 
-/// Row `i` in file `i % FILES`, with a line now and then that can't be read.
+/// Writes row `i` to file `i % FILES`, with an occasional malformed line.
 fn write(rows: &[Row], folder: &Path) {
     fs::create_dir_all(folder).unwrap();
     for file in 0..FILES {
@@ -95,7 +94,7 @@ fn checkpoints(folder: &Path, sql: &str) -> CheckpointOptions {
     }
 }
 
-/// All lines of a table's files that can be seen.
+/// All lines of a table's visible files.
 fn lines(folder: &Path) -> Vec<Value> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let names =
@@ -104,7 +103,7 @@ fn lines(folder: &Path) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// Rows and how often they stand there.
+/// Rows with their multiplicities.
 fn count(rows: impl Iterator<Item = (String, i64)>) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
     rows.for_each(|(row, n)| *counts.entry(row).or_default() += n);
@@ -116,7 +115,7 @@ fn text(row: &Value, columns: &[&str]) -> String {
     columns.iter().map(|column| format!("{}|", row[*column]).replace('"', "")).collect()
 }
 
-/// What must be there, by hand.
+/// Checks the output against directly computed results.
 fn check(rows: &[Row], folder: &Path) {
     let seen = |table: &str, columns: &[&str]| count(lines(&folder.join(table)).iter().map(|row| (text(row, columns), 1)));
     let copied = rows.iter().filter(|row| row.v % 3 == 0 || row.v % 3 == 1).map(|row| (format!("{}|{}|", row.id, row.v), 1));
@@ -146,7 +145,7 @@ fn check(rows: &[Row], folder: &Path) {
     assert_eq!(seen("per_window", &["ws", "k", "n", "d"]), count(expected), "windows");
 }
 
-/// Kills a job at random moments until it comes to its end; how often, and how many of these runs went on from a checkpoint.
+/// Kills a job at random moments until it finishes. Returns the number of kills and of runs that resumed from a checkpoint.
 fn run_to_the_end(sql: &str, folder: &Path, cores: usize, random: &mut Rng) -> (usize, usize) {
     let (mut kills, mut resumed) = (0, 0);
     let options = checkpoints(folder, sql);
@@ -156,7 +155,7 @@ fn run_to_the_end(sql: &str, folder: &Path, cores: usize, random: &mut Rng) -> (
         let found = find_checkpoint(&options, cores, 256).unwrap();
         resumed += usize::from(found.is_some());
         let job = start(sql, cores, Some(options.clone()));
-        // Later kills leave more time, so that there is an end.
+        // Later kills leave more time, so that the job eventually finishes.
         let until = Instant::now() + Duration::from_millis(100 + random.below(500 + kills as u64 * 100));
         while Instant::now() < until && !job.is_finished() {
             std::thread::yield_now();
@@ -175,7 +174,7 @@ fn run_to_the_end(sql: &str, folder: &Path, cores: usize, random: &mut Rng) -> (
     }
 }
 
-/// As if the job had been killed between the newest manifest and what sinks do after it: what they have shown is hidden again.
+/// Hides published files again, as if the job had been killed between the newest manifest and the sinks' commit.
 fn hide_again(folder: &Path, checkpoints: &Path) {
     let Ok(entries) = fs::read_dir(checkpoints) else { return };
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -206,7 +205,7 @@ fn killed_again_and_again(cores: usize, count: u64, seed: u64) {
     println!("{kills} kills, {resumed} runs went on from a checkpoint");
     check(&rows, folder.path());
     assert!(kills >= 2 && resumed >= 1, "it was too fast to be killed");
-    // It has finished: started again it does nothing.
+    // The job has finished, so a restart does nothing.
     let found = find_checkpoint(&checkpoints(folder.path(), &sql), cores, 256).unwrap().unwrap();
     assert!(found.finished, "{found:?}");
     start(&sql, cores, Some(checkpoints(folder.path(), &sql))).wait().unwrap();
@@ -278,7 +277,7 @@ fn a_checkpoint_is_only_taken_up_by_the_job_that_made_it() {
     let sql = sql(folder.path());
     let of = checkpoints(folder.path(), &sql);
     let job = start(&sql, 1, Some(of.clone()));
-    // A second one on the same directory.
+    // A second job on the same directory.
     assert_eq!(refused(&sql, 1, of.clone()).0, Code::CheckpointFailed);
     job.wait().unwrap();
     let other = CheckpointOptions { definition: "SELECT 1".to_owned(), ..of.clone() };
@@ -312,7 +311,7 @@ fn a_damaged_checkpoint_is_refused_and_nothing_is_changed() {
     let newest = format!("v{:020}", found.version);
     let mut files: Vec<_> = names.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with(&newest)).collect();
     let data = fs::read_dir(of.directory.join("core-0")).unwrap().map(|entry| entry.unwrap().path());
-    // Of that one alone its being there counts.
+    // Only the existence of that file matters.
     files.retain(|path| !path.to_str().unwrap().ends_with("-shown.json"));
     files.extend(data.filter(|path| path.file_name().unwrap().to_str().unwrap().contains(&format!("{:020}", found.version))));
     assert!(files.len() >= 3, "{files:?}");
@@ -350,7 +349,7 @@ fn a_job_that_was_stopped_goes_on_when_it_is_started_again() {
         stops += 1;
         let report = job.wait().unwrap();
         read += report.progress.sources().map(|source| source.rows_in).sum::<u64>();
-        // Whoever reads the files takes them away.
+        // A consumer removes the files it has read.
         for entry in fs::read_dir(folder.path().join("copied")).unwrap().map(|entry| entry.unwrap()) {
             fs::rename(entry.path(), taken.join(entry.file_name())).unwrap();
         }
@@ -360,7 +359,7 @@ fn a_job_that_was_stopped_goes_on_when_it_is_started_again() {
         fs::rename(entry.path(), folder.path().join("copied").join(entry.file_name())).unwrap();
     }
     assert!(stops > 1, "it was too fast to be stopped");
-    // What a stopped job has read it has shown: nothing is read twice.
+    // A stopped job has published everything it read, so nothing is read twice.
     assert_eq!(read, 30_000 + 30);
     check(&rows, folder.path());
 }

@@ -1,4 +1,4 @@
-//! Wrong SQL as people write it: each statement is refused with a code of its own, at a place, in words that are not the planner's.
+//! Common SQL mistakes: each statement is rejected with a specific code, a location, and a message free of planner jargon.
 
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{PlanOptions, plan};
@@ -13,7 +13,7 @@ CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'print');
 CREATE TABLE files (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'csv');
 ";
 
-/// Words of the layers below, which no user has to know.
+/// Internal terms that must not reach users.
 const FORBIDDEN: &[&str] = &[
     "DataFusion",
     "datafusion",
@@ -81,7 +81,7 @@ fn wrong_statements() -> Vec<(&'static str, &'static str)> {
         .collect()
 }
 
-/// What is wrong with how `errors` tell that `sql` can't be run.
+/// The defects in how `errors` report that `sql` is invalid.
 fn faults(code: &str, sql: &str, errors: &[Diagnostic]) -> Vec<String> {
     let mut faults = Vec::new();
     let first = &errors[0];
@@ -103,7 +103,7 @@ fn faults(code: &str, sql: &str, errors: &[Diagnostic]) -> Vec<String> {
         if hint.matches('(').count() != hint.matches(')').count() {
             faults.push(format!("its hint is cut off: {hint}"));
         }
-        // What the user wrote himself may stand there.
+        // The user's own text may appear in the message.
         let told = format!("{} {}", error.message, error.hint.as_deref().unwrap_or_default());
         faults.extend(FORBIDDEN.iter().filter(|w| told.contains(**w) && !sql.contains(**w)).map(|w| format!("it says `{w}`")));
     }

@@ -1,4 +1,4 @@
-//! Sources without rows on which windows wait: the job says which, and for how long.
+//! Silent sources that hold windows open: the job reports which, and for how long.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! SQL in, rows out: every case of `tests/slt/*.slt` at 1, 2 and 7 cores, over rows that are cut and shuffled at random inside the watermark
-//! bound, against the same query run by DataFusion as a batch (or against written rows where batch SQL can't say it).
+//! SQL in, rows out: every case of `tests/slt/*.slt` at 1, 2 and 7 cores, over rows that are cut and shuffled at random inside
+//! the watermark bound, against the same query run by DataFusion as a batch (or against written rows where batch SQL can't
+//! express it).
 //!
 //! A file is made of blocks, separated by empty lines; a line that begins with `#` is a comment:
 //!

@@ -8,7 +8,7 @@ use tiderace_engine::runtime::Job;
 
 use crate::checkpoint_folders::{Revisions, once};
 
-/// Rows of files that are found after the others, by every core: so many that each core has some of them.
+/// Rows of the files that are discovered last; there are enough for every core to get some.
 const LAST: Range<u64> = 10..40;
 
 /// Waits until every core has read all files of a round.
@@ -20,7 +20,7 @@ fn wait_for(job: &Revisions, running: &Job, round: u64) {
     }
 }
 
-/// What people and programs do to files that were read, and new files with a row each.
+/// Modifies already read files as users and programs might, and adds new files with one row each.
 fn change(job: &Revisions, round: u64) {
     if round > 1 {
         let before = |name: &str| job.path("in").join(format!("{}-{name}", round - 1));
@@ -28,7 +28,7 @@ fn change(job: &Revisions, round: u64) {
         fs::remove_file(before("b.csv")).unwrap();
         fs::write(before("c.csv"), "99999\n99999\n").unwrap();
     }
-    // All of one moment, and it has long passed.
+    // All files get the same timestamp, far in the past.
     let then = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000 - round);
     let write = |name: &str, row: u64| {
         let hidden = job.path("in").join(".new");

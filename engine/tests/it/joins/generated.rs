@@ -1,4 +1,5 @@
-//! Whole jobs at random core counts, batch cuts and kills. `TIDERACE_SEED=n` replays one query, `TIDERACE_QUERIES=n` runs so many.
+//! Whole jobs at random core counts, batch cuts and kills. `TIDERACE_SEED=n` replays one query, `TIDERACE_QUERIES=n` runs n
+//! queries.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -38,7 +39,8 @@ fn queries_end_with_the_rows_of_the_model() {
     assert!(failures.is_empty(), "{} fail; the smallest:\n{}", failures.len(), failures[..failures.len().min(12)].join("\n"));
 }
 
-/// Runs a query, and kills it up to four times, each soon after a new checkpoint. How many runs went on in the middle of the input.
+/// Runs a query, and kills it up to four times, each soon after a new checkpoint. Returns how many runs resumed in the middle of
+/// the input.
 fn killed(tables: Vec<Table>, sql: &str, expected: &std::collections::BTreeMap<String, i64>, seed: u64) -> usize {
     let (rng, folder) = (&mut Rng::new(seed), tempfile::tempdir().unwrap());
     let (tables, inputs) = inputs(tables, sql, rng);

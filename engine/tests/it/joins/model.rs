@@ -22,7 +22,7 @@ pub struct Query {
 }
 
 impl Query {
-    /// As `data::net_rows` gives them.
+    /// The expected rows, in the format of `data::net_rows`.
     pub fn expected(&self) -> BTreeMap<String, i64> {
         let mut net = BTreeMap::new();
         for row in &self.rows {
@@ -79,7 +79,7 @@ const CONDITIONS: &[(&str, fn(&Row, &Row) -> bool)] = &[
     ("b.k = 1", |_, b| b[0] == Some(1)),
 ];
 
-/// `@` is FROM and WHERE of the subquery; the function gets the outer row and the rows that these leave.
+/// `@` is FROM and WHERE of the subquery; the function gets the outer row and the rows that these clauses select.
 const SUBQUERIES: &[(&str, fn(&Row, &[Row]) -> Truth)] = &[
     ("EXISTS (SELECT 1 @)", |_, b| Some(!b.is_empty())),
     ("NOT EXISTS (SELECT * @)", |_, b| Some(b.is_empty())),
@@ -137,14 +137,14 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     from[rng.below(from.len() as u64) as usize]
 }
 
-/// Two tables that only grow, and one whose rows come and go.
+/// Two append-only tables and one with retractions.
 pub fn tables(seed: u64, rows: usize) -> Vec<Table> {
     let columns = ["k BIGINT 0..9 null=10", "v BIGINT 0..7 null=10", "w BIGINT 0..2 null=10"].map(str::to_owned);
     let table = |at: u64, rows, noise| Table::parse(&format!("t{at} rows={rows} noise={noise} seed={}", 3 * seed + at), &columns);
     vec![table(0, rows, 0), table(1, rows / 3, 0), table(2, rows / 2, 2 * rows)]
 }
 
-/// A query of `depth` joins, subqueries or set operations above each other.
+/// A query of `depth` nested joins, subqueries or set operations.
 pub fn query(rng: &mut Rng, tables: &[Table], depth: u64) -> Query {
     let query = if depth == 0 {
         let table = &tables[rng.below(tables.len() as u64) as usize];
@@ -222,7 +222,7 @@ fn subquery(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
 
 fn set_operation(rng: &mut Rng, sides: [Query; 2]) -> Query {
     let (operation, copies) = pick(rng, SET_OPERATIONS);
-    // Of two columns, so that equal rows are common.
+    // Use only two columns, so that equal rows are common.
     let mut counts: BTreeMap<Row, [usize; 2]> = BTreeMap::new();
     for (side, query) in sides.iter().enumerate() {
         query.rows.iter().for_each(|row| counts.entry([row[0], row[2], row[2]]).or_default()[side] += 1);

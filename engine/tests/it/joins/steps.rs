@@ -1,4 +1,5 @@
-//! What final rows don't show: when rows come out, and what is kept. The planned operators are called by hand, one batch or mark at a time.
+//! What final rows don't show: when rows are emitted, and what state is kept. The planned operators are called by hand, one batch
+//! or mark at a time.
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// `a` and `b` only grow, `c` and `d` change.
+    /// `a` and `b` are append-only; `c` and `d` change.
     pub fn new(sql: &str) -> Self {
         let tables = [("a", "json"), ("b", "json"), ("c", "debezium-json"), ("d", "debezium-json")].map(|(name, format)| {
             format!(
@@ -126,7 +127,7 @@ impl Steps {
         Ok(())
     }
 
-    /// Ends the epoch with the job's time and the watermark at `second`; the net changes that sinks got in it.
+    /// Ends the epoch with the job's time and the watermark at `second`; returns the epoch's net changes at the sinks.
     fn try_tick(&mut self, second: i64) -> Result<Vec<String>> {
         let time_us = second * SECOND;
         let mark = EpochMark { epoch: self.last.epoch.next(), time_us, watermark: Watermark(time_us), last: false };
@@ -327,7 +328,7 @@ fn a_pair_whose_condition_fails_goes_to_the_row_policy() {
 
 #[test]
 fn state_is_little_more_than_the_columns() {
-    // As the bids of Nexmark's q20: 200 bytes each, 15 a key, which come in three batches.
+    // Like the bids of Nexmark's q20: 200 bytes each, 15 per key, in three batches.
     let mut job = Steps::new("SELECT a.v, b.v FROM a JOIN b ON a.k = b.k");
     let text = "x".repeat(200);
     for batch in 0..120 {

@@ -153,7 +153,7 @@ fn others(rng: &mut Rng) -> Queries {
     (sql.replace('$', &format!("TUMBLE(t, ts, {size})")), batch.replace("ts + v * INTERVAL '4000' DAY > now()", "v > -5"))
 }
 
-/// Kills a job soon after each of its next few checkpoints; counts the runs that went on from one.
+/// Kills a job soon after each of its next few checkpoints; counts the runs that resumed from one.
 fn kill(
     start: &dyn Fn() -> Job,
     of: &CheckpointOptions,

@@ -1,4 +1,4 @@
-//! What a batch can't say: late rows, the order of arrival, and the passing of time.
+//! Behaviour that a batch can't express: late rows, the order of arrival, and the passing of time.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ fn processing_time_is_the_order_of_arrival() {
     }
 }
 
-/// The job's clock starts in 1970 and goes a millisecond a row; old rows keep it running.
+/// The job's clock starts in 1970 and advances a millisecond per row; old rows keep it running.
 #[test]
 fn rows_enter_and_leave_a_temporal_filter_as_time_passes() {
     let mut batches: Vec<&[i64]> = vec![&[0, 900_000_000]];

@@ -6,7 +6,7 @@ use super::generated::sessions;
 use crate::data::{Rng, Table, cut, run_with};
 use crate::larger_than_memory::check;
 
-/// The watermark never comes, so all rows wait until the end.
+/// The watermark never advances, so all rows wait until the end.
 fn table(noise: usize) -> Table {
     let columns = ["k BIGINT 0..4000", "v BIGINT 0..1000000000", "ts TIMESTAMP step=5ms", "watermark ts 90s"].map(str::to_owned);
     Table::parse(&format!("t rows=17000 noise={noise}"), &columns)

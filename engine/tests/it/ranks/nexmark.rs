@@ -1,4 +1,4 @@
-//! The Nexmark queries with ranks and sessions, against what Flink answers.
+//! The Nexmark queries with ranks and sessions, against Flink's results.
 
 use std::collections::{BTreeMap, BTreeSet};
 

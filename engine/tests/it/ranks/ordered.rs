@@ -1,4 +1,4 @@
-//! `ORDER BY`: the order in which rows come out or are shown.
+//! `ORDER BY`: the order in which rows are emitted or shown.
 
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;

@@ -1,4 +1,4 @@
-//! Which operator each form gets, and what EXPLAIN says that it keeps.
+//! Which operator each form gets, and the state that EXPLAIN reports for it.
 
 use std::fmt::Write as _;
 

@@ -271,7 +271,7 @@ fn rejected_rows_follow_the_policy() {
     }
 }
 
-/// Counts rows of another schema than pairs.
+/// Counts rows whose schema is not that of pairs.
 #[derive(Debug)]
 struct Rejections(Collect);
 

@@ -17,7 +17,7 @@ use super::support::{
     Build, Collect, Endless, Map, Script, ended, eventually, hashed, local, options, pair_schema, pairs, seeded,
 };
 
-/// Waits until `value` has stood still for 60 looks.
+/// Waits until `value` has been unchanged for 60 polls.
 fn settled(what: &str, value: impl Fn() -> u64) -> u64 {
     let (mut last, mut still) = (value(), 0);
     eventually(what, || {
@@ -46,7 +46,7 @@ fn a_blocked_sink_stops_the_source_while_queues_stay_bounded() {
         let job = Job::start(build.graph, JobOptions { edge_bytes_max: EDGE_BYTES, ..options(cores) });
         let stopped_at = settled("the source stops", || taken.load(Ordering::SeqCst) as u64);
         for node in &job.progress().nodes {
-            // Per edge and sending core the limit, and what one call may add to it.
+            // The limit per edge and sending core, plus what one call may add.
             assert!(node.queued_bytes <= (cores * cores * (EDGE_BYTES + (256 << 10))) as u64, "{node:#?}");
         }
         assert_eq!(taken.load(Ordering::SeqCst) as u64, stopped_at);
@@ -74,7 +74,7 @@ fn what_waits_between_nodes_is_bounded_whatever_the_number_of_lanes() {
     let job = Job::start(build.graph, JobOptions { memory_bytes: MEMORY_BYTES, exchange_rows: 256, ..options(cores) });
     let waiting = || job.progress().nodes.iter().map(|node| node.queued_bytes + node.outbound_bytes).sum::<u64>();
     settled("the queues are full", waiting);
-    // An eighth of the budget, and a frame a lane: 6 edges between all pairs of cores.
+    // An eighth of the budget, and a frame per lane: 6 edges between all pairs of cores.
     let limit = MEMORY_BYTES / 8 + 7 * cores * cores * (64 << 10);
     let held = waiting();
     assert!(held <= limit as u64, "{held} of {limit} bytes");

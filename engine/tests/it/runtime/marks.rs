@@ -77,8 +77,8 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
                 last: true
             })
         );
-        // An oracle that knows only rows and epochs: the watermark of a mark is the least, over the sources that have not ended, of what each
-        // had shown before that mark.
+        // An oracle that knows only rows and epochs: the watermark of a mark is the least, over the sources that have not ended,
+        // of what each had emitted before that mark.
         let mut shown = std::collections::BTreeMap::from([(0, i64::MIN), (1, i64::MIN), (9, i64::MIN)]);
         let (mut in_force, mut late) = (i64::MIN, 0);
         for one in seen.iter() {
@@ -91,7 +91,7 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
                     }
                 }
                 Seen::Mark { watermark, .. } => {
-                    // A split that is read to its end may no longer hold back; all others do.
+                    // A split that is read to its end may no longer hold back the watermark; all others do.
                     let ends = [(0, 390), (1, 390), (9, 236)];
                     let open =
                         shown.iter().filter(|(split, most)| !ends.contains(&(**split, **most))).map(|(_, most)| *most).min();
@@ -258,7 +258,7 @@ fn a_split_that_runs_ahead_of_the_slowest_is_paused_and_the_others_go_on() {
                 }
             }
             assert_eq!((at_fast, at_slow), (990, 99));
-            // A row is on its way when the split is held: one poll on the core, a few from a thread.
+            // Rows are still in flight when the split is paused: one poll on the core, a few from a thread.
             let on_the_way = if ring == Ring::Core { 20 } else { 60 };
             assert_eq!(is_aligned, lead <= 50 + on_the_way, "{ring:?}: {lead} ahead");
         }

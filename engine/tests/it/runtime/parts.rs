@@ -1,4 +1,4 @@
-//! Calls of operators that go on: few rows that give many hold up neither memory nor others.
+//! Resumable operator calls: a few rows that expand to many neither exhaust memory nor block other work.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use tiderace_engine::runtime::{Job, JobOptions};
 
 use super::support::{Build, Collect, Endless, Script, ended, eventually, local, options, pairs};
 
-/// What came to a sink: rows, and the most rows and bytes at once.
+/// A sink's total rows, and the most rows and bytes it received at once.
 #[derive(Clone, Debug, Default)]
 struct Largest(Arc<Mutex<(usize, usize, usize)>>);
 
@@ -48,7 +48,7 @@ impl SinkWriter for Largest {
     }
 }
 
-/// The job of `sql` with its only sink in the place of what it names.
+/// The graph of `sql`, with its only sink replaced by `sink`.
 fn with_sink(sql: &str, sink: &Largest) -> Graph {
     let mut graph = plan(sql, &PlanOptions::default()).unwrap_or_else(|e| panic!("{e}")).graph;
     for node in &mut graph.nodes {
@@ -102,10 +102,10 @@ fn a_row_in_thousands_of_windows_comes_out_in_parts() {
     assert!(most_rows <= SLICE_ROWS, "{most_rows} rows at once");
 }
 
-/// Gives a row a thousand times, one at a call.
+/// Emits a row a thousand times, once per call.
 struct Drops {
     left: usize,
-    /// What the other path had got through at the first call and at the last.
+    /// The other path's progress at the first call and at the last.
     others: Arc<AtomicUsize>,
     met: Arc<Mutex<(usize, usize)>>,
 }

@@ -46,7 +46,7 @@ fn flows() -> impl Strategy<Value = Flow> {
         .prop_map(|(sources, io, steps)| Flow { sources, io, steps })
 }
 
-/// What each node holds in the end, all rows at once.
+/// The final contents of each node, computed as a batch.
 fn model(flow: &Flow) -> Vec<ZSet> {
     let mut nodes: Vec<ZSet> = Vec::new();
     for source in &flow.sources {

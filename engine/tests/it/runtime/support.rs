@@ -77,7 +77,7 @@ pub struct Script {
     pub schema: SchemaRef,
     pub splits: Vec<Vec<Act>>,
     pub ring: Ring,
-    /// Whether it stays open, idle, behind its script.
+    /// Whether it stays open, idle, after its script.
     pub stays: bool,
     /// Rows handed out so far.
     pub taken: Arc<AtomicUsize>,
@@ -227,14 +227,14 @@ impl SourceReader for EndlessReader {
     }
 }
 
-/// What came to a sink.
+/// What a sink received.
 #[derive(Debug, Default)]
 pub struct Written {
     pub changes: Vec<(CoreId, Epoch, Changes)>,
     pub finished: usize,
 }
 
-/// Shut, it blocks its writers.
+/// Blocks writers while closed.
 #[derive(Debug, Default)]
 pub struct Gate {
     shut: Mutex<bool>,
@@ -440,11 +440,11 @@ impl Operator for Map {
     }
 }
 
-/// The same, by calls that stop at random places, also in the middle of a row: of weight n it comes out n times.
+/// Like `Map`, but calls yield at random points, even within a row: a row of weight n is emitted n times.
 pub struct Parts {
     map: fn(Pair) -> Option<Pair>,
     random: u64,
-    /// How often the first row that is left came out already.
+    /// How many times the first remaining row has been emitted.
     given: i64,
 }
 
@@ -498,7 +498,7 @@ pub enum Seen {
     Mark { epoch: u64, watermark: i64, time_us: i64, last: bool },
 }
 
-/// Writes down what it sees, and counts rows below the watermark as late.
+/// Records what it sees, and counts rows below the watermark as late.
 pub struct Witness {
     pub seen: Arc<Mutex<Vec<Seen>>>,
 }

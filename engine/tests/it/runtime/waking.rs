@@ -1,4 +1,4 @@
-//! Cores are woken when there is work, and a job says when it is open.
+//! Cores are woken when there is work, and a job reports when it is open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,7 +19,8 @@ use tiderace_engine::runtime::env::{Env, SystemEnv, Wake};
 use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::{Job, JobOptions};
 
-/// The machine, where a sleep without an end in sight lasts until somebody wakes the core: a lost wake-up is seen, and not taken for a pause.
+/// The real machine, except that an open-ended sleep lasts until the core is woken, so that a lost wake-up can't pass for a
+/// pause.
 struct Sleepy {
     machine: SystemEnv,
     overslept: Arc<AtomicUsize>,
@@ -78,7 +79,7 @@ fn a_core_that_only_has_its_last_checkpoint_to_take_is_woken_for_each_block() {
     assert_eq!(overslept.load(Ordering::Relaxed), 0, "sleeps that nobody ended");
 }
 
-/// A source whose readers give their first answer when they are let.
+/// A source whose readers withhold their first result until released.
 #[derive(Debug)]
 struct Late {
     source: SourceRef,

@@ -1,4 +1,4 @@
-//! State is found by operator and role, and lies in its key's vnode.
+//! State is found by operator and role, and is stored in its key's vnode.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -1,4 +1,4 @@
-//! The hint LOOKUP: rows that wait while marks and checkpoints go on.
+//! The LOOKUP hint: rows that wait while marks and checkpoints continue.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ use super::{lines, pairs, until};
 #[derive(Default)]
 struct Key {
     asked: i64,
-    /// So many questions find no row.
+    /// The number of lookups that find no row.
     misses: i64,
     hangs: bool,
 }
@@ -83,7 +83,7 @@ impl LookupClient for Database {
     }
 }
 
-/// `r` has the joined rows, numbered as they came out; `w` counts them by windows of ten `v`.
+/// `r` has the joined rows, numbered in order of emission; `w` counts them by windows of ten `v`.
 fn builder(hint: &str) -> PipelineBuilder {
     let sql = format!(
         "SET 'engine.tick' = '5 ms'; SET 'checkpoint.interval' = '20 ms';

@@ -1,4 +1,4 @@
-//! Under `consistency = lenient` results are those of the input without its deletes of rows that never were.
+//! Under `consistency = lenient` results are those of the input without its deletes of rows that never existed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What operators keep, how checkpoints find it again, and what plans tell of it.
+//! Operator state: what is kept, how it is restored from checkpoints, and how plans describe it.
 
 mod analysis;
 mod catalog;

@@ -95,7 +95,7 @@ proptest! {
         for (got, wanted) in decoded.columns().iter().zip(rows.columns()) {
             prop_assert_eq!(got, wanted);
         }
-        // Neither the place in a batch nor what lies under a NULL shows in the bytes.
+        // Neither the position in a batch nor the value under a NULL affects the bytes.
         for from in [0, seeds.len() / 2, seeds.len()] {
             format.encode(&decoded.slice(from, seeds.len() - from), &mut again).unwrap();
             prop_assert!(again.iter().eq(encoded.iter().skip(from)));
@@ -115,7 +115,7 @@ proptest! {
         let shard = &mut Shard::new(ShardOptions { budget_bytes: 1 << 30 });
         let (mut timers, mut model, mut due) = (Tables::of(NodeId(1)).timers("t", 1), BTreeMap::<(i64, u64, Vec<u8>), Vec<u8>>::new(), Due::default());
         for (step, time, n) in steps {
-            // Keys that begin with each other.
+            // Keys that are prefixes of each other.
             let (hash, key, value) = (u64::from(n % 3) << 62, vec![0; n as usize / 3], vec![step as u8; 40]);
             match step {
                 0 => {

@@ -1,4 +1,4 @@
-//! Each stateful operator goes on from the checkpoints of a release (`compat/2/operators`), and ends with that release's answer.
+//! Each stateful operator resumes from the checkpoints of a release (`compat/2/operators`), and ends with that release's answer.
 
 use std::fs;
 use std::ops::Bound;

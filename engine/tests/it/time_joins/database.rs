@@ -1,4 +1,4 @@
-//! Lookup joins with a table that is asked by key: a connector of the test's own.
+//! Lookup joins with a table that is queried by key, through a mock connector.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use tiderace_engine::runtime::JobOptions;
 
 use super::{Net, Row, batch, counted, give, play, tables};
 
-/// Has a row `(k, n)` for each `k` above 0; `n` counts its answers. The first `failures` questions fail.
+/// Has a row `(k, n)` for each `k` above 0; `n` counts its answers. The first `failures` lookups fail.
 #[derive(Clone, Debug)]
 struct Database {
     schema: SchemaRef,
@@ -93,7 +93,7 @@ fn planned(connector: Connector, sql: &str) -> JobPlan {
         .unwrap_or_else(|e| panic!("{e}"))
 }
 
-/// Joins epochs of keys, each epoch with its weight. The rows, hits and misses.
+/// Joins epochs of keys, each epoch with its weight. Returns the rows, hits and misses.
 fn joined(options: &str, columns: &str, epochs: &[(i64, &[i64])]) -> Result<(Net, u64, u64)> {
     let table = if epochs.iter().any(|(weight, _)| *weight < 0) { "c" } else { "a" };
     let sql = format!(

@@ -1,4 +1,4 @@
-//! Lookup joins with files, which are held whole.
+//! Lookup joins with files, which are loaded in full.
 
 use std::fs;
 use std::path::Path;

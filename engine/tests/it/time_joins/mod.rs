@@ -1,4 +1,4 @@
-//! Interval, ASOF, temporal and lookup joins. What batch SQL can say of them stands in `tests/slt/time_joins.slt`.
+//! Interval, ASOF, temporal and lookup joins. The cases that batch SQL can express are in `tests/slt/time_joins.slt`.
 
 mod database;
 mod flink;
@@ -20,7 +20,7 @@ use tiderace_engine::runtime::{Job, JobOptions, JobReport};
 use crate::data::net_rows;
 use crate::golden::{answered, expected};
 
-/// Rows as text, with how often each is there.
+/// Rows as text, with their multiplicities.
 type Net = BTreeMap<String, i64>;
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ fn net(rows: DeltaBatch) -> Net {
     net_rows(std::iter::once((rows.rows, Some(weights))))
 }
 
-/// The watermarks are so far behind.
+/// The watermark delay.
 const DISORDER_MS: i64 = 10;
 
 /// `a` and `b` are events; `u` has upserts and `c` changes, by the key `k`.
@@ -76,7 +76,7 @@ fn give(timeline: &mut Timeline, table: &str, rows: RecordBatch, weights: Vec<i6
     timeline.give(table, GivenRows { rows: DeltaBatch::new(rows, Weights::from_vec(weights)), rejected: Vec::new() });
 }
 
-/// Runs a job over `timeline`; one that stays open is stopped behind its last step.
+/// Runs a job over `timeline`; one that stays open is stopped after its last step.
 fn play(mut job: JobPlan, timeline: &Timeline, options: JobOptions) -> Result<(Net, JobReport)> {
     for node in &mut job.graph.nodes {
         if let Role::Source(spec) = &mut node.role {

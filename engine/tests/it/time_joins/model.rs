@@ -25,7 +25,7 @@ struct Query {
     is_outer: bool,
     has_key: bool,
     has_residual: bool,
-    /// The side by whose time the result goes through a window, which drops what is behind the join's watermark.
+    /// The side whose time is used to window the result; the window drops rows older than the join's watermark.
     windowed: Option<&'static str>,
     form: u64,
 }
@@ -118,7 +118,7 @@ impl Query {
         }
     }
 
-    /// Over rows in the order of their arrival.
+    /// The expected result for rows in arrival order.
     fn expected(&self, left: &[Row], right: &[Row]) -> Net {
         let distance = |l: &Row, r: &Row| (!self.has_key || l.k? == r.k?).then_some(r.ms? - l.ms?);
         let passes = |l: &Row, r: &Row| !self.has_residual || (l.id + r.id) % 3 > 0;
@@ -224,7 +224,7 @@ fn generated_joins_go_on_from_checkpoints() {
     for seed in seeds(16) {
         let rng = &mut Rng::new(seed * 104_729);
         let query = Query::random(rng);
-        // No two rows of a side have one time, as splits arrive in any order.
+        // No two rows of a side have the same time, as splits arrive in any order.
         let rows = [0, 1].map(|_| {
             (0..200).map(|id| Row { id, k: Some(rng.between(0, 4)), ms: Some(id * 4 + rng.between(0, 3)) }).collect::<Vec<_>>()
         });

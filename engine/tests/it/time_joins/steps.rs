@@ -19,7 +19,7 @@ fn timeline(steps: Steps<'_>) -> Timeline {
     timeline
 }
 
-/// What has come out after the steps, a second apart, while the input goes on.
+/// The output after the steps, which are a second apart, while the input is still open.
 fn so_far(sql: &str, steps: Steps<'_>) -> Net {
     let mut timeline = timeline(steps);
     timeline.stay_open();
@@ -154,7 +154,7 @@ fn keys_of_a_megabyte_and_rows_of_any_weight() {
     }
 }
 
-/// 20 MB a side in 8 MiB: it fits if both sides move on together, and needs a directory if one comes after the other.
+/// 20 MB per side in 8 MiB: it fits if both sides advance together, and needs a directory if one comes after the other.
 #[test]
 fn state_is_cleaned_and_may_be_larger_than_memory() {
     for join in [
