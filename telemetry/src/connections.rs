@@ -1,5 +1,5 @@
-//! The connections of a port. There is always room for a new one: the client with most connections loses the one that has been idle
-//! longest, so nobody can keep the kubelet's probes waiting.
+//! Limits the connections of a port. At the limit, the client with the most connections loses its oldest idle one, so that no
+//! client can starve the kubelet's probes.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ pub struct Connections {
     max: usize,
 }
 
-/// One of them.
+/// An open connection.
 #[derive(Debug)]
 struct Connection {
     peer: IpAddr,
@@ -23,7 +23,7 @@ struct Connection {
     closed: Notify,
 }
 
-/// A connection's place, freed when this is dropped.
+/// A connection's slot, freed when this is dropped.
 #[derive(Debug)]
 pub struct Place {
     all: Connections,
@@ -31,19 +31,19 @@ pub struct Place {
 }
 
 impl Connections {
-    /// With room for so many.
+    /// Allows up to `max` connections.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { all: Arc::default(), max: max.max(1) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Connection>>> {
-        // Entries come and go whole.
+        // Entries are added and removed atomically, so poisoning is harmless.
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a new connection. If there is no room, the oldest idle one of the address with most connections is closed. `None`: none is
-    /// idle.
+    /// Adds a new connection. At the limit, the oldest idle one of the address with most connections is closed. Returns `None` if
+    /// none is idle.
     #[must_use]
     pub fn take_in(&self, peer: IpAddr) -> Option<Place> {
         let peer = peer.to_canonical();
@@ -51,7 +51,7 @@ impl Connections {
         if all.len() >= self.max {
             let of_peer = |peer| all.iter().filter(|one| one.peer == peer).count();
             let idle = all.iter().enumerate().filter(|(_, one)| !one.is_busy.load(Ordering::Relaxed));
-            // Of equals the last one counts: from behind, the oldest.
+            // `max_by_key` returns the last maximum, so iterate in reverse to get the oldest.
             let (at, _) = idle.rev().max_by_key(|(_, one)| of_peer(one.peer))?;
             all.remove(at).closed.notify_one();
         }
@@ -61,7 +61,7 @@ impl Connections {
         Some(Place { all: self.clone(), own })
     }
 
-    /// Whether nobody is connected.
+    /// Whether there are no connections.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.lock().is_empty()
@@ -69,12 +69,12 @@ impl Connections {
 }
 
 impl Place {
-    /// Returns when the connection has to give way.
+    /// Returns when the connection is evicted.
     pub async fn closed(&self) {
         self.own.closed.notified().await;
     }
 
-    /// Says whether a request is being answered.
+    /// Sets whether a request is being answered.
     fn set_busy(&self, is_busy: bool) {
         self.own.is_busy.store(is_busy, Ordering::Relaxed);
     }
@@ -86,12 +86,12 @@ impl Drop for Place {
     }
 }
 
-/// While it lives, a request of the connection is being answered.
+/// A guard that marks the connection as busy with a request.
 #[derive(Debug)]
 pub struct Answering(Arc<Place>);
 
 impl Answering {
-    /// It begins.
+    /// Marks the connection as busy.
     #[must_use]
     pub fn begin(place: Arc<Place>) -> Self {
         place.set_busy(true);

@@ -16,13 +16,13 @@ use tokio::time::Instant;
 use crate::layer::Span;
 use crate::{BATCH_SPANS_MAX, Redact, Source, otlp};
 
-/// How long spans wait for others before they are sent.
+/// How long spans are batched before they are sent.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long a request may take.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
-/// How often failures are logged at most.
+/// The minimum interval between logged failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The path that a base address is completed with, by the OTLP specification.
+/// The path appended to a base address, per the OTLP specification.
 const PATH: &str = "/v1/traces";
 
 /// Where a collector listens: `http://HOST:PORT`, or with a path of its own.
@@ -32,7 +32,7 @@ pub struct Endpoint {
     path: String,
 }
 
-/// What is no endpoint.
+/// The error for an invalid endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointError(String);
 
@@ -73,7 +73,7 @@ pub struct Exporter {
     source: Source,
     redact: Option<Redact>,
     receiver: Receiver<Span>,
-    /// Spans that found the queue full.
+    /// Spans dropped because the queue was full.
     overflowed: Arc<AtomicU64>,
     /// Spans whose request failed, since it was last logged.
     failed: u64,
@@ -91,7 +91,7 @@ impl Exporter {
         Self { endpoint, source, redact, receiver, overflowed, failed: 0, logged: None }
     }
 
-    /// Sends until `stop`, and then what is left, once.
+    /// Sends spans until `stop` completes, then makes one attempt to flush the rest.
     pub async fn run(mut self, stop: impl Future<Output = ()> + Send) {
         tokio::pin!(stop);
         let mut batch = Vec::with_capacity(BATCH_SPANS_MAX);
@@ -136,7 +136,7 @@ impl Exporter {
         self.tell(failure.as_deref());
     }
 
-    /// Logs what was lost, now and then.
+    /// Logs lost spans, rate-limited.
     fn tell(&mut self, failure: Option<&str>) {
         if self.failed == 0 && self.overflowed.load(Ordering::Relaxed) == 0 {
             return;
@@ -150,7 +150,7 @@ impl Exporter {
     }
 }
 
-/// One request; the reason why it failed.
+/// Sends one request; `Err` gives the reason for a failure.
 async fn post(endpoint: &Endpoint, body: Vec<u8>) -> Result<(), String> {
     let stream = TcpStream::connect(&endpoint.address).await.map_err(|error| error.to_string())?;
     let (mut sender, connection) =

@@ -1,4 +1,4 @@
-//! The layer: a span's life, from the subscriber's calls.
+//! The `tracing` layer, which records spans from the subscriber's callbacks.
 
 use std::fmt::{Debug, Write as _};
 use std::hash::{BuildHasher as _, RandomState};
@@ -33,7 +33,7 @@ pub(crate) struct Line {
     pub attributes: Vec<(String, Value)>,
 }
 
-/// A span that is over.
+/// A finished span.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Span {
     pub trace: u128,
@@ -63,12 +63,12 @@ impl Spans {
         Self { sender, dropped: Arc::default(), random: RandomState::new(), made: AtomicU64::new(0) }
     }
 
-    /// How many found the queue full.
+    /// The number of spans dropped because the queue was full.
     pub(crate) fn dropped(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.dropped)
     }
 
-    /// A number that no other span has, in all likelihood: a keyed hash of a count, its key random by process. Never 0, which means "none".
+    /// An id that is almost certainly unique: a hash of a counter, with a random key per process. Never 0, which means "none".
     fn id(&self) -> u64 {
         self.random.hash_one(self.made.fetch_add(1, Ordering::Relaxed)).max(1)
     }
@@ -84,7 +84,7 @@ fn short(mut text: String) -> String {
     text
 }
 
-/// Collects fields; `message` apart.
+/// Collects fields, keeping `message` separate.
 #[derive(Default)]
 struct Fields {
     message: Option<String>,
