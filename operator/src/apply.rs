@@ -1,4 +1,4 @@
-//! Writes what a job owns.
+//! Writes the objects that a job owns.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
@@ -43,7 +43,7 @@ impl Context {
         Ok(())
     }
 
-    /// Gives what is there the labels that the job has now. Pods don't restart by it.
+    /// Updates existing objects to the job's current labels. This doesn't restart pods.
     async fn relabel(&self, job: &Job, scene: &Scene) -> Result<(), ExecuteError> {
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         for relabel in &scene.relabels {
@@ -61,8 +61,9 @@ impl Context {
         Ok(())
     }
 
-    /// Makes the job the owner of what one of its name left behind. Settings have become its own by being written. Copies carry the labels of what they
-    /// were made from, and what a job owns goes with it: so only objects by the names that an operator gives are taken.
+    /// Adopts the objects orphaned by an earlier job of the same name; settings were already adopted by being applied. Copies
+    /// keep their original's labels and owned objects are deleted with the job, so only objects with operator-generated names are
+    /// adopted.
     async fn take_up_orphans(&self, job: &Job) -> Result<(), ExecuteError> {
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let secrets = [names::ca_secret(&job.name), names::worker_secret(&job.name)];
@@ -89,7 +90,7 @@ impl Context {
         Ok(())
     }
 
-    /// Takes off the label by which a GitOps tool would take a volume, which nobody owns, for its own, and delete it.
+    /// Removes the label that would make a GitOps tool treat an ownerless volume claim as its own and prune it.
     async fn leave_claims_alone(&self, job: &Job, scene: &Scene) -> Result<(), ExecuteError> {
         let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
@@ -103,7 +104,7 @@ impl Context {
         Ok(())
     }
 
-    /// Settings that the manifest asked for once and asks for no more.
+    /// Deletes settings that the manifest no longer asks for.
     async fn drop_unwanted(&self, job: &Job, input: &TemplateInput<'_>) -> Result<(), ExecuteError> {
         let wanted = input.settings(&job.spec);
         for (api_version, kind) in OPTIONAL_KINDS {
@@ -117,7 +118,7 @@ impl Context {
                     gone(api.delete(&job.name, &only(&uid_of(&found.metadata))).await.map(drop))
                         .or_else(at(format!("deleting the {kind} {}", job.name)))?;
                 }
-                // Not there, not ours, not a kind of this cluster, or none that this operator may see: nothing to take away.
+                // Nothing to delete: the object is missing or not ours, or its kind is unknown or forbidden.
                 Ok(_) => {}
                 Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {}
                 Err(error) => return at(format!("reading the {kind} {}", job.name))(error),
@@ -130,7 +131,7 @@ impl Context {
         let (ca, worker) = (scene.secrets.0.as_ref(), scene.secrets.1.as_ref());
         let issued = self.issue_certificates((input.job, input.namespace, input.uid), ca, worker);
         let Some(issued) = issued.map_err(|error| ExecuteError::Refused(error.to_string()))? else { return Ok(()) };
-        // The CA first: a worker's certificate must never be there without the key that renews it.
+        // The CA first: a worker's certificate must never exist without the key that renews it.
         for (name, data) in [(names::ca_secret(input.job), &issued.authority), (names::worker_secret(input.job), &issued.worker)]
         {
             let object = input.secret(&name, "Opaque", data);
@@ -169,7 +170,7 @@ impl Context {
             // An operator that was paused and isn't the leader any more carries an old version, and is refused.
             Some(version) => {
                 let is_held = scene.observed.set.as_ref().is_some_and(|set| set.is_held);
-                // Before it has a pod to make: one with a gate would never be scheduled.
+                // Lift the gate before the StatefulSet creates a pod: a gated pod would never be scheduled.
                 let version = &if is_held { self.hold_set(job, version, false).await? } else { version.to_owned() };
                 let version = match managed_fields::as_applied(&scene.set_fields) {
                     Some(entries) => self.take_over(&api, &job.name, version, &entries).await?,
@@ -189,7 +190,7 @@ impl Context {
         Ok(())
     }
 
-    /// Sets or lifts the gate of pods that the StatefulSet makes from now on; its new resourceVersion.
+    /// Sets or lifts the scheduling gate for the StatefulSet's future pods; returns its new resourceVersion.
     pub(crate) async fn hold_set(&self, job: &Job, seen: &str, is_held: bool) -> Result<String, ExecuteError> {
         let gates = if is_held { json!([{"name": names::ENDED_GATE}]) } else { Value::Null };
         let patch = json!({"metadata": {"resourceVersion": seen}, "spec": {"template": {"spec": {"schedulingGates": gates}}}});
@@ -200,8 +201,8 @@ impl Context {
         Ok(set.metadata.resource_version.unwrap_or_default())
     }
 
-    /// Makes what the operator wrote otherwise than by server-side apply part of what it applies: only then does an apply take away what the job has no
-    /// more. The new resourceVersion.
+    /// Moves the fields that the operator wrote by other means into its server-side apply entry; only then can an apply remove
+    /// fields that the job no longer has. Returns the new resourceVersion.
     async fn take_over(
         &self,
         api: &Api<DynamicObject>,
@@ -218,7 +219,7 @@ impl Context {
         Ok(now.metadata.resource_version.unwrap_or_default())
     }
 
-    /// Server-side apply of an object that the job owns; refused where somebody else owns it.
+    /// Server-side apply of an object that the job owns; refused if it has another owner.
     pub(crate) async fn apply(&self, job: &Job, object: &Value) -> Result<(), ExecuteError> {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let (kind, name) = (text("/kind"), text("/metadata/name"));
@@ -230,7 +231,7 @@ impl Context {
     }
 }
 
-/// Under which name it is remembered that a claim's label can't be taken off.
+/// The key under which a failure to remove a claim's label is remembered.
 pub(crate) fn label_of(claim: &str) -> String {
     format!("label of {claim}")
 }

@@ -7,7 +7,7 @@
 //! Everything is renewed at two thirds of its life. When the CA is renewed, the old one stays in `ca.crt` until it ends, so a worker that
 //! has not yet read the new file trusts the operator and is trusted: the operator's own certificate is renewed later, by its own age.
 //!
-//! A certificate is kept only with its own key, and where `ca.crt` has its issuer: Secrets that were written by half are put right.
+//! A certificate is kept only with its own key, and only if `ca.crt` has its issuer: partially written Secrets are repaired.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,7 +34,7 @@ pub struct Lifetimes {
 
 impl Default for Lifetimes {
     fn default() -> Self {
-        // A third of the CA's life must be longer than a leaf's, so that each leaf ends before its issuer.
+        // A third of the CA's life must be longer than a leaf's, so that each leaf expires before its issuer.
         Self { authority_seconds: 365 * 86_400, leaf_seconds: 90 * 86_400 }
     }
 }
@@ -54,7 +54,7 @@ pub struct Issued {
     pub worker: BTreeMap<&'static str, String>,
 }
 
-/// Without the keys: what is printed ends in logs.
+/// Omits the keys, since debug output ends up in logs.
 impl fmt::Debug for Issued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |secret: &BTreeMap<&'static str, String>| secret.keys().copied().collect::<Vec<_>>();
@@ -71,12 +71,12 @@ pub struct ClientIdentity {
     pub certificate: String,
     /// Its key, PEM.
     pub key: String,
-    /// The uid of the job whose worker is meant; workers of another job of that name refuse. Empty where it isn't known.
+    /// The uid of the target job; workers of another job with the same name refuse the call. Empty if unknown.
     pub job_uid: String,
 }
 
 impl ClientIdentity {
-    /// For the worker of this job alone.
+    /// Restricts the identity to the worker of the job with this uid.
     #[must_use]
     pub fn for_job(mut self, uid: &str) -> Self {
         uid.clone_into(&mut self.job_uid);
@@ -84,7 +84,7 @@ impl ClientIdentity {
     }
 }
 
-/// Without the key.
+/// Omits the key.
 impl fmt::Debug for ClientIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientIdentity")
@@ -95,15 +95,15 @@ impl fmt::Debug for ClientIdentity {
     }
 }
 
-/// Why certificates can't be made.
+/// Why certificates can't be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// rcgen refused.
+    /// An error from rcgen.
     #[error("a certificate can't be issued: {0}")]
     Issue(#[from] rcgen::Error),
 }
 
-/// What is in a Secret, as text; what isn't text isn't there.
+/// The entries of a Secret as strings; non-text entries are omitted.
 pub type Contents = BTreeMap<String, String>;
 
 /// Whether anything must be issued: something is missing, can't be read, has lived two thirds of its life, or doesn't fit the rest.
@@ -127,7 +127,7 @@ fn is_good(contents: &Contents, authorities: &str, now: Timestamp) -> bool {
     })
 }
 
-/// Whether a key is that of the first certificate.
+/// Whether a key matches the first certificate.
 fn is_pair(certificate: &str, key: Option<&String>) -> bool {
     let Some(key) = key.and_then(|pem| KeyPair::from_pem(pem).ok()) else { return false };
     with_first(certificate, |certificate| *certificate.public_key().subject_public_key.data == *key.public_key_raw())
@@ -165,7 +165,7 @@ pub fn issue(
         (old, _) => {
             let key = KeyPair::generate()?;
             let new = ca_params(job, namespace, lifetimes.authority_seconds, now).self_signed(&key)?.pem();
-            // The one before stays trusted; any older one has ended.
+            // The previous CA stays trusted; any older one has expired.
             let before = old.as_deref().and_then(first_certificate).filter(|pem| !is_over(pem, now)).unwrap_or_default();
             (format!("{new}{before}"), key)
         }
@@ -201,7 +201,7 @@ pub fn issue(
     Ok(Issued { authority: ca, worker })
 }
 
-/// A certificate of its own for a server of these names, and its CA: `(ca.crt, tls.crt, tls.key)`.
+/// Issues a server certificate for these names, with its own CA: `(ca.crt, tls.crt, tls.key)`.
 pub fn issue_server(
     names: &[String],
     lifetimes: Lifetimes,
@@ -233,7 +233,7 @@ pub fn client_identity(ca: &Contents) -> Option<ClientIdentity> {
 }
 
 const FIELD_NAME_OPERATOR: &str = "tiderace-operator";
-/// Clocks of nodes differ: a certificate is valid from a little before it was made.
+/// Certificates are backdated by this much to allow for clock skew between nodes.
 const CLOCK_SKEW_SECONDS: i64 = 300;
 
 fn ca_params(job: &str, namespace: &str, seconds: u64, now: Timestamp) -> CertificateParams {
@@ -254,7 +254,7 @@ fn leaf(
     now: Timestamp,
 ) -> Result<(String, String), CertificateError> {
     let mut params = CertificateParams::new(names)?;
-    // An X.509 common name has at most 64 characters; the names that count are the alternative ones.
+    // An X.509 common name has at most 64 characters; verification uses the alternative names.
     params.distinguished_name = name(&common_name.chars().take(64).collect::<String>());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![usage];
@@ -296,7 +296,7 @@ pub fn first_certificate(pem: &str) -> Option<String> {
     Some(format!("{}\n", &pem[start..end]))
 }
 
-/// Unix seconds of the first certificate's beginning and end.
+/// The validity period of the first certificate, in Unix seconds.
 fn life(pem: &str) -> Option<(i64, i64)> {
     with_first(pem, |certificate| {
         let validity = certificate.validity();
@@ -351,7 +351,7 @@ mod tests {
         assert!(!due(&second, 61));
     }
 
-    /// Through two years of renewals, whoever has yesterday's files and whoever has today's trust each other.
+    /// Through two years of renewals, peers with yesterday's files and with today's trust each other.
     #[test]
     fn old_and_new_files_trust_each_other_through_every_renewal() {
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -422,7 +422,7 @@ mod tests {
         }
     }
 
-    /// The two Secrets of different issues, as a write that failed leaves them: the next issue makes them fit.
+    /// A failed write can leave the two Secrets inconsistent; the next issuance repairs them.
     #[test]
     fn secrets_that_were_written_by_half_are_put_right() {
         let (first, second) = (renew(None, 0), renew(None, 0));

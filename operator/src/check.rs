@@ -1,4 +1,4 @@
-//! `tiderace-operator check`: is what the operator needs there? `helm test` runs it.
+//! `tiderace-operator check`: verifies the operator's prerequisites. `helm test` runs it.
 
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
@@ -13,12 +13,12 @@ use crate::context::resource;
 use crate::names::API_VERSION;
 use crate::rbac::{RIGHTS, Right, Scope};
 
-/// How old the Lease's last renewal may be by this machine's clock, seconds: twice what it lasts, as clocks differ.
+/// The maximum age of the Lease's last renewal by the local clock, in seconds: twice its duration, to allow for clock skew.
 const LEASE_SECONDS_MAX: i64 = 30;
 
-/// Looks, and gives a sentence for each thing that is wrong.
+/// Runs the checks and returns a sentence for each problem.
 pub async fn check(args: &CheckArgs) -> Result<Vec<String>> {
-    // Another library may have chosen it already; it is the same one.
+    // Another library may have installed the same provider already.
     let _already = rustls::crypto::ring::default_provider().install_default();
     let config = kube::Config::infer().await.context("no cluster: set KUBECONFIG, or run in a pod with a service account")?;
     let client = Client::try_from(config)?;
@@ -45,7 +45,8 @@ async fn definitions(client: &Client, namespaces: &[String]) -> Vec<String> {
     wrong
 }
 
-/// What the installed definition of `plural` drops without a word, as it is older than this operator. An operator that may not read it does without.
+/// Describes the fields that the installed CRD of `plural` silently drops because it is older than this operator. Skipped if the
+/// operator may not read the CRD.
 pub(crate) async fn lack_of_definition(client: &Client, plural: &str) -> Option<String> {
     let name = format!("{plural}.tiderace.dev");
     let installed = Api::<CustomResourceDefinition>::all(client.clone()).get_opt(&name).await.ok()??;
@@ -58,13 +59,13 @@ pub(crate) async fn lack_of_definition(client: &Client, plural: &str) -> Option<
     })
 }
 
-/// Where a right is needed: in the operator's namespace, in each watched one, or (`None`) in the whole cluster.
+/// Where a permission is needed: in the operator's namespace, in each watched one, or (`None`) in the whole cluster.
 fn places(right: &Right, args: &CheckArgs) -> Vec<Option<String>> {
     match right.scope {
         Scope::Own => vec![Some(args.lease_namespace.clone())],
         Scope::Jobs if args.watch_namespaces.is_empty() => vec![None],
         Scope::Jobs => args.watch_namespaces.iter().cloned().map(Some).collect(),
-        // The operator of some namespaces does without.
+        // A namespace-scoped operator doesn't need cluster-wide permissions.
         Scope::Cluster if args.watch_namespaces.is_empty() => vec![None],
         Scope::Cluster => Vec::new(),
     }

@@ -1,4 +1,4 @@
-//! What all reconciliations share.
+//! State shared by all reconciliations.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ use crate::places::Places;
 use crate::server_time::ServerTime;
 use crate::worker_client::Workers;
 
-/// Passes that read from the API server at the same time, where nothing else is said.
+/// The default number of passes that may read from the API server concurrently.
 const CONCURRENCY: u16 = 16;
 
 /// Settings of the operator, from its command line.
@@ -37,11 +37,12 @@ pub struct Options {
     pub operator_namespace: String,
     /// A planner to ask before a Job is started, for jobs of the default image.
     pub planner_url: Option<Uri>,
-    /// How long a job that runs, and of which no watch reports a change, is looked at by asking its worker alone; never when zero.
+    /// How long a running job without watch events is only health-polled before its next full pass; zero makes every pass a full
+    /// one.
     pub whole_pass_interval: Duration,
     /// A collector for the spans of workers.
     pub worker_otlp_endpoint: Option<String>,
-    /// Secrets that images are pulled with for jobs that name none.
+    /// The default image pull secrets.
     pub image_pull_secrets: Vec<String>,
     /// Labels of every PodMonitor.
     pub pod_monitor_labels: BTreeMap<String, String>,
@@ -53,19 +54,19 @@ pub struct Options {
 
 /// Shared by all reconciliations.
 pub struct Context {
-    /// To the API server.
+    /// The API server client.
     pub client: Client,
     /// Settings.
     pub options: Options,
-    /// To workers and planners.
+    /// The client for workers and planners.
     pub workers: Arc<dyn Workers>,
     /// Publishes Events.
     pub teller: EventRecorder,
-    /// Figures.
+    /// Prometheus metrics.
     pub metrics: Metrics,
     /// Whether, and by which token, this process leads.
     pub leadership: Leadership,
-    /// Who may read from the API server just now.
+    /// Limits concurrent reads from the API server.
     pub(crate) places: Places,
     pub(crate) jobs: Mutex<Jobs>,
     clock: Clock,
@@ -75,17 +76,17 @@ pub struct Context {
 /// Where the time comes from.
 #[derive(Clone, Debug, Default)]
 pub enum Clock {
-    /// The system's.
+    /// The system clock.
     #[default]
     System,
-    /// The API server's: two operators never judge a deadline by clocks that differ.
+    /// The API server's clock, so that all operators agree on deadlines.
     Server(ServerTime),
-    /// A test's: Unix milliseconds.
+    /// A test clock, in Unix milliseconds.
     Test(Arc<AtomicU64>),
 }
 
 impl Context {
-    /// All of it.
+    /// Creates a context.
     pub fn new(
         client: Client,
         options: Options,
@@ -110,12 +111,12 @@ impl Context {
         }
     }
 
-    /// Changes how many passes use the API server at the same time; before the first.
+    /// Sets how many passes may use the API server concurrently. Call it before the first pass.
     pub fn set_concurrency(&self, passes: u16) {
         self.places.set(passes);
     }
 
-    /// With another clock.
+    /// Replaces the clock.
     #[must_use]
     pub fn with_clock(mut self, clock: Clock) -> Self {
         if let Clock::Test(ms) = &clock {
@@ -125,12 +126,12 @@ impl Context {
         self
     }
 
-    /// The time since some beginning: it never goes back.
+    /// Monotonic time since an arbitrary origin.
     pub(crate) fn uptime(&self) -> Duration {
         self.uptime.now()
     }
 
-    /// The time.
+    /// The current time.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         match &self.clock {

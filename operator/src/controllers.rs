@@ -1,4 +1,4 @@
-//! The controllers: which change of which object leads to a pass over which job.
+//! The controllers, which map object changes to reconciliation passes over jobs.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -31,13 +31,13 @@ use crate::job_labels::is_inherited;
 use crate::names::{API_VERSION, CHECK_LABEL, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
 use crate::reconcile::{ReconcileError, after_error, reconcile_job, reconcile_snapshot};
 
-/// How often the API server is asked for a kind that jobs can do without.
+/// How often to check whether a missing optional kind has been installed.
 const MISSING_KIND_RETRY: Duration = Duration::from_secs(60);
 
-/// Changes of one job within this are one pass.
+/// Changes to a job within this interval trigger a single pass.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
-/// Passes that are under way or wait for a place; more jobs than that wait to be looked at in no order.
+/// The limit on passes that are running or waiting for a permit; further jobs wait in no particular order.
 const PASSES_MAX: u16 = 10_000;
 
 /// 0.5 s, doubled with each failure in a row up to 4 s.
@@ -61,22 +61,22 @@ impl Backoff for WatchBackoff {
     }
 }
 
-/// What an object is to its job.
+/// The role of an object in its job.
 #[derive(Clone, Copy, Debug)]
 enum Part {
-    /// It runs, stores or checks.
+    /// Runs the job, stores its data or checks its plan.
     Workload,
     /// It is written once and stays as it is.
     Setting,
 }
 
-/// Looks after the jobs of one namespace, or of all, until `stop`.
+/// Reconciles the jobs of one namespace, or of all, until `stop`.
 pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Context>, stop: CancellationToken) {
     let resource = resource(API_VERSION, "StreamingJob");
     let api = dynamic_api(&client, namespace.as_deref(), &resource);
     let writer = Writer::new(resource.clone());
     let reader = writer.as_reader();
-    // A pass reads the job itself; what is kept of each is its name and what tells that it changed.
+    // A pass fetches the job itself, so the cache keeps only its name and the fields that reveal a change.
     let slim = |job: &mut DynamicObject| {
         job.managed_fields_mut().clear();
         job.annotations_mut().retain(|key, _| key == tiderace_crds::RESTART_ANNOTATION);
@@ -116,7 +116,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         changes::<PersistentVolumeClaim>(&client, namespace.as_deref()),
         job_of(&resource, &context, Part::Workload),
     );
-    // What a job owns and nothing else touches: a deletion by somebody else is put right at once.
+    // Watch the job's otherwise static objects, so that an external deletion is repaired at once.
     controller =
         controller.watches_stream(changes::<Secret>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
     controller = controller
@@ -140,7 +140,8 @@ fn job_key(job: &DynamicObject) -> JobKey {
     (job.namespace().unwrap_or_default(), job.name_any())
 }
 
-/// Forgets jobs as their watch reports them gone: by a deletion, or by a new list that they aren't on. `is_listed` tells whether that list is whole.
+/// Forgets jobs that the watch reports as deleted or that are missing from a relist. `is_listed` indicates whether the list is
+/// complete.
 fn forget_deleted(
     context: Arc<Context>,
     namespace: Option<String>,
@@ -164,7 +165,8 @@ fn forget_deleted(
     }
 }
 
-/// Makes a pass on a task of its own: the controller looks at all of its passes whenever one of them moves. It ends with who waits for it.
+/// Runs a pass on its own task, because the controller polls all its passes whenever one wakes. The task ends when this future is
+/// dropped.
 async fn own_task(pass: impl Future<Output = Result<Action, ReconcileError>> + Send + 'static) -> Result<Action, ReconcileError> {
     let mut tasks = JoinSet::new();
     tasks.spawn(pass);
@@ -237,7 +239,7 @@ fn pod_monitor() -> ApiResource {
     resource("monitoring.coreos.com/v1", "PodMonitor")
 }
 
-/// PodMonitors that changed, where the cluster has such a kind: its definition may come at any time.
+/// PodMonitors that changed, if the cluster has that kind; its CRD may be installed at any time.
 fn pod_monitors(
     client: Client,
     namespace: Option<String>,
@@ -259,13 +261,13 @@ fn pod_monitors(
     .flatten()
 }
 
-/// How long a watch waits before it is made again. The API server is back within seconds mostly, and then changes wait for us.
+/// The backoff before a watch reconnects. It is short: the API server is usually back within seconds, with changes pending.
 fn watch_backoff() -> WatchBackoff {
     WatchBackoff { failures: 0 }
 }
 
-/// A watch whose failures are logged and end here: each has waited for itself. The controller would make all watches wait for each failure of any,
-/// one after the other: minutes, when the API server was away for seconds.
+/// Logs and swallows a watch's errors, since each watch has its own backoff. The controller would delay all watches for every
+/// error in turn, stretching an outage of seconds into minutes.
 fn heard<T: Send + 'static>(
     watch: impl Stream<Item = Result<T, watcher::Error>> + Send + 'static,
 ) -> impl Stream<Item = Result<T, watcher::Error>> + Send + 'static {
@@ -278,7 +280,7 @@ fn heard<T: Send + 'static>(
     })
 }
 
-/// From an object to the job that its label names.
+/// Maps an object to the job that its label names.
 fn job_of<K>(
     resource: &ApiResource,
     context: &Arc<Context>,
@@ -291,7 +293,8 @@ where
     move |object| owner(&object.metadata, &resource, &context, part)
 }
 
-/// From a ConfigMap to the job whose revision it holds, or to those that take their statements from it: it is a user's then, without a label of ours.
+/// Maps a ConfigMap to the job whose revision it holds or, for a user's ConfigMap without our label, to the jobs that read their
+/// statements from it.
 fn jobs_of_config_map(
     resource: &ApiResource,
     context: &Arc<Context>,
@@ -308,7 +311,7 @@ fn jobs_of_config_map(
     }
 }
 
-/// The same for a kind that may be missing.
+/// Maps an object of an optional kind to its job.
 fn job_of_object(
     resource: ApiResource,
     context: Arc<Context>,

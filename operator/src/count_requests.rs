@@ -1,4 +1,4 @@
-//! Counts what the operator asks of the API server: `tiderace_operator_api_requests_total`.
+//! Counts the operator's requests to the API server: `tiderace_operator_api_requests_total`.
 
 use std::task::{Context, Poll};
 
@@ -17,8 +17,7 @@ pub fn client(config: Config, metrics: Metrics) -> Result<Client, kube::Error> {
     client_by(config, metrics, ServerTime::default())
 }
 
-/// A client whose requests are counted and come to an end, and which hears the API server's time. It repeats nothing by itself: who asks knows
-/// better whether, and when.
+/// A client that counts requests, times them out and tracks the API server's time. It never retries; that is up to the caller.
 pub fn client_by(mut config: Config, metrics: Metrics, time: ServerTime) -> Result<Client, kube::Error> {
     config.default_retry = false;
     Ok(ClientBuilder::try_from(config)?
@@ -27,7 +26,7 @@ pub fn client_by(mut config: Config, metrics: Metrics, time: ServerTime) -> Resu
         .build())
 }
 
-/// Puts [`Counted`] around a service.
+/// A layer that wraps a service in [`Counted`].
 #[derive(Clone)]
 pub struct Counting(pub Metrics);
 
@@ -75,7 +74,7 @@ where
     }
 }
 
-/// What a request asks, as RBAC names it.
+/// A request in RBAC terms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asked {
     /// API group; empty for the core.
@@ -86,7 +85,7 @@ pub struct Asked {
     pub verb: &'static str,
 }
 
-/// Reads it from a request; `None` for what isn't about a resource (`/version`).
+/// Parses a request; `None` for non-resource paths such as `/version`.
 #[must_use]
 pub fn asked(method: &Method, path: &str, query: &str) -> Option<Asked> {
     let mut parts = path.trim_matches('/').split('/');

@@ -1,4 +1,4 @@
-//! Whether what a job owns is as it was rendered, and has the labels that the job has now.
+//! Drift detection: whether a job's objects still match their rendered form and carry the job's current labels.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -19,14 +19,14 @@ use crate::ownership::foreign_metadata;
 use crate::render::{RENDERER_VERSION, Scale, TemplateInput};
 use crate::revisions::revision;
 
-/// Settings that a manifest may ask for or not, by the name of the job.
+/// The kinds of optional settings, which are named after the job.
 pub(crate) const OPTIONAL_KINDS: [(&str, &str); 3] =
     [("networking.k8s.io/v1", "NetworkPolicy"), ("policy/v1", "PodDisruptionBudget"), ("monitoring.coreos.com/v1", "PodMonitor")];
 
-/// Those without which a job runs as well: where they can't be had, a condition says so.
+/// Kinds that a job can run without; a condition reports when they are unavailable.
 pub(crate) const DISPENSABLE_KINDS: [&str; 2] = ["PodMonitor", "PodDisruptionBudget"];
 
-/// Under which name it is remembered which fields of the StatefulSet are the operator's.
+/// The key under which the operator's fields of the StatefulSet are remembered.
 pub(crate) const STATEFUL_SET: &str = "StatefulSet";
 
 /// An object whose labels are to change in place.
@@ -46,15 +46,15 @@ impl Relabel {
         Self { api_version, kind, name, patch: json!({"metadata": change}) }
     }
 
-    /// Under which name it is remembered that this was refused.
+    /// The key under which a rejection of this patch is remembered.
     pub fn about(&self) -> String {
         format!("labels of the {} {}", self.kind, self.name)
     }
 }
 
 impl Context {
-    /// Whether somebody changed a field of the StatefulSet that the operator wrote. Which fields those are doesn't depend on the revision, but for
-    /// parts that come and go with it; a change of those is seen by what was remembered.
+    /// Whether somebody changed a field of the StatefulSet that the operator wrote. Which fields those are doesn't depend on the
+    /// revision, except for optional parts, whose changes are detected from the remembered fields.
     pub(crate) fn is_set_changed(
         &self,
         job: &Job,
@@ -75,7 +75,7 @@ impl Context {
         managed_fields::is_taken(metadata, &input.stateful_set(scale))
     }
 
-    /// Whether every setting is there as rendered; and one that belongs to somebody else, if there is one.
+    /// Whether every setting exists as rendered, and any ownership conflict.
     pub(crate) async fn settings_are_current(
         &self,
         job: &Job,
@@ -86,7 +86,7 @@ impl Context {
         let revision = revision(job, status, statements);
         let input = self.template_input(job, &job.spec, statements, &revision, self.current_image(job, status));
         let wanted = input.settings(&job.spec);
-        // Read again only when a watch has reported a change: a starting job has a pass a second.
+        // Read again only when a watch has reported a change: a starting job has one pass per second.
         let key = (job.namespace.clone(), job.name.clone());
         let mut hasher = DefaultHasher::new();
         (&job.uid, &revision, status.deployed.as_ref().map(|deployed| &deployed.revision)).hash(&mut hasher);
@@ -104,7 +104,7 @@ impl Context {
             let name = text("/metadata/name");
             reads.push(async move {
                 match api.get_metadata_opt(&name).await {
-                    // The kind is not in the cluster (PodMonitor): writing it says so.
+                    // The kind is not in the cluster (PodMonitor); the write will report that.
                     Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
                     other => other,
                 }
@@ -123,7 +123,7 @@ impl Context {
                 if DISPENSABLE_KINDS.contains(&kind) {
                     self.remember_warning(&job.uid, kind, Some(trouble));
                 } else {
-                    // All of them at once: whoever has to delete them needs the whole list.
+                    // Report all conflicts at once, since the user has to delete them all.
                     conflict = both(conflict, Some(trouble));
                 }
                 is_complete = false;
@@ -139,7 +139,7 @@ impl Context {
         if conflict.is_some() {
             return Ok((false, conflict));
         }
-        // What the manifest asked for once and asks for no more.
+        // Look for settings that the manifest no longer asks for.
         for (api_version, kind) in OPTIONAL_KINDS {
             if !current || wanted.iter().any(|object| object["kind"] == kind) {
                 continue;
@@ -147,7 +147,7 @@ impl Context {
             match self.api(api_version, kind, &job.namespace).get_metadata_opt(&job.name).await {
                 Ok(Some(found)) => current &= foreign_metadata(&found.metadata, kind, &job.uid).is_some(),
                 Ok(None) => {}
-                // Not a kind of this cluster, or none that this operator may see.
+                // The kind is unknown to this cluster or forbidden to this operator.
                 Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {}
                 Err(error) => return Err(error),
             }
@@ -156,7 +156,7 @@ impl Context {
             let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
             match maps.get_metadata_opt(&revision).await? {
                 Some(map) => relabels.extend(relabel("v1", "ConfigMap", &map.metadata, input.labels)),
-                // Somebody deleted it: it can be made again only from the manifest it came from.
+                // Somebody deleted it: it can be recreated only from the manifest it came from.
                 None => current = false,
             }
         }
@@ -167,7 +167,7 @@ impl Context {
     }
 }
 
-/// The change of an object that hasn't got the job's labels.
+/// The patch for an object that lacks the job's labels.
 pub(crate) fn relabel(
     api_version: &'static str,
     kind: &'static str,
@@ -182,7 +182,7 @@ fn labelled(metadata: &ObjectMeta) -> Value {
     json!({"labels": metadata.labels, "annotations": metadata.annotations})
 }
 
-/// The same for a StatefulSet and its template: pods that are there don't change by it.
+/// The label patch for a StatefulSet and its template; existing pods are unaffected.
 pub(crate) fn relabel_set(set: &DynamicObject, labels: JobLabels<'_>) -> Option<Relabel> {
     let own = labels.change(&labelled(&set.metadata), false);
     let of_pods = labels.change(&set.data["spec"]["template"]["metadata"], true);

@@ -1,9 +1,10 @@
-//! Who leads: one Lease of `coordination.k8s.io/v1`, and a fencing token.
+//! Leader election with one Lease of `coordination.k8s.io/v1`, and a fencing token.
 //!
-//! A candidate remembers the Lease's version and *its own* clock's moment of seeing it change; it takes the Lease over only when it hasn't changed
-//! for the Lease's duration by that clock, so clocks of different machines are never compared. Every write carries the version that was read: of two
-//! candidates one is refused. `leaseTransitions` is the fencing token: it grows with each change of hands, to the seconds since 2024 at least. So it is
-//! more than any before also where the Lease was deleted, or put back to an older one with the whole cluster, and workers take its holder's orders.
+//! A candidate records the Lease's version and when it saw it change, by *its own* clock. It takes over only if the Lease stays
+//! unchanged for its whole duration, so clocks of different machines are never compared. Every write carries the version that was
+//! read, so only one of two candidates succeeds. `leaseTransitions` is the fencing token: with each new holder it grows to at
+//! least the seconds since 2024. It therefore exceeds all earlier tokens even if the Lease was deleted or the cluster restored
+//! from a backup, and workers accept the holder's orders.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,14 +18,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::names;
 
-/// How long a Lease is good for after its last change.
+/// How long a Lease is valid after its last change.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// How long a leader that can't renew still acts: it must stop before another begins.
 pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
-/// How often it is looked at.
+/// How often the Lease is polled.
 pub const RETRY: Duration = Duration::from_secs(2);
 
-/// A clock of this machine that never goes back: the time since it was made.
+/// A local monotonic clock: the time since its creation.
 #[derive(Clone)]
 pub struct Monotonic(Arc<dyn Fn() -> Duration + Send + Sync>);
 
@@ -42,20 +43,20 @@ impl Default for Monotonic {
 }
 
 impl Monotonic {
-    /// A test's: milliseconds that only grow.
+    /// A test clock, driven by a counter of milliseconds that only grows.
     #[must_use]
     pub fn test(ms: Arc<AtomicU64>) -> Self {
         Self(Arc::new(move || Duration::from_millis(ms.load(Ordering::SeqCst))))
     }
 
-    /// What it shows.
+    /// The current reading.
     #[must_use]
     pub fn now(&self) -> Duration {
         (self.0)()
     }
 }
 
-/// Whether this process leads, for whoever is about to act.
+/// Whether this process is the leader; checked before acting.
 #[derive(Clone, Debug)]
 pub struct Leadership(Arc<State>);
 
@@ -75,14 +76,14 @@ impl Default for Leadership {
 }
 
 impl Leadership {
-    /// Not held yet, by a clock of the caller's.
+    /// Leadership that is not yet held, timed by `clock`.
     #[must_use]
     pub fn by_clock(clock: Monotonic) -> Self {
         let state = State { clock, until_ms: AtomicU64::new(0), token: AtomicU64::new(0), always: AtomicBool::new(false) };
         Self(Arc::new(state))
     }
 
-    /// For a process that is alone, as in tests.
+    /// Leadership without an election, for a single process, as in tests.
     #[must_use]
     pub fn alone() -> Self {
         let leadership = Self::default();
@@ -90,13 +91,13 @@ impl Leadership {
         leadership
     }
 
-    /// Whether this process may act now. A process that was paused finds its time over before it writes.
+    /// Whether this process may act now. A process that was paused finds its lease expired before it writes.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.0.always.load(Ordering::SeqCst) || self.elapsed_ms() < self.0.until_ms.load(Ordering::SeqCst)
     }
 
-    /// How often the Lease had changed hands when this process got it.
+    /// The fencing token: `leaseTransitions` when this process acquired the Lease.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.0.token.load(Ordering::SeqCst)
@@ -132,7 +133,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// A candidate by the name of `identity`, which no other process has.
+    /// Creates a candidate; `identity` must be unique to this process.
     #[must_use]
     pub fn new(leases: Api<Lease>, name: &str, identity: &str, leadership: Leadership) -> Self {
         Self { leases, name: name.to_owned(), identity: identity.to_owned(), leadership, seen: None }
@@ -162,7 +163,7 @@ impl Candidate {
             self.leadership.lose();
             return Ok(false);
         }
-        // With the version that was read: a second candidate is refused.
+        // Write with the version that was read, so that a second candidate is refused.
         let lease = Lease { metadata: lease.metadata, spec: Some(self.claim(Some(&spec))) };
         self.written(asked, self.leases.replace(&self.name, &PostParams::default(), &lease).await)
     }
@@ -203,7 +204,7 @@ impl Candidate {
         }
     }
 
-    /// Waits until this process leads; `false` when it is to stop first.
+    /// Waits until this process leads; `false` if `stop` fires first.
     pub async fn wait(&mut self, stop: &CancellationToken) -> bool {
         loop {
             match tokio::time::timeout(RENEW_DEADLINE, self.attempt()).await {
@@ -219,12 +220,12 @@ impl Candidate {
         }
     }
 
-    /// Renews until leadership is lost or the process is to stop; gives the Lease away in the second case.
+    /// Renews until leadership is lost or `stop` fires; releases the Lease in the second case.
     pub async fn keep(&mut self, stop: &CancellationToken) {
         loop {
             tokio::select! {
                 () = stop.cancelled() => {
-                    // If it can't be given away soon, it runs out.
+                    // If the Lease can't be released quickly, it just expires.
                     let _given = tokio::time::timeout(RETRY, self.release()).await;
                     return;
                 }
@@ -242,7 +243,7 @@ impl Candidate {
         }
     }
 
-    /// Gives the Lease away, so that another needn't wait until it has run out.
+    /// Releases the Lease, so that a successor needn't wait for it to expire.
     pub async fn release(&mut self) {
         let was_held = self.leadership.is_held();
         self.leadership.lose();

@@ -11,13 +11,13 @@ use kube::runtime::events::{Event as Published, EventType, Recorder, Reporter};
 use crate::decide::{Event, Job};
 use crate::names::API_VERSION;
 
-/// Events of one job in a row, before it must wait.
+/// The burst size of events per job.
 const BURST: f64 = 20.0;
-/// Events of one job a second, in the long run.
+/// The sustained rate of events per job and second.
 const RATE: f64 = 1.0 / 15.0;
-/// How long the same event of a job isn't told again.
+/// How long a job's duplicate events are suppressed.
 const SAME_AGAIN: Duration = Duration::from_secs(60);
-/// Jobs whose rate is remembered.
+/// The maximum number of jobs whose rate is tracked.
 const JOBS_MAX: usize = 10_000;
 /// The longest note of an Event.
 const NOTE_BYTES_MAX: usize = 1000;
@@ -35,12 +35,13 @@ pub struct EventRecorder {
 struct Bucket {
     tokens: f64,
     at: Instant,
-    /// By reason. A recorder counts an event as a repetition whatever its note says, so each new text gets its own.
+    /// Keyed by reason. A recorder counts an event as a repetition regardless of its note, so each new text gets its own
+    /// recorder.
     last: HashMap<&'static str, (String, Instant, Recorder)>,
 }
 
 impl EventRecorder {
-    /// Events are told in the name of `instance`.
+    /// Creates a recorder that publishes events as `instance`.
     #[must_use]
     pub fn new(client: Client, instance: &str) -> Self {
         let reporter =
@@ -48,7 +49,7 @@ impl EventRecorder {
         Self { client, reporter, buckets: Mutex::default() }
     }
 
-    /// Tells it, unless the job has told too much or just the same. That it can't be told is logged and no reason to do anything else.
+    /// Publishes an event unless it is rate-limited or a duplicate. Failures are only logged.
     pub async fn record(&self, job: &Job, event: &Event) {
         tracing::info!(job = %job.name, namespace = %job.namespace, reason = event.reason, message = %event.message, "event");
         let Some(recorder) = self.recorder(&job.uid, event) else { return };
@@ -84,7 +85,7 @@ impl EventRecorder {
         self.buckets.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
 
-    /// `None`: it may not be told now.
+    /// Returns `None` if the event must be suppressed.
     fn recorder(&self, uid: &str, event: &Event) -> Option<Recorder> {
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

@@ -1,4 +1,4 @@
-//! Does what was decided: the status first, then each action in order. Any failure ends the pass; the next one decides anew.
+//! Executes a decision: the status first, then each action in order. Any failure ends the pass; the next one decides again.
 
 use std::collections::BTreeMap;
 
@@ -23,30 +23,30 @@ pub use crate::plan_check::plan_request;
 /// Why a pass ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecuteError {
-    /// The API server said no, or nothing.
+    /// The API server rejected a request or didn't respond.
     #[error("{what}: {error}")]
     Kube {
-        /// What was asked of it.
+        /// A description of the request.
         what: String,
-        /// What it said.
+        /// The client's error.
         error: Box<kube::Error>,
     },
-    /// This process leads no more.
+    /// This process is no longer the leader.
     #[error("another operator leads")]
     NotLeading,
-    /// Something to be shown on the job.
+    /// A problem to report in the job's status.
     #[error("{0}")]
     Refused(String),
 }
 
 impl ExecuteError {
-    /// Whether somebody else was faster: nothing is wrong, the next pass sees what they did.
+    /// Whether a concurrent write won. This is harmless: the next pass sees it.
     #[must_use]
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Kube { error, .. } if matches!(&**error, kube::Error::Api(status) if status.code == 409))
     }
 
-    /// What the job's conditions should say: the API server refuses what the job asks for.
+    /// The reason for the job's conditions, if the API server rejected what the job asks for.
     #[must_use]
     pub fn trouble(&self) -> Option<Reason> {
         match self {
@@ -67,7 +67,7 @@ impl ExecuteError {
         }
     }
 
-    /// Whether the API server takes nothing new in the namespace.
+    /// Whether the request failed because the namespace is terminating.
     #[must_use]
     pub fn is_namespace_terminating(&self) -> bool {
         matches!(self, Self::Kube { error, .. } if matches!(&**error, kube::Error::Api(status)
@@ -111,7 +111,7 @@ impl Context {
                 && decision.actions.contains(&Action::RemoveFinalizer)
                 && error.trouble().is_some()
             {
-                // The deletion has waited long enough for whoever refuses it.
+                // The deletion has waited long enough; give up on the rejected request.
                 let message = format!("the volumes stay: {error}");
                 self.teller.record(job, &Event { is_warning: true, reason: "VolumesKept", message }).await;
                 continue;
@@ -165,7 +165,7 @@ impl Context {
             Action::StopWorker { operation_id, epoch, mode } => {
                 let Some(worker) = &scene.worker else { return Ok(()) };
                 let order = StopRequest { operation_id: operation_id.clone(), epoch: *epoch, mode: *mode };
-                // A worker that doesn't take the order is stopped by SIGTERM when its time is up; the step is bounded.
+                // A worker that doesn't accept the order is stopped by SIGTERM when its time is up; the step is bounded.
                 if let Err(error) = self.workers.stop(worker, &order).await {
                     tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker didn't take the order to stop");
                 }
@@ -199,7 +199,7 @@ impl Context {
         }
     }
 
-    /// What the API server refuses of this is said, and holds nothing else up.
+    /// Records an API server rejection as a warning instead of failing the pass.
     pub(crate) fn go_on(
         &self,
         job: &Job,
@@ -220,8 +220,8 @@ impl Context {
             finalizers.push(FINALIZER.to_owned());
         }
         let name = object.metadata.name.clone().unwrap_or_default();
-        // By merge with the version that was read: other controllers' finalizers stay. After a write of the status the version is another, and so
-        // it is left out when the finalizer goes: this operator is the only one that takes its own off.
+        // A merge patch with the version that was read preserves other controllers' finalizers. A status write changes the
+        // version, so the metadata is read again before removing the finalizer.
         let mut metadata = json!({"finalizers": finalizers});
         if add {
             metadata["resourceVersion"] = json!(object.metadata.resource_version);
@@ -242,13 +242,13 @@ pub(crate) fn uid_of(metadata: &ObjectMeta) -> String {
     metadata.uid.clone().unwrap_or_default()
 }
 
-/// Deletes the object that was seen, and no other of its name.
+/// Restricts a deletion to the observed object, not a successor with the same name.
 pub(crate) fn only(uid: &str) -> DeleteParams {
     let preconditions = (!uid.is_empty()).then(|| Preconditions { uid: Some(uid.to_owned()), resource_version: None });
     DeleteParams { preconditions, ..DeleteParams::default() }
 }
 
-/// What isn't there needs no deletion.
+/// Treats "not found" as a successful deletion.
 pub(crate) fn gone(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
     match result {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),

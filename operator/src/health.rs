@@ -10,7 +10,7 @@ use axum::routing::get;
 
 use crate::metrics::Metrics;
 
-/// What the probes are told.
+/// The state that the probes report.
 #[derive(Clone)]
 pub struct Health {
     ready: Arc<AtomicBool>,
@@ -18,13 +18,13 @@ pub struct Health {
 }
 
 impl Health {
-    /// Not ready yet.
+    /// Starts as not ready.
     #[must_use]
     pub fn new(metrics: Metrics) -> Self {
         Self { ready: Arc::default(), metrics }
     }
 
-    /// Ready once the definitions are in the cluster: as leader or as the one that waits. Liveness never depends on them.
+    /// Sets readiness: leader and standby are both ready once the CRDs are installed. Liveness never depends on them.
     pub fn set_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::SeqCst);
     }

@@ -1,7 +1,7 @@
-//! Labels of a job that what it owns carries as well: people select, group and charge by them.
+//! Propagates a job's labels to its objects, since users rely on them for selection, grouping and billing.
 //!
-//! They are no part of a revision, and change in place: neither a new operator nor a changed label restarts a worker. An annotation has the names of
-//! those that were passed on, so that they go when the job's do, and others stay.
+//! They are not part of a revision, and change in place: neither a new operator nor a changed label restarts a worker. An
+//! annotation lists the propagated labels, so that only those are removed when the job drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 
 use crate::names::{INHERITED_ANNOTATION, PART_OF, PART_OF_LABEL, VERSION_LABEL};
 
-/// Domains of labels by which Kubernetes, or a tool that prunes, knows what is its own. With such a label it would take a Service of the job for one
-/// that it made, and that nobody wants any more.
+/// Label domains that Kubernetes and pruning tools use to mark ownership. With such a label, a tool would mistake the job's
+/// Service for an obsolete object of its own.
 const OWNERS: [&str; 10] = [
     "argoproj.io",
     "cattle.io",
@@ -23,10 +23,10 @@ const OWNERS: [&str; 10] = [
     "tiderace.dev",
     "x-k8s.io",
 ];
-/// Names by which Services and disruption budgets of applications mostly select. Workers must not get in among the pods of one.
+/// Labels that applications' Services and disruption budgets commonly select on. Workers must not match those selectors.
 const SELECTING: [&str; 5] = ["app", "component", "k8s-app", "name", "run"];
 
-/// Whether a label of a job is passed on.
+/// Whether a label of a job is propagated.
 #[must_use]
 pub fn is_inherited(name: &str) -> bool {
     let domain = name.split_once('/').map_or("", |(domain, _)| domain);
@@ -34,7 +34,7 @@ pub fn is_inherited(name: &str) -> bool {
     name == PART_OF_LABEL || !OWNERS.into_iter().any(is_of)
 }
 
-/// What a job passes on.
+/// The labels that a job propagates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobLabels<'a> {
     labels: Option<&'a BTreeMap<String, String>>,
@@ -48,7 +48,7 @@ impl<'a> JobLabels<'a> {
         Self { labels: Some(labels), version: version(image) }
     }
 
-    /// What `metadata` of an object, or of a pod, lacks or has too much, as a merge patch. What others put there stays.
+    /// The merge patch that brings the labels in an object's or pod's `metadata` up to date. Labels set by others are kept.
     #[must_use]
     pub fn change(self, metadata: &Value, is_pod: bool) -> Option<Value> {
         let text = |part: &str, name: &str| metadata[part][name].as_str();
@@ -75,7 +75,7 @@ impl<'a> JobLabels<'a> {
         Some(json!({"labels": labels, "annotations": {INHERITED_ANNOTATION: names}}))
     }
 
-    /// Writes them into the metadata of what is rendered.
+    /// Writes the labels into the metadata of a rendered object.
     pub fn put(self, metadata: &mut Value, is_pod: bool) {
         let change = self.change(metadata, is_pod).unwrap_or_default();
         for part in ["labels", "annotations"] {
@@ -86,7 +86,7 @@ impl<'a> JobLabels<'a> {
     }
 }
 
-/// The version that an image's tag tells, where it can be a label's value.
+/// The version from an image's tag, if it is a valid label value.
 fn version(image: &str) -> Option<&str> {
     let name = image.split('@').next()?.rsplit('/').next()?;
     let (_, tag) = name.split_once(':')?;

@@ -1,7 +1,7 @@
-//! What is remembered of jobs between two passes. All of it can be found out again, and it goes with the job.
+//! Per-job state cached between passes. All of it can be rebuilt, and it is dropped with the job.
 //!
-//! Watches know a job by its name, passes by its uid. An entry begins with the job or its first pass: what is reported of things that a job left behind
-//! makes none.
+//! Watches identify a job by name, passes by uid. An entry is created for the job or by its first pass, never by events about
+//! objects that a job left behind.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -15,41 +15,41 @@ use crate::certificates::{self, CertificateError, Contents, Issued};
 use crate::context::Context;
 use crate::decide::{Check, Reason};
 
-/// How long an answer about what a namespace forbids is believed: it may be mended without a change of the job.
+/// How long a namespace's rejection is cached; it may be fixed without a change to the job.
 const FORBIDDEN_LIFE: Duration = Duration::from_secs(15);
-/// How long what was refused, and holds nothing up, isn't tried again.
+/// The retry delay after a non-blocking rejection.
 const WARNING_LIFE: Duration = Duration::from_secs(60);
-/// The first wait before a check that went wrong is made again, and the longest.
+/// The initial and the maximum delay before a failed check is retried.
 const CHECK_RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
-/// How many status writes a second may tell of rows alone, of all jobs together.
+/// The rate limit on progress-only status writes, across all jobs.
 const PROGRESS_WRITES_PER_SECOND: f64 = 3.0;
-/// How old a job's rows in its status are at least when they are written anew.
+/// The minimum age of the row counts in a status before they are rewritten.
 const PROGRESS_AGE: Duration = Duration::from_secs(300);
 
 /// Namespace and name of a job.
 pub type JobKey = (String, String);
 
-/// What the watches of a job have reported, and what was found when it was last looked at in full.
+/// A job's watch events and the findings of its last full pass.
 #[derive(Debug)]
 struct Watched {
     uid: String,
     /// How often a watch reported a change.
     changes: u64,
-    /// How often one of them was of a setting: neither of the job, its StatefulSet, pods or volumes, nor of a check.
+    /// How many of those changes concerned a setting, as opposed to the job, its StatefulSet, pods, volumes or a check.
     setting_changes: u64,
-    /// When anything last happened to it: a change, or a pass that did something.
+    /// The time of the last activity: a change, or a pass that acted.
     moved_at: Duration,
     /// Whether somebody changed the manifest since the last pass.
     is_urgent: bool,
-    /// The settings that were found as they should be: their fingerprint, what `setting_changes` was, and until when that is believed.
+    /// The settings last found up to date: their fingerprint, `setting_changes` at that time, and when this entry expires.
     settings_seen: Option<(u64, u64, Duration)>,
-    /// What to look at, and when the next whole pass is due; none while there is something to do.
+    /// What to poll, and when the next full pass is due; `None` while there is work to do.
     idle: Option<(HealthPoll, Duration)>,
-    /// The status as it stands at the API server.
+    /// The status as stored in the API server.
     shown: Option<Box<Shown>>,
-    /// When its rows were last written to the status.
+    /// When its row counts were last written to the status.
     progress_at: Option<Duration>,
-    /// Of the worker's notices that its conditions have.
+    /// The version of the worker's notices that the job's conditions reflect.
     notices_version: u64,
     /// The ConfigMap that it takes its statements from.
     config_map: Option<String>,
@@ -73,16 +73,16 @@ impl Watched {
     }
 }
 
-/// What is polled of an idle job: it runs, and no watch reports a change of it.
+/// The data needed to poll an idle job: one that is running and has no watch events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthPoll {
     /// The running worker.
     pub worker: IpAddr,
-    /// Until when it is looked at often: shortly after its start.
+    /// The end of the frequent polling that follows a start.
     pub early_until: Timestamp,
     /// Where the statements come from, if not from the manifest.
     pub statements: Option<StatementsVersion>,
-    /// When the job has run for as long as it may.
+    /// When the job reaches its run time limit.
     pub deadline: Option<Timestamp>,
 }
 
@@ -98,43 +98,43 @@ pub struct StatementsVersion {
 /// A status as it was read or written.
 #[derive(Clone, Debug)]
 pub struct Shown {
-    /// The job.
+    /// The job's uid.
     pub uid: String,
-    /// The object's version with it; none where it was written since and not read.
+    /// The object's resourceVersion; `None` if it has been written since and not read back.
     pub version: Option<String>,
-    /// It.
+    /// The status.
     pub status: StreamingJobStatus,
 }
 
-/// What is remembered of a job between two passes. All of it can be found out again.
+/// A job's cached state between passes. All of it can be rebuilt.
 #[derive(Debug, Default)]
 pub struct JobMemory {
     /// Outcome of the check of a revision by an image.
     check: Option<(String, Check, Duration)>,
-    /// How often checks went wrong in a row.
+    /// The number of consecutive failed checks.
     check_failures: u32,
-    /// What the last action failed with.
+    /// The error of the last action.
     failure: Option<Reason>,
-    /// What was refused and holds nothing else up, by what it is about.
+    /// Non-blocking rejections, by subject.
     warnings: BTreeMap<String, (Reason, Option<Duration>)>,
-    /// Whether the API server said that the namespace is going away.
+    /// Whether the API server reported that the namespace is terminating.
     namespace_is_terminating: bool,
     /// Failed passes in a row.
     errors: u32,
-    /// What of each setting was ours when it was last looked at, by kind and name: somebody who changes a field takes it from us.
+    /// A hash of the fields that we last owned in each setting, by kind and name. Changing a field transfers its ownership.
     fields: HashMap<String, u64>,
     /// Whether this pass has issued certificates.
     has_issued: bool,
 }
 
-/// All of it.
+/// The cached state of all jobs.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     by_uid: HashMap<String, JobMemory>,
     by_name: HashMap<JobKey, Watched>,
     /// Jobs by the ConfigMap that they take their statements from: namespace and name.
     by_config_map: HashMap<JobKey, BTreeSet<String>>,
-    /// What is left of the writes that tell of rows alone, and when that was.
+    /// The remaining budget of progress-only writes, and when it was computed.
     progress_writes: Option<(f64, Duration)>,
 }
 
@@ -162,7 +162,7 @@ impl Jobs {
 
 impl Context {
     fn jobs(&self) -> MutexGuard<'_, Jobs> {
-        // Each change of it is a statement or two: nothing is left half done by a panic.
+        // Each update is a statement or two, so a panic can't leave it half done.
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -178,9 +178,9 @@ impl Context {
         self.jobs().by_name.get_mut(key).map(change)
     }
 
-    // === from its first pass until it is gone
+    // === job lifecycle
 
-    /// A whole pass over a job begins: the number of changes that were reported until now.
+    /// Begins a full pass; returns the number of changes reported so far.
     pub fn begin_pass(&self, key: &JobKey, uid: &str) -> u64 {
         let now = self.uptime();
         let mut jobs = self.jobs();
@@ -191,13 +191,13 @@ impl Context {
         job.changes
     }
 
-    /// A watch reports a job that is there: where it is new, somebody waits for its first pass.
+    /// Records that a watch has seen a job. The first pass of a new job is urgent.
     pub fn expect_pass(&self, key: &JobKey, uid: &str) {
         let now = self.uptime();
         self.jobs().by_name.entry(key.clone()).or_insert_with(|| Watched { is_urgent: true, ..Watched::new(uid, now) });
     }
 
-    /// A job is gone, with all that was known of it; another of its name may be there already.
+    /// Forgets a deleted job; another with the same name may already exist.
     pub fn forget_job(&self, key: &JobKey, uid: &str) {
         if self.watched(key, |job| job.uid == uid).unwrap_or(false) {
             self.forget_changes(key);
@@ -214,7 +214,7 @@ impl Context {
         jobs.by_uid.len().max(jobs.by_name.len()).max(jobs.by_config_map.len())
     }
 
-    /// Forgets all jobs of a namespace, or of all, that aren't on the list of those that are there.
+    /// Forgets all jobs of a namespace, or of all, that aren't listed in `there`.
     pub fn forget_others(&self, namespace: Option<&str>, there: &HashSet<JobKey>) {
         let is_gone = |key: &JobKey| namespace.is_none_or(|namespace| key.0 == namespace) && !there.contains(key);
         let gone: Vec<_> =
@@ -238,7 +238,7 @@ impl Context {
 
     // === what watches report
 
-    /// A watch reported a change of the job, or of something it owns: the next pass is a whole one.
+    /// A watch reported a change of the job, or of something it owns: the next pass is a full one.
     pub fn mark_changed(&self, key: JobKey) {
         let now = self.uptime();
         self.watched(&key, |job| {
@@ -248,30 +248,30 @@ impl Context {
         });
     }
 
-    /// The same, of a setting: a Service, a Secret and the like.
+    /// Records a change to a setting, such as a Service or a Secret.
     pub fn mark_setting_changed(&self, key: JobKey) {
         self.watched(&key, |job| job.setting_changes += 1);
         self.mark_changed(key);
     }
 
-    /// Somebody changed the manifest: its next pass goes before those that nobody waits for.
+    /// Gives the job's next pass priority, because its manifest changed.
     pub fn mark_urgent(&self, key: JobKey) {
         self.watched(&key, |job| job.is_urgent = true);
         self.mark_changed(key);
     }
 
-    /// Whether somebody waits for the next pass.
+    /// Whether the job's next pass has priority.
     #[must_use]
     pub fn is_urgent(&self, key: &JobKey) -> bool {
         self.watched(key, |job| job.is_urgent).unwrap_or(false)
     }
 
-    /// The job takes its statements from this ConfigMap, or from none.
+    /// Records which ConfigMap, if any, the job reads its statements from.
     pub fn follow_config_map(&self, key: &JobKey, config_map: Option<&str>) {
         self.jobs().set_config_map(key, config_map);
     }
 
-    /// A ConfigMap changed: the jobs that take their statements from it, and haven't read this version.
+    /// Records a ConfigMap change; returns the jobs that take their statements from it, and haven't read this version.
     #[must_use]
     pub fn mark_config_map_changed(&self, namespace: &str, name: &str, version: Option<&str>) -> Vec<JobKey> {
         let at = (namespace.to_owned(), name.to_owned());
@@ -302,9 +302,10 @@ impl Context {
         self.watched(key, |job| job.setting_changes).unwrap_or(0)
     }
 
-    // === what was found
+    // === cached findings
 
-    /// Settings with this fingerprint, read after `changes` had been reported, are as they should be: until the next change they needn't be read again.
+    /// Records that the settings with this fingerprint were up to date as of `changes`, so they needn't be read until the next
+    /// change.
     pub fn set_settings_seen(&self, key: &JobKey, fingerprint: u64, changes: u64) {
         let interval = self.options.whole_pass_interval;
         if !interval.is_zero() {
@@ -323,7 +324,7 @@ impl Context {
         self.watched(key, is_seen).unwrap_or(false)
     }
 
-    /// A whole pass, begun when `changes` had been reported, found nothing to do: until the next change no more than this is looked at.
+    /// Records that a full pass begun at `changes` found nothing to do. Until the next change, the job is only polled.
     pub fn set_idle(&self, key: &JobKey, changes: u64, poll: HealthPoll) {
         let interval = self.options.whole_pass_interval;
         let until = self.uptime() + spread(interval, key);
@@ -334,7 +335,7 @@ impl Context {
         });
     }
 
-    /// The job's conditions have its worker's notices of this version.
+    /// Records the version of the worker's notices that the job's conditions reflect.
     pub(crate) fn set_notices_version(&self, key: &JobKey, version: u64) {
         self.watched(key, |job| job.notices_version = version);
     }
@@ -343,7 +344,7 @@ impl Context {
         self.watched(key, |job| job.notices_version)
     }
 
-    /// What to poll of a job that is idle.
+    /// The poll data of the job, if it is idle.
     pub fn idle(&self, key: &JobKey) -> Option<HealthPoll> {
         let now = self.uptime();
         self.watched(key, |job| job.idle.as_ref().filter(|(_, until)| now < *until).map(|(poll, _)| poll.clone()))?
@@ -359,13 +360,13 @@ impl Context {
         self.idle(key)
     }
 
-    /// A pass did something: the next ones look soon again.
+    /// Records that a pass acted, which resets the requeue backoff.
     pub fn mark_moved(&self, key: &JobKey) {
         let now = self.uptime();
         self.watched(key, |job| job.moved_at = now);
     }
 
-    /// For how long nothing has happened to the job.
+    /// The time since the job's last activity.
     #[must_use]
     pub fn rested_for(&self, key: &JobKey) -> Duration {
         let now = self.uptime();
@@ -374,12 +375,12 @@ impl Context {
 
     // === rows in the status
 
-    /// The status as it stands at the API server.
+    /// Records the status as stored in the API server.
     pub fn set_shown(&self, key: &JobKey, shown: Option<Shown>) {
         self.watched(key, |job| job.shown = shown.map(Box::new));
     }
 
-    /// The status whose rows are old enough to be written anew, if there is room for such a write.
+    /// Returns the status if its row counts are due for an update and the rate limit allows one.
     #[must_use]
     pub fn due_progress(&self, key: &JobKey) -> Option<Shown> {
         let now = self.uptime();
@@ -387,7 +388,7 @@ impl Context {
         (is_due && self.may_write_progress(key)).then(|| self.watched(key, |job| job.shown.as_deref().cloned())?).flatten()
     }
 
-    /// Whether the status may be written for its rows alone; that it is, is counted.
+    /// Whether a progress-only status write is allowed; if so, counts it against the rate limit.
     #[must_use]
     pub fn may_write_progress(&self, key: &JobKey) -> bool {
         let now = self.uptime();
@@ -405,7 +406,7 @@ impl Context {
         may
     }
 
-    /// The status was written, its rows included.
+    /// Records that the status was written, including its row counts.
     pub fn mark_progress_written(&self, key: &JobKey) {
         let now = self.uptime();
         self.watched(key, |job| job.progress_at = Some(now));
@@ -413,12 +414,12 @@ impl Context {
 
     // === checks of plans
 
-    /// Whether it is known what became of the last check: it was planned at once.
+    /// Whether the result of the last check is cached, because it was planned synchronously.
     pub fn has_remembered_check(&self, uid: &str) -> bool {
         self.recall(uid, |memory| memory.check.is_some())
     }
 
-    /// What became of the check `key`, where that is remembered and still true.
+    /// The cached result of the check `key`, if still valid.
     pub fn remembered_check(&self, uid: &str, key: &str) -> Option<Check> {
         let now = self.uptime();
         self.recall(uid, |memory| {
@@ -431,7 +432,7 @@ impl Context {
         })
     }
 
-    /// Remembers what became of the check `key`.
+    /// Caches the result of the check `key`.
     pub fn remember_check(&self, uid: &str, key: &str, check: Check) {
         let now = self.uptime();
         self.remember(uid, |memory| {
@@ -440,7 +441,7 @@ impl Context {
         });
     }
 
-    /// Whether a check that went wrong has waited long enough to be made again.
+    /// Whether a failed check is due for a retry.
     pub fn may_check_again(&self, uid: &str) -> bool {
         let now = self.uptime();
         self.remember(uid, |memory| {
@@ -455,24 +456,24 @@ impl Context {
         self.remember(uid, |memory| memory.check = None);
     }
 
-    // === how passes went
+    // === outcomes of passes
 
-    /// What the last action failed with, if it did.
+    /// The error of the last action, if it failed.
     pub fn failure(&self, uid: &str) -> Option<Reason> {
         self.recall(uid, |memory| memory.failure.clone())
     }
 
-    /// Remembers how the last actions went.
+    /// Records the outcome of the last actions.
     pub fn remember_failure(&self, uid: &str, failure: Option<Reason>) {
         self.remember(uid, |memory| memory.failure = failure);
     }
 
-    /// What was refused and holds nothing else up.
+    /// The job's non-blocking rejections.
     pub fn warnings(&self, uid: &str) -> Vec<Reason> {
         self.recall(uid, |memory| memory.warnings.values().map(|(trouble, _)| trouble.clone()).collect())
     }
 
-    /// Whether something was refused a short while ago: it needn't be tried again just now.
+    /// Whether `about` was rejected too recently to retry.
     pub fn is_refused(&self, uid: &str, about: &str) -> bool {
         let now = self.uptime();
         self.recall(uid, |memory| {
@@ -481,12 +482,12 @@ impl Context {
         })
     }
 
-    /// What was refused is tried again at once: the manifest has changed.
+    /// Allows rejected requests to be retried at once, after a change to the manifest.
     pub fn try_again(&self, uid: &str) {
         self.remember(uid, |memory| memory.warnings.values_mut().for_each(|(_, at)| *at = None));
     }
 
-    /// Remembers how something went that holds nothing else up.
+    /// Records the outcome of a non-blocking request.
     pub fn remember_warning(&self, uid: &str, about: &str, trouble: Option<Reason>) {
         let now = self.uptime();
         self.remember(uid, |memory| match trouble {
@@ -495,17 +496,17 @@ impl Context {
         });
     }
 
-    /// Whether the namespace was said to be going away.
+    /// Whether the namespace was reported as terminating.
     pub fn namespace_is_terminating(&self, uid: &str) -> bool {
         self.recall(uid, |memory| memory.namespace_is_terminating)
     }
 
-    /// Remembers that it is.
+    /// Records that the namespace is terminating.
     pub fn remember_terminating(&self, uid: &str) {
         self.remember(uid, |memory| memory.namespace_is_terminating = true);
     }
 
-    /// Whether the fields of a setting that are ours are those of the last look; the first look takes them as they are.
+    /// Whether we own the same fields of a setting as last time. The first call sets the baseline.
     pub fn are_fields_as_before(&self, uid: &str, setting: &str, fields: u64) -> bool {
         self.remember(uid, |memory| *memory.fields.entry(setting.to_owned()).or_insert(fields) == fields)
     }
@@ -515,7 +516,7 @@ impl Context {
         self.remember(uid, |memory| memory.fields.insert(setting.to_owned(), fields));
     }
 
-    /// Counts a failed pass, and says how many there were in a row.
+    /// Counts a failed pass, and returns how many there were in a row.
     pub fn count_error(&self, uid: &str) -> u32 {
         let mut jobs = self.jobs();
         let Some(memory) = jobs.by_uid.get_mut(uid) else { return 1 };
@@ -529,12 +530,12 @@ impl Context {
         self.recall(uid, |memory| memory.errors)
     }
 
-    /// A pass went well.
+    /// Resets the error count after a successful pass.
     pub fn clear_errors(&self, uid: &str) {
         self.remember(uid, |memory| memory.errors = 0);
     }
 
-    /// Certificates of a job that are due, once a pass: what was read of the Secrets is old after the first time.
+    /// Issues a job's due certificates, at most once per pass: afterwards the Secrets that were read are stale.
     pub fn issue_certificates(
         &self,
         (job, namespace, uid): (&str, &str, &str),
@@ -554,7 +555,7 @@ fn is_progress_old(job: &Watched, now: Duration) -> bool {
     job.progress_at.is_none_or(|at| now.saturating_sub(at) >= PROGRESS_AGE)
 }
 
-/// Between three quarters of an interval and all of it, by the job's name: jobs that were started together aren't looked at together for ever.
+/// Jitters `interval` to between 75 and 100 % by the job's name, so that jobs started together don't stay in lockstep.
 fn spread(interval: Duration, key: &JobKey) -> Duration {
     let hash = key.1.bytes().chain(key.0.bytes()).fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
     interval.mul_f64(0.75 + f64::from(hash % 1000) / 4000.0)

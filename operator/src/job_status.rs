@@ -35,7 +35,7 @@ impl Context {
         if !self.leadership.is_held() {
             return Err(ExecuteError::NotLeading);
         }
-        // With the version that was read: whoever wrote since then wins, and this pass has decided from what is no more.
+        // Send the version that was read: any later write wins, since this pass then decided on stale data.
         let patch = json!({
             "apiVersion": names::API_VERSION, "kind": "StreamingJob",
             "metadata": {"name": job.name, "namespace": job.namespace, "uid": job.uid, "resourceVersion": object.metadata.resource_version},
@@ -45,13 +45,13 @@ impl Context {
         let api = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         let what = "writing the status";
         let version = match api.patch_status(&job.name, &params, &Patch::Apply(&patch)).await {
-            // As text: what was sent may be more exact than what an API server gives back.
+            // Compare as JSON: the value sent may be more precise than the one that the API server returns.
             Ok(written) if json!(read_status(&written)) == json!(status) => return Ok(()),
             Ok(written) => written.metadata.resource_version,
             Err(kube::Error::Api(refused)) if refused.code == 422 => object.metadata.resource_version.clone(),
             Err(error) => return at(what)(error),
         };
-        // Somebody has edited the status by hand, and owns parts that an apply doesn't take away: it is written anew as a whole.
+        // A manual edit owns parts of the status that an apply can't remove, so replace the whole status.
         tracing::warn!(job = %job.name, namespace = %job.namespace, "the status was edited by somebody else: it is replaced");
         let path = format!("{}/{}/status", api.resource_url(), job.name);
         let whole = json!([
@@ -72,15 +72,15 @@ impl Context {
     }
 }
 
-/// The status, with the conditions that are the operator's: others may add theirs. One that can't be read was not written by an operator; begin anew
-/// rather than not at all.
+/// Reads the status, keeping only the operator's conditions (others may add their own). An unreadable status wasn't written by an
+/// operator, so start from an empty one.
 pub fn read_status(object: &DynamicObject) -> StreamingJobStatus {
     let mut status: StreamingJobStatus = serde_json::from_value(object.data["status"].clone()).unwrap_or_default();
     status.conditions.retain(|condition| CONDITIONS.contains(&condition.type_.as_str()));
     status
 }
 
-/// Writes a status over the one that was `shown`, if that is still there; the object's new version.
+/// Replaces the `shown` status if it is still current; returns the object's new version.
 pub(crate) async fn apply_status(
     key: &JobKey,
     context: &Context,
@@ -109,7 +109,7 @@ pub(crate) async fn apply_status(
     }
 }
 
-/// Writes conditions with one reason, and leaves what the operator had written besides: a job that runs goes on.
+/// Writes conditions with one reason and keeps the rest of the status, so that a running job is unaffected.
 pub(crate) async fn say(
     context: &Context,
     object: &DynamicObject,
@@ -130,7 +130,7 @@ pub(crate) async fn say(
                    "observedGeneration": generation, "lastTransitionTime": since})
         })
         .collect();
-    // Reconciling and Stalled are never there together.
+    // Reconciling and Stalled are never present together.
     let is_kept = |kind: &str| {
         CONDITIONS.contains(&kind) && kind != "Reconciling" && !conditions.iter().any(|(replaced, _)| *replaced == kind)
     };

@@ -1,5 +1,5 @@
-//! The operator's ports, with limits on who connects. The process that serves them renews the Lease, too: who holds connections, or is slow, must keep
-//! neither that nor the kubelet waiting.
+//! The operator's ports, with connection limits. The same process renews the Lease, so slow or idle clients must delay neither
+//! the renewal nor the kubelet's probes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,22 +28,22 @@ use tokio::time::Sleep;
 
 use crate::metrics::Metrics;
 
-/// What those who connect to a port may take.
+/// Limits on the clients of a port.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections at the same time. One more is always taken: of who has most the one that has been idle longest gives way.
+    /// The limit on concurrent connections. A new one evicts the oldest idle connection of the client that has the most.
     pub connections_max: usize,
-    /// Bodies of requests that are read at the same time; others wait.
+    /// How many request bodies are read concurrently; others wait.
     pub bodies_max: usize,
     /// The largest body, bytes.
     pub body_bytes_max: usize,
-    /// For the TLS handshake.
+    /// Timeout for the TLS handshake.
     pub handshake: Duration,
-    /// For the head of a request, and between two requests.
+    /// Timeout for the head of a request, and between two requests.
     pub head: Duration,
-    /// For the body of a request, the wait for those before it included.
+    /// Timeout for a request body, including the wait for earlier ones.
     pub body: Duration,
-    /// How long a client may take nothing of what it is sent.
+    /// How long a client may stall without reading its response.
     pub stall: Duration,
 }
 
@@ -52,7 +52,7 @@ impl Default for Limits {
         Self {
             connections_max: 64,
             bodies_max: 8,
-            // An object, its old state, and the review around them.
+            // Enough for an object, its old state, and the review around them.
             body_bytes_max: 8 << 20,
             handshake: Duration::from_secs(5),
             head: Duration::from_secs(10),
@@ -62,7 +62,7 @@ impl Default for Limits {
     }
 }
 
-/// Serves `router` until `handle` ends it; by TLS where there is a certificate. `port` is its name in the metrics.
+/// Serves `router` until `handle` ends it, over TLS if there is a certificate. `port` is its name in the metrics.
 pub async fn serve(
     listener: TcpListener,
     tls: Option<RustlsConfig>,
@@ -86,7 +86,7 @@ pub async fn serve(
 }
 
 fn bounded<A>(server: Server<SocketAddr, A>, limits: Limits) -> Server<SocketAddr, A> {
-    // By HTTP/1 a client waits for one answer at a time.
+    // With HTTP/1, a connection has one request in flight at a time.
     let mut server = server.http1_only();
     server.http_builder().http1().timer(TokioTimer::new()).header_read_timeout(limits.head).max_buf_size(64 << 10);
     server
@@ -112,7 +112,7 @@ async fn read_body(State(bodies): State<Bodies>, request: Request, next: Next) -
     }
 }
 
-/// Lets connections in.
+/// Accepts connections.
 #[derive(Clone)]
 struct Door {
     port: &'static str,
@@ -154,7 +154,7 @@ impl<S> Accept<TcpStream, S> for Door {
     }
 }
 
-/// A connection, as long as it is counted.
+/// A guard that counts an open connection.
 struct Open(IntGauge);
 
 impl Open {
@@ -170,11 +170,11 @@ impl Drop for Open {
     }
 }
 
-/// A connection that ends when it has to give way, or when its client takes nothing of what it is sent.
+/// A connection that closes when it is evicted or its client stops reading.
 struct Guest {
     stream: TcpStream,
     place: Arc<Place>,
-    /// None when it has.
+    /// Resolves on eviction; `None` afterwards.
     gives_way: Option<BoxFuture<'static, ()>>,
     stall: Duration,
     stalled: Option<Pin<Box<Sleep>>>,
@@ -211,7 +211,7 @@ impl AsyncWrite for Guest {
     }
 }
 
-/// A service whose connection doesn't give way while a request is being answered.
+/// A service whose connection can't be evicted while a request is being answered.
 #[derive(Clone)]
 struct Answered<S> {
     service: S,
@@ -251,7 +251,7 @@ mod tests {
     const LARGE: usize = 64 << 20;
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// A server with small limits, and its figures.
+    /// A server with small limits, and its metrics.
     async fn start(limits: Limits) -> io::Result<(SocketAddr, Metrics)> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (address, metrics) = (listener.local_addr()?, Metrics::new());
@@ -264,7 +264,7 @@ mod tests {
         Ok((address, metrics))
     }
 
-    /// What a server says until it ends the connection.
+    /// Sends `request` and reads until the server closes the connection.
     async fn ask(address: SocketAddr, request: &str) -> io::Result<String> {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(request.as_bytes()).await?;
@@ -294,7 +294,7 @@ mod tests {
             held.push(stream);
         }
         assert!(ask(address, PROBE).await?.ends_with("ok"));
-        // The first had to give way.
+        // The first connection was evicted.
         assert!(matches!(held[0].read(&mut [0; 8]).await, Ok(0) | Err(_)));
         let text = metrics.text().unwrap_or_default();
         let dropped =
@@ -308,7 +308,7 @@ mod tests {
         let short = Duration::from_millis(200);
         let (address, metrics) =
             start(Limits { head: short, body: short, stall: short, bodies_max: 1, ..Limits::default() }).await?;
-        // With nothing, with half a head, and with half a body.
+        // Clients that send nothing, half a head, or half a body.
         assert_eq!(ask(address, "").await?, "");
         assert_eq!(ask(address, "GET /livez HT").await?, "");
         let half = "POST /echo HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 9\r\n\r\nhalf";
@@ -316,7 +316,7 @@ mod tests {
         let whole = half.replace("9\r\n\r\nhalf", "5\r\n\r\nwhole");
         assert!(ask(address, &whole).await?.ends_with("whole"), "its turn was given back");
         until_open(&metrics, 0).await;
-        // Who takes nothing of the answer doesn't get the rest.
+        // A client that stops reading doesn't get the rest of the response.
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(PROBE.replace("livez", "large").as_bytes()).await?;
         until_open(&metrics, 1).await;

@@ -1,4 +1,4 @@
-//! Whose the fields of an object are, by its `managedFields`: what somebody changed of what this operator had written.
+//! Field ownership from `managedFields`, used to detect changes by others to fields that this operator wrote.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -17,7 +17,7 @@ fn ours(metadata: &ObjectMeta) -> Value {
     all
 }
 
-/// A hash of the fields that this operator owns. Who changes one of them, by whatever means, takes it away.
+/// A hash of the fields that this operator owns. Any change by another manager transfers that field's ownership.
 #[must_use]
 pub fn hash(metadata: &ObjectMeta) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -25,7 +25,8 @@ pub fn hash(metadata: &ObjectMeta) -> u64 {
     hasher.finish()
 }
 
-/// Whether somebody else owns a field that is in `rendered`, and this operator doesn't any more. Fields that others add, or own with it, are theirs to have.
+/// Whether somebody else owns a field that is in `rendered`, and this operator doesn't any more. Fields that others add or co-own
+/// are ignored.
 #[must_use]
 pub fn is_taken(metadata: &ObjectMeta, rendered: &Value) -> bool {
     let ours = ours(metadata);
@@ -48,7 +49,7 @@ fn takes(theirs: &Value, ours: Option<&Value>, rendered: &Value) -> bool {
     })
 }
 
-/// What a step of a path of fields leads to: `f:` a field, `k:` the item of a list with these keys, `v:` an item of a set.
+/// Resolves one step of a field path: `f:` a field, `k:` the item of a list with these keys, `v:` an item of a set.
 fn at<'a>(value: &'a Value, step: &str) -> Option<&'a Value> {
     match step.split_at_checked(2)? {
         ("f:", name) => value.get(name).filter(|value| !value.is_null()),
@@ -64,8 +65,8 @@ fn at<'a>(value: &'a Value, step: &str) -> Option<&'a Value> {
     }
 }
 
-/// The entries with all that is this operator's in one of server-side apply; `None` where it is so already. What was written by a create belongs to
-/// another entry than what is applied later, and an apply takes nothing away that is in another entry, be it of the same manager.
+/// Merges all of this operator's entries into one server-side apply entry; `None` if they already are. A create and a later apply
+/// get separate entries, and an apply never removes fields of another entry, even of the same manager.
 #[must_use]
 pub fn as_applied(entries: &[ManagedFieldsEntry]) -> Option<Vec<ManagedFieldsEntry>> {
     let is_update = |entry: &ManagedFieldsEntry| is_ours(entry) && entry.operation.as_deref() == Some("Update");

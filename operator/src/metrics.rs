@@ -1,4 +1,4 @@
-//! Figures of the operator and of the jobs it sees, for Prometheus.
+//! Prometheus metrics of the operator and its jobs.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +15,7 @@ const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "Pl
 /// Conditions that have a series only while they are True.
 const SOMETIMES: [&str; 1] = ["Warning"];
 
-/// All figures; a cheap handle.
+/// A cheaply cloneable handle to all metrics.
 #[derive(Clone)]
 pub struct Metrics(Arc<Inner>);
 
@@ -37,11 +37,11 @@ struct Inner {
     webhook_requests: IntCounterVec,
     connections: IntGaugeVec,
     connections_dropped: IntCounterVec,
-    /// Jobs that have series, by namespace and name, as the series are.
+    /// Jobs that have series, keyed like the series by namespace and name.
     jobs: Mutex<HashMap<(String, String), Seen>>,
 }
 
-/// What the series of a job were made from.
+/// The values from which a job's series were last set.
 struct Seen {
     uid: String,
     phase: Option<Phase>,
@@ -51,10 +51,10 @@ struct Seen {
 }
 
 impl Metrics {
-    /// All at zero.
+    /// Creates all metrics at zero.
     ///
     /// # Panics
-    /// Never: the names below are valid and differ.
+    /// Never: the names below are valid and distinct.
     #[must_use]
     pub fn new() -> Self {
         let registry = Registry::new();
@@ -132,12 +132,12 @@ impl Metrics {
         Ok(String::from_utf8_lossy(&buffer).into_owned())
     }
 
-    /// A reconciliation begins.
+    /// Records the start of a reconciliation.
     pub fn begin(&self) {
         self.0.queue_depth.inc();
     }
 
-    /// A reconciliation ended.
+    /// Records the end of a reconciliation.
     pub fn end(&self, kind: &str, seconds: f64, error: Option<&str>) {
         self.0.queue_depth.dec();
         self.0.reconciles.with_label_values(&[kind, if error.is_some() { "error" } else { "ok" }]).inc();
@@ -147,22 +147,22 @@ impl Metrics {
         }
     }
 
-    /// Whether this process leads.
+    /// Sets whether this process leads.
     pub fn set_leader(&self, leads: bool) {
         self.0.leader.set(i64::from(leads));
     }
 
-    /// Whether a definition is missing.
+    /// Sets whether a CRD is missing.
     pub fn set_crd_missing(&self, crd: &str, is_missing: bool) {
         self.0.crd_missing.with_label_values(&[crd]).set(i64::from(is_missing));
     }
 
-    /// A request to the API server was answered; code 0 where it wasn't.
+    /// Counts a request to the API server; `code` is 0 if there was no response.
     pub fn count_request(&self, verb: &str, resource: &str, code: u16) {
         self.0.api_requests.with_label_values(&[verb, resource, &code.to_string()]).inc();
     }
 
-    /// The webhook judged a manifest.
+    /// Counts a verdict of the webhook.
     pub fn count_verdict(&self, verdict: &str) {
         self.0.webhook_requests.with_label_values(&[verdict]).inc();
     }
@@ -173,12 +173,12 @@ impl Metrics {
         self.0.connections.with_label_values(&[port])
     }
 
-    /// A connection was refused, or had to give way.
+    /// Counts a refused or evicted connection.
     pub fn count_dropped_connection(&self, port: &str) {
         self.0.connections_dropped.with_label_values(&[port]).inc();
     }
 
-    /// A job's figures, by its newest status.
+    /// Updates a job's metrics from its newest status.
     pub fn show(&self, job: &Job, status: &StreamingJobStatus) {
         let labels = [job.namespace.as_str(), job.name.as_str()];
         let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
@@ -228,7 +228,7 @@ impl Metrics {
         }
     }
 
-    /// How far a job is behind; no series where that isn't known.
+    /// Sets a job's lag, or removes the series if the lag is unknown.
     pub fn set_lag(&self, labels: [&str; 2], lag: Option<Lag>) {
         match lag {
             #[expect(clippy::cast_precision_loss, reason = "a figure on a graph")]
@@ -239,7 +239,7 @@ impl Metrics {
         }
     }
 
-    /// A job is gone, and its series with it; another of its name keeps its own.
+    /// Removes a deleted job's series, unless they now belong to another job of the same name.
     pub fn forget(&self, uid: &str) {
         let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(key) = jobs.iter().find(|(_, seen)| seen.uid == uid).map(|(key, _)| key.clone()) else { return };
@@ -254,7 +254,7 @@ impl Metrics {
 
     fn remove(&self, (namespace, name): &(String, String), seen: Option<Seen>) {
         let labels = [namespace.as_str(), name.as_str()];
-        // A series that was never made can't be removed, which is as good.
+        // Removing a series that never existed fails harmlessly.
         self.remove_phase(labels, seen.and_then(|seen| seen.phase));
         for kind in CONDITIONS.into_iter().chain(SOMETIMES) {
             let _absent = self.0.job_condition.remove_label_values(&[labels[0], labels[1], kind]);
@@ -301,7 +301,7 @@ mod tests {
         StreamingJobStatus { phase: Some(phase), lag: lag.map(|seconds| Lag { seconds }), ..StreamingJobStatus::default() }
     }
 
-    /// Series of jobs: what stands between name and value.
+    /// The jobs' series: the text between name and value.
     fn series(metrics: &Metrics) -> Vec<String> {
         let text = metrics.text().unwrap();
         text.lines().filter(|line| line.contains("job_name=")).map(ToOwned::to_owned).collect()
@@ -319,7 +319,7 @@ mod tests {
         assert!(phases(&metrics)[0].contains("Running") && phases(&metrics).len() == 1);
         assert!(!series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
         assert!(series(&metrics).len() <= 12, "{:#?}", series(&metrics));
-        // Another of the name is there before the first is forgotten.
+        // A second job of the same name appears before the first is forgotten.
         metrics.show(&job("b"), &status(Phase::Pending, None));
         let of_second = series(&metrics);
         metrics.forget("a");

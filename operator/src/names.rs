@@ -1,4 +1,4 @@
-//! Names and labels of what a job owns, and the revision that tells one started job from another.
+//! Names and labels of a job's objects, and the names of its revisions.
 
 use std::collections::BTreeMap;
 
@@ -19,36 +19,36 @@ pub const STATUS_MANAGER: &str = "tiderace-operator-status";
 
 /// Label with the job's name, on all it owns.
 pub const JOB_LABEL: &str = "tiderace.dev/job";
-/// Label with the job's name on the pods that check its plan: by [`JOB_LABEL`] people look for workers.
+/// Label with the job's name on the pods that check its plan, since users select workers by [`JOB_LABEL`].
 pub const CHECK_LABEL: &str = "tiderace.dev/check";
 /// Label with the deploy epoch, on pods.
 pub const EPOCH_LABEL: &str = "tiderace.dev/epoch";
-/// Annotation that `kubectl rollout restart` writes into a template of pods.
+/// Annotation that `kubectl rollout restart` writes into a pod template.
 pub const RESTARTED_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
-/// Gate of pods that a StatefulSet makes after its job has ended: they are never scheduled.
+/// Scheduling gate for pods that a StatefulSet creates after its job has ended: they are never scheduled.
 pub const ENDED_GATE: &str = "tiderace.dev/ended";
 /// Annotation with the revision, on the StatefulSet and its pods.
 pub const REVISION_ANNOTATION: &str = "tiderace.dev/revision";
 /// Annotation with the hash of what was rendered, on everything that is applied.
 pub const RENDERED_ANNOTATION: &str = "tiderace.dev/rendered";
-/// Annotation with the names of the labels that an object has from its job, separated by commas.
+/// Annotation with the names of the labels that an object inherits from its job, separated by commas.
 pub const INHERITED_ANNOTATION: &str = "tiderace.dev/inherited-labels";
 /// Label by which the operator finds what it manages.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Label with the name of an installation: the job's.
 pub const INSTANCE_LABEL: &str = "app.kubernetes.io/instance";
-/// Label with the version of what runs: the tag of its image.
+/// Label with the running version: the image tag.
 pub const VERSION_LABEL: &str = "app.kubernetes.io/version";
-/// Label with the name of what an object is a part of: the job's own label, or [`PART_OF`].
+/// Label with the application that an object belongs to: the job's own label, or [`PART_OF`].
 pub const PART_OF_LABEL: &str = "app.kubernetes.io/part-of";
-/// What objects are a part of whose job doesn't say so.
+/// The default value of [`PART_OF_LABEL`].
 pub const PART_OF: &str = "tiderace";
 /// Value of `app.kubernetes.io/name` on workers and what belongs to them.
 pub const WORKER_NAME: &str = "streamingjob";
 /// Value of `app.kubernetes.io/name` on pods that check a plan.
 pub const CHECK_NAME: &str = "streamingjob-check";
 
-/// Numbers that must be above all earlier ones, and nobody knows which those were, begin with the seconds since then: 2024-01-01T00:00:00Z, Unix seconds.
+/// 2024-01-01T00:00:00Z in Unix seconds. Counters that must exceed unknown earlier values start at the seconds since then.
 pub(crate) const COUNTED_SINCE: i64 = 1_704_067_200;
 /// Digits of the hash in a revision's name.
 const HASH_DIGITS: usize = 10;
@@ -58,7 +58,7 @@ pub const CPU_DEFAULT: &str = "1";
 pub const MEMORY_DEFAULT: &str = "1Gi";
 /// The container with the worker.
 pub const WORKER_CONTAINER: &str = "worker";
-/// The volume with the working directory, and so the volume claim's first part.
+/// The volume with the working directory; also the prefix of claim names.
 pub const WORK_VOLUME: &str = "work";
 
 /// Labels that select a job's workers. They never change: a StatefulSet's selector can't.
@@ -67,7 +67,7 @@ pub fn selector(job: &str) -> BTreeMap<String, String> {
     BTreeMap::from([("app.kubernetes.io/name".into(), WORKER_NAME.into()), (JOB_LABEL.into(), job.into())])
 }
 
-/// The same as text, for the scale subresource.
+/// The selector as a string, for the scale subresource.
 #[must_use]
 pub fn selector_text(job: &str) -> String {
     selector(job).iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(",")
@@ -84,7 +84,7 @@ pub fn labels(job: &str) -> BTreeMap<String, String> {
     labels
 }
 
-/// Labels of a volume claim. Nobody owns it, and to some GitOps tools `app.kubernetes.io/instance` says that it is theirs to prune.
+/// Labels of a volume claim. It has no owner, so `app.kubernetes.io/instance` is omitted: some GitOps tools would prune it.
 #[must_use]
 pub fn claim_labels(job: &str) -> BTreeMap<String, String> {
     let mut labels = labels(job);
@@ -104,7 +104,7 @@ pub fn first_pod(job: &str) -> String {
     format!("{job}-0")
 }
 
-/// The ordinal of a pod of that name in the job's StatefulSet; none where it can't be one of it.
+/// The pod's ordinal in the job's StatefulSet; `None` if the name doesn't match.
 #[must_use]
 pub fn ordinal(job: &str, pod: &str) -> Option<u32> {
     let digits = pod.strip_prefix(job)?.strip_prefix('-')?;
@@ -112,19 +112,19 @@ pub fn ordinal(job: &str, pod: &str) -> Option<u32> {
     if is_number { digits.parse().ok() } else { None }
 }
 
-/// Whether a pod of that name can be one of the job's StatefulSet.
+/// Whether a pod of that name can belong to the job's StatefulSet.
 #[must_use]
 pub fn is_worker_pod(job: &str, pod: &str) -> bool {
     ordinal(job, pod).is_some()
 }
 
-/// The volume claim of a worker: a StatefulSet names it so.
+/// The name that the StatefulSet gives a worker's volume claim.
 #[must_use]
 pub fn claim(job: &str, ordinal: u32) -> String {
     format!("{WORK_VOLUME}-{job}-{ordinal}")
 }
 
-/// The ordinal of the worker whose volume claim has that name; none where it can't be one of the job's.
+/// The ordinal of the worker whose volume claim has that name; `None` if the name doesn't match the job.
 #[must_use]
 pub fn ordinal_of_claim(job: &str, claim: &str) -> Option<u32> {
     ordinal(job, claim.strip_prefix(WORK_VOLUME)?.strip_prefix('-')?)
@@ -157,17 +157,17 @@ pub fn worker_secret(job: &str) -> String {
 /// The Job that checks the plan of a revision. Its name is a label of its pods, and so has at most 63 characters.
 #[must_use]
 pub fn check_job(revision: &str, image: &str) -> String {
-    // The image is part of the name: another image may judge otherwise.
+    // The image is part of the name: another image may give a different result.
     format!("{revision}-{}", &hash_text(image)[..6])
 }
 
-/// The name that the worker's certificate carries and the operator asks for.
+/// The name that the worker's certificate carries and the operator verifies.
 #[must_use]
 pub fn server_name(job: &str, namespace: &str) -> String {
     format!("{}.{namespace}.svc", api_service(job))
 }
 
-/// The parts of a spec that a worker and its pod are made of, and only those: two specs with the same parts run the same.
+/// The parts of a spec that define a worker and its pod, and only those: two specs with the same parts run identically.
 ///
 /// The size of the volume is not among them, as a volume grows without a restart; neither is the operator's default image, as a new default
 /// restarts nothing.
@@ -223,7 +223,7 @@ fn revision_of(job: &str, parts: &Value, statements: &str) -> String {
     format!("{job}-{}", &hash_text(&text)[..HASH_DIGITS])
 }
 
-/// The revisions of all specs that mean the same and are written otherwise: `1024Mi` for `1Gi`, a default written out or left out.
+/// The revisions of all equivalent spellings of a spec: `1024Mi` for `1Gi`, a default written out or left out.
 #[must_use]
 pub fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &str) -> Vec<String> {
     let parts = hashed_parts(spec);
@@ -267,7 +267,7 @@ pub fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &str) -> 
     all
 }
 
-/// Each of these with each.
+/// The Cartesian product of the alternatives.
 fn combinations<'a>(
     cpus: &'a [Option<String>],
     memories: &'a [Option<String>],
@@ -374,7 +374,7 @@ mod tests {
         assert!(is_same(&of(json!({"memory": "1.5Gi"}), Value::Null), &of(json!({"memory": "1536Mi"}), Value::Null)));
     }
 
-    /// Another revision is another worker: a new operator would restart each job whose revision has another name than before.
+    /// Revision names must be stable: a new operator would restart every job whose revision name changed.
     #[test]
     fn revisions_keep_their_names() {
         let plain = json!({"sql": {"inline": "SELECT 1"}});

@@ -3,10 +3,10 @@
 use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 use serde_json::{Value, json};
 
-/// Where the nodes that a pod must run on stand in its spec.
+/// The key of the required node affinity in a pod spec.
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-/// Whether a pod may run on a node, room aside.
+/// Whether a pod may run on a node, ignoring capacity.
 #[must_use]
 pub fn admits(node: &Node, pod: &PodSpec) -> bool {
     let label = |name: &str| node.metadata.labels.as_ref()?.get(name).map(String::as_str);
@@ -20,7 +20,7 @@ pub fn admits(node: &Node, pod: &PodSpec) -> bool {
         && taints.into_iter().flatten().all(|taint| taint.effect == "PreferNoSchedule" || tolerates(taint))
 }
 
-/// Has a pod run only on these nodes, besides what it asks for itself.
+/// Restricts a pod to `nodes`, in addition to its own affinity.
 pub fn restrict(pod: &mut Value, nodes: &NodeSelector) {
     let own = pod["affinity"]["nodeAffinity"][REQUIRED].take();
     let both = match serde_json::from_value::<NodeSelector>(own) {
@@ -30,7 +30,7 @@ pub fn restrict(pod: &mut Value, nodes: &NodeSelector) {
     pod["affinity"]["nodeAffinity"][REQUIRED] = json!(both);
 }
 
-/// The nodes that both select. Of terms one must hold, and of a term all.
+/// The intersection of two selectors. Terms are ORed, and the requirements within a term are ANDed.
 fn both(one: &NodeSelector, other: &NodeSelector) -> NodeSelector {
     fn join<T: Clone>(one: Option<&Vec<T>>, other: Option<&Vec<T>>) -> Option<Vec<T>> {
         let all: Vec<T> = one.into_iter().chain(other).flatten().cloned().collect();
@@ -49,7 +49,7 @@ fn is_met(node: &Node, term: &NodeSelectorTerm) -> bool {
     let field = |name: &str| node.metadata.name.as_deref().filter(|_| name == "metadata.name");
     let (labels, fields) = (term.match_expressions.as_deref(), term.match_fields.as_deref());
     let (labels, fields) = (labels.unwrap_or_default(), fields.unwrap_or_default());
-    // A term without anything selects nothing.
+    // An empty term selects nothing.
     !(labels.is_empty() && fields.is_empty())
         && labels.iter().all(|wanted| holds(wanted, label(&wanted.key)))
         && fields.iter().all(|wanted| holds(wanted, field(&wanted.key)))

@@ -1,4 +1,4 @@
-//! From a StatefulSet and a volume claim as the API server has them to what `decide` needs to know of them.
+//! Extracts the facts that `decide` needs from StatefulSets and volume claims.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
@@ -36,11 +36,12 @@ pub(crate) fn epoch_of(metadata: &ObjectMeta) -> u64 {
     metadata.labels.as_ref().and_then(|labels| labels.get(EPOCH_LABEL)?.parse().ok()).unwrap_or_default()
 }
 
-/// None where the claim is no worker's.
+/// Returns `None` if the claim doesn't belong to a worker.
 pub(crate) fn claim_facts(job: &str, claim: &PersistentVolumeClaim) -> Option<ClaimFacts> {
     let ordinal = names::ordinal_of_claim(job, &claim.name_any())?;
     let has_labels = names::claim_labels(job).iter().all(|(key, value)| claim.labels().get(key) == Some(value));
-    // There is one worker, and it takes its volume by name, whoever brought it back from a backup. Others come of a StatefulSet that somebody scaled.
+    // The single worker takes its volume by name, even one restored from a backup. Higher ordinals come from manual scaling of
+    // the StatefulSet.
     let is_made_here = has_labels && (ordinal == 0 || !is_made_by_others(claim));
     if ordinal > 0 && !is_made_here {
         return None;
@@ -64,7 +65,7 @@ pub(crate) fn claim_facts(job: &str, claim: &PersistentVolumeClaim) -> Option<Cl
     })
 }
 
-/// Whether somebody else than a StatefulSet made a claim, as far as the API server says. Copies carry the labels of what they were made from.
+/// Whether, according to the API server, something other than a StatefulSet created a claim. Copies keep their original's labels.
 fn is_made_by_others(claim: &PersistentVolumeClaim) -> bool {
     claim.metadata.managed_fields.iter().flatten().any(|entry| {
         let has_modes = entry.fields_v1.as_ref().is_some_and(|fields| fields.0.pointer("/f:spec/f:accessModes").is_some());

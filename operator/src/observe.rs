@@ -34,49 +34,49 @@ use crate::{certificates, names, pod_facts, preflight, worker_client};
 #[doc(hidden)]
 pub use crate::ownership::foreign;
 
-/// How long a pod may be quiet before its events are asked, seconds.
+/// How long a pod may wait without a reason before its events are fetched, in seconds.
 pub(crate) const QUIET_SECONDS: i64 = 5;
 
-/// What is in the Secret with the CA, and in the worker's.
+/// The contents of the CA's Secret and of the worker's.
 type Secrets = (Option<Contents>, Option<Contents>);
 
-/// What was read, and what carrying out the decision needs besides.
+/// The observed state, plus the data needed to execute the decision.
 pub struct Scene {
     /// For `decide`.
     pub observed: Observed,
-    /// The statements of the manifest; none where they can't be had.
+    /// The statements of the manifest; `None` if unavailable.
     pub statements: Option<String>,
     /// The ConfigMap that they came from, if they did.
     pub statements_version: Option<StatementsVersion>,
-    /// The worker that answered, or would.
+    /// The worker to call, whether or not it responded.
     pub worker: Option<worker_client::Target>,
-    /// What is in the Secret with the CA, and in the worker's.
+    /// The contents of the CA's Secret and of the worker's.
     pub secrets: Secrets,
-    /// Whose the fields of the StatefulSet are.
+    /// The StatefulSet's `managedFields`.
     pub set_fields: Vec<ManagedFieldsEntry>,
-    /// Whether an earlier job of the name left something that is to be taken up.
+    /// Whether an earlier job of the same name left objects to adopt.
     pub has_orphans: bool,
     /// The revision of the manifest; none without statements.
     pub revision: Option<String>,
-    /// Labels of the claims that the StatefulSet makes; they can't change in it.
+    /// The labels in the StatefulSet's claim template, which is immutable.
     pub claim_labels: Option<Value>,
-    /// What hasn't got the job's labels as they are now.
+    /// Objects that lack the job's current labels.
     pub(crate) relabels: Vec<Relabel>,
-    /// All that the worker has said.
+    /// The worker's full status.
     pub(crate) said: Option<FullStatusReply>,
-    /// By sink, the rows of a worker that is stopping.
+    /// The unsent rows of a stopping worker, by sink.
     pub(crate) unsent_rows: BTreeMap<String, u64>,
 }
 
 impl std::fmt::Debug for Scene {
-    /// Without the Secrets: private keys belong into no log.
+    /// Omits the Secrets: private keys must not reach logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Scene").field("observed", &self.observed).field("revision", &self.revision).finish_non_exhaustive()
     }
 }
 
 impl Context {
-    /// Reads it.
+    /// Reads the job's state from the cluster.
     pub async fn observe(&self, job: &Job, status: &StreamingJobStatus) -> Result<Scene, kube::Error> {
         let now = self.now();
         let namespace = job.namespace.as_str();
@@ -96,21 +96,21 @@ impl Context {
             Err(trouble) => (None, None, Target::Missing(trouble)),
         };
         let mut foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
-        // Somebody else's is none of the job's: nothing is ever done to it, not even when the job is deleted.
+        // A StatefulSet with another owner is never touched, not even when the job is deleted.
         let set = set.filter(|_| foreign.is_none());
         let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata));
         let set_fields = set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default();
         let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
         let runs_with_more = template.is_some_and(|template| beyond_restricted(template).is_some());
         let labels = JobLabels::new(&job.labels, self.current_image(job, status));
-        // The one that is about to be written gets them by that.
+        // A StatefulSet that is about to be rewritten gets the labels from that write.
         let is_replaced = |set: &DynamicObject| status.operation.as_ref().is_some_and(|o| o.to_epoch != epoch_of(&set.metadata));
         let mut relabels: Vec<Relabel> =
             set.iter().filter(|set| !is_replaced(set)).filter_map(|set| relabel_set(set, labels)).collect();
         let claim_labels = set.as_ref().and_then(|set| set.data.pointer("/spec/volumeClaimTemplates/0/metadata/labels").cloned());
         let is_changed = set.as_ref().is_some_and(|set| self.is_set_changed(job, status, statements.as_deref(), &set.metadata));
         let set = set.as_ref().map(set_facts).map(|facts| SetFacts { is_changed, ..facts });
-        // Others may carry the labels: copies for debugging, pods of another job whose labels somebody changed.
+        // Other pods may carry the labels: copies for debugging, pods of another job whose labels somebody changed.
         let own: Vec<&Pod> = pods.items.iter().filter(|pod| names::is_worker_pod(&job.name, &pod.name_any())).collect();
         let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         relabels.extend(staying.filter_map(|pod| relabel("v1", "Pod", &pod.metadata, labels)));
@@ -152,7 +152,7 @@ impl Context {
                 && if is_deployed { is_restart_wanted } else { !needs_check(status, revision, &image) }
                 && let Some(trouble) = self.refusal_now(&input, &own).await?
             {
-                // The worker that runs would be stopped for one that can't start.
+                // Don't stop the running worker for one that can't start.
                 target = Target::Missing(trouble);
             }
         }
@@ -225,8 +225,8 @@ impl Context {
         deployed.or(job.spec.image.as_ref()).unwrap_or(&self.options.default_image)
     }
 
-    /// The pod by the name of the job's first, when it isn't among those with the job's labels. One that lost them still runs, and its StatefulSet
-    /// has let it go; one that never was the job's is an error. Either way no other can take its name.
+    /// Looks up the job's first pod by name when the label selector misses it. A pod that lost its labels still runs, released by
+    /// its StatefulSet; a pod that never belonged to the job is an error. Either way it blocks the name.
     async fn unlabelled_pod(&self, job: &Job, now: Timestamp) -> Result<Option<Result<PodFacts, Reason>>, kube::Error> {
         let name = names::first_pod(&job.name);
         let Some(pod) = Api::<Pod>::namespaced(self.client.clone(), &job.namespace).get_opt(&name).await? else {
@@ -235,7 +235,7 @@ impl Context {
         let (labels, selector) = (pod.labels(), names::selector(&job.name));
         let facts = pod_facts::worker(&pod, now);
         if selector.iter().all(|(key, value)| labels.get(key) == Some(value)) {
-            return Ok(Some(Ok(facts))); // made since they were listed
+            return Ok(Some(Ok(facts))); // created after the pods were listed
         }
         let revision = pod.annotations().get(REVISION_ANNOTATION).and_then(|revision| revision.rsplit_once('-'));
         if revision.is_none_or(|(of, _)| of != job.name) {
@@ -290,7 +290,7 @@ impl Context {
         }
     }
 
-    /// What objects are rendered from.
+    /// The input for rendering the job's objects.
     pub fn template_input<'a>(
         &'a self,
         job: &'a Job,
@@ -328,19 +328,19 @@ impl Context {
         self.template_input(job, spec, statements, revision, image)
     }
 
-    /// Why the namespace wouldn't take a worker in the place of these, if it wouldn't.
+    /// Why the namespace would reject a worker that replaces `running`, if it would.
     async fn refusal_now(&self, input: &TemplateInput<'_>, running: &[&Pod]) -> Result<Option<Reason>, kube::Error> {
         let freed = preflight::amounts(running.iter().copied());
         match self.refusal(input, Some(&freed)).await {
             Ok(trouble) => Ok(trouble),
-            // What the operator itself may not do is said where it does it.
+            // The operator's own missing permissions are reported by the action that needs them.
             Err(error) if error.trouble().is_some() => Ok(None),
             Err(ExecuteError::Kube { error, .. }) => Err(*error),
             Err(_) => Ok(None),
         }
     }
 
-    /// A Secret or StorageClass that the manifest names and that isn't there.
+    /// A Secret or StorageClass that the manifest names and that doesn't exist.
     async fn missing(&self, job: &Job) -> Result<Option<Reason>, kube::Error> {
         let secrets = Api::<Secret>::namespaced(self.client.clone(), &job.namespace);
         let mut read: BTreeMap<&str, Option<Secret>> = BTreeMap::new();
@@ -372,13 +372,13 @@ impl Context {
                 );
                 Ok(Some(Reason::new("StorageClassMissing", text)))
             }
-            // An operator that looks after some namespaces may not read what belongs to the cluster; the pod's own events tell then.
+            // A namespace-scoped operator can't read cluster-scoped objects; the pod's events then reveal the problem.
             Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// A pod that waits without saying why has said it to its events; so has a StatefulSet that can't make one.
+    /// Reads events to learn why a pod is waiting, or why the StatefulSet can't create one.
     async fn ask_events(
         &self,
         namespace: &str,
@@ -405,14 +405,14 @@ impl Context {
             let trouble =
                 pod_facts::trouble_of_events(&format!("the StatefulSet {}", job.name), &events.list(&of_set).await?.items);
             if trouble.is_some() {
-                // A pod that could not be made.
+                // A placeholder for the pod that couldn't be created.
                 pods.push(PodFacts { name: names::first_pod(&job.name), epoch: status.epoch, trouble, ..PodFacts::default() });
             }
         }
         Ok(())
     }
 
-    /// What is in the job's two Secrets; one of that name that is somebody else's is not read, and told.
+    /// Reads the job's two Secrets. One with another owner is reported instead of read.
     pub(crate) async fn secrets(
         &self,
         job: &Job,
@@ -432,7 +432,7 @@ impl Context {
         Ok(((ca.map(contents), worker.map(contents)), trouble, has_orphans))
     }
 
-    /// The status of the worker of the newest epoch, if one can be asked.
+    /// The status of the worker of the newest epoch, if one can be queried.
     async fn ask_worker(
         &self,
         job: &Job,
@@ -464,7 +464,7 @@ impl Context {
         let ending = pods.iter().find(|pod| job.deleted_at.is_some() && pod.is_running && pod.is_deleting);
         match (said, ending.and_then(|pod| pod.address.as_deref()?.parse::<IpAddr>().ok())) {
             (Some(said), _) if said.status.state != WorkerState::Running => said.unsent_rows.clone(),
-            // A deletion in the foreground takes the certificates first.
+            // Foreground deletion removes the certificates first.
             (None, Some(address)) => self.workers.unsent_rows(address).await.unwrap_or_default(),
             _ => BTreeMap::new(),
         }
@@ -493,7 +493,7 @@ impl Context {
         Ok(claims)
     }
 
-    /// Why volumes of a class don't grow, if they don't.
+    /// Why the StorageClass doesn't allow expansion, if it doesn't.
     async fn fixed_class(&self, name: &str) -> Result<Option<String>, kube::Error> {
         match Api::<StorageClass>::all(self.client.clone()).get_opt(name).await {
             Ok(Some(class)) if class.allow_volume_expansion == Some(true) => Ok(None),
@@ -501,14 +501,14 @@ impl Context {
                 "its StorageClass {name} doesn't let volumes grow (allowVolumeExpansion); storage.size can be set back"
             ))),
             Ok(None) => Ok(Some(format!("its StorageClass {name} is not there any more; storage.size can be set back"))),
-            // An operator that looks after some namespaces may not read it: the API server says no to the claim then.
+            // A namespace-scoped operator can't read the class; the API server then rejects the claim's resize instead.
             Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Two conflicts as one.
+/// Merges two conflicts.
 pub(crate) fn both(one: Option<Reason>, other: Option<Reason>) -> Option<Reason> {
     match (one, other) {
         (Some(one), Some(other)) => Some(Reason::new(one.reason, format!("{}; {}", one.message, other.message))),

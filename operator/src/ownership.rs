@@ -1,4 +1,4 @@
-//! Whose an object is: the job's, that of a job of its name which was deleted without it, or somebody else's.
+//! Object ownership: owned by the job, orphaned by an earlier job of the same name, or foreign.
 
 use kube::api::DynamicObject;
 use kube::core::ObjectMeta;
@@ -9,7 +9,7 @@ use crate::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATI
 #[doc(hidden)]
 pub use crate::managed_fields::{as_applied, hash, is_taken};
 
-/// That an object of ours is somebody else's, if it is.
+/// Reports a conflict if `object` has another owner.
 pub fn foreign(object: &DynamicObject, uid: &str) -> Option<Reason> {
     let kind = object.types.as_ref().map_or("object", |t| t.kind.as_str());
     foreign_metadata(&object.metadata, kind, uid)
@@ -31,7 +31,7 @@ pub(crate) fn foreign_metadata(metadata: &ObjectMeta, kind: &str, uid: &str) -> 
     Some(Reason::new("NameConflict", text))
 }
 
-/// Whether an operator made it for a job that was deleted without it (`--cascade=orphan`): the next job of the name takes it up.
+/// Whether the object was orphaned by a job's deletion (`--cascade=orphan`). The next job of the same name adopts it.
 pub(crate) fn is_orphan(metadata: &ObjectMeta) -> bool {
     let label = |name: &str| metadata.labels.as_ref().and_then(|labels| labels.get(name)).map(String::as_str);
     metadata.owner_references.as_ref().is_none_or(Vec::is_empty)

@@ -1,4 +1,4 @@
-//! Calls to workers as passes make them: without their place among others, and ever more rarely to who doesn't answer.
+//! Wraps calls to workers: a pass releases its permit while it waits, and unresponsive workers are called with backoff.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -14,11 +14,12 @@ use crate::election::Monotonic;
 use crate::places::Places;
 use crate::worker_client::{Call, CallError, Progress, Target, Workers};
 
-/// A call that failed only after so long met silence: the node is lost, or something on the way drops packets. Who refuses costs nothing.
+/// A call that takes this long to fail counts as unanswered: the node is lost or packets are dropped. Quick refusals cost
+/// nothing.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
-/// How long a silent address is left alone at first, and at most.
+/// The initial and the maximum backoff for an unresponsive address.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
-/// Addresses whose silence is remembered.
+/// The maximum number of unresponsive addresses tracked.
 const SILENT_MAX: usize = 10_000;
 
 /// An address that didn't answer.
@@ -29,7 +30,7 @@ struct Silence {
     error: String,
 }
 
-/// Around the workers that are really asked.
+/// A wrapper around the real worker client.
 pub struct PatientWorkers {
     workers: Arc<dyn Workers>,
     clock: Monotonic,
@@ -37,13 +38,13 @@ pub struct PatientWorkers {
 }
 
 impl PatientWorkers {
-    /// Around `workers`, by a clock that never goes back.
+    /// Wraps `workers`, timing the backoff with `clock`.
     #[must_use]
     pub fn new(workers: Arc<dyn Workers>, clock: Monotonic) -> Self {
         Self { workers, clock, silent: Mutex::default() }
     }
 
-    /// Asks who isn't known to be silent.
+    /// Makes the call unless the address is in backoff.
     fn ask<'a, T: Send + 'a>(&'a self, address: IpAddr, call: impl FnOnce() -> Call<'a, T>) -> Call<'a, T> {
         if let Some(error) = self.silence(address) {
             return Box::pin(async move { Err(CallError::Unreachable(error)) });
@@ -57,7 +58,7 @@ impl PatientWorkers {
         })
     }
 
-    /// What the last call to an address said that is to be left alone for now.
+    /// The last error of an address that is in backoff.
     fn silence(&self, address: IpAddr) -> Option<String> {
         let (now, silent) = (self.clock.now(), self.silent.lock().unwrap_or_else(PoisonError::into_inner));
         silent.get(&address).filter(|silence| now < silence.until).map(|silence| silence.error.clone())
@@ -108,7 +109,7 @@ impl Workers for PatientWorkers {
         self.ask(address, || self.workers.unsent_rows(address))
     }
 
-    // Orders and plans are asked for once, by who can do no better than try.
+    // Orders and plan checks bypass the backoff: they are sent once, and the caller has no alternative.
 
     fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {
         Box::pin(Places::leave(self.workers.stop(target, order)))
@@ -134,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Refuses after so long, by a clock that it moves itself.
+    /// Fails after a set delay, advancing the clock itself.
     struct Fake {
         takes: Duration,
         clock: Arc<AtomicU64>,

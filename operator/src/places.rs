@@ -1,7 +1,7 @@
-//! Places for passes: so many of them use the API server at the same time.
+//! Permits ("places") that limit how many passes use the API server concurrently.
 //!
-//! A pass that waits for something else, a worker on a lost node above all, gives its place away meanwhile: who is slow delays nobody. Passes that
-//! somebody waits for, as the manifest was changed, have places of their own.
+//! A pass releases its permit while it waits for something else, such as a worker on a lost node, so that it delays no other
+//! pass. Urgent passes, which follow a manifest change, have reserved permits.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Places for urgent passes alone.
+/// Permits reserved for urgent passes.
 const URGENT: usize = 4;
 
 tokio::task_local! {
-    /// The place of the pass that this task makes.
+    /// The permit of this task's pass.
     static PLACE: RefCell<Option<Place>>;
 }
 
@@ -22,7 +22,7 @@ struct Place {
     _permit: OwnedSemaphorePermit,
 }
 
-/// All of them; a cheap handle.
+/// A cheaply cloneable handle to the permits.
 #[derive(Clone, Debug)]
 pub struct Places {
     ordinary: Arc<Semaphore>,
@@ -31,7 +31,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// So many for passes that nobody waits for.
+    /// Creates `count` permits for non-urgent passes.
     #[must_use]
     pub fn new(count: u16) -> Self {
         let count = usize::from(count.max(1));
@@ -42,7 +42,7 @@ impl Places {
         }
     }
 
-    /// Changes how many there are. Nobody has one yet.
+    /// Changes the number of permits. None may be held yet.
     pub fn set(&self, count: u16) {
         let count = usize::from(count.max(1));
         let before = self.count.swap(count, Ordering::SeqCst);
@@ -50,13 +50,13 @@ impl Places {
         self.ordinary.forget_permits(before.saturating_sub(count));
     }
 
-    /// Works in a place, when there is one.
+    /// Waits for a permit, then runs `work`.
     pub async fn work<T>(&self, is_urgent: bool, work: impl Future<Output = T>) -> T {
         let place = take(if is_urgent { &self.urgent } else { &self.ordinary }).await;
         PLACE.scope(RefCell::new(place), work).await
     }
 
-    /// Waits for something that isn't the API server, without the place of the pass that this is part of.
+    /// Releases the current pass's permit while waiting for something other than the API server.
     pub async fn leave<T>(wait: impl Future<Output = T>) -> T {
         let left = PLACE.try_with(RefCell::take).ok().flatten();
         let Some(of) = left.map(|place| Arc::clone(&place.of)) else { return wait.await };
@@ -68,7 +68,7 @@ impl Places {
 }
 
 async fn take(of: &Arc<Semaphore>) -> Option<Place> {
-    // It is never closed: without one the pass works all the same.
+    // The semaphore is never closed; if it were, the pass would run without a permit.
     let permit = Arc::clone(of).acquire_owned().await.ok()?;
     Some(Place { of: Arc::clone(of), _permit: permit })
 }

@@ -1,4 +1,4 @@
-//! Has the plan of a revision checked before it runs: by a planner, by a Job, or by the worker that runs.
+//! Checks a revision's plan before it runs, using a planner, a Job or the running worker.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -19,7 +19,7 @@ use crate::render::{CHECK_SIZES, CheckSize};
 use crate::{names, node_affinity, pod_facts};
 
 impl Context {
-    /// How the check of a revision by an image stands.
+    /// The state of the check of `revision` with `image`.
     pub(crate) async fn check(&self, job: &Job, revision: &str, image: &str, now: Timestamp) -> Result<Check, kube::Error> {
         let key = names::check_job(revision, image);
         if let Some(check) = self.remembered_check(&job.uid, &key) {
@@ -80,7 +80,7 @@ impl Context {
         Ok(pod_facts::trouble_of_events("the check of the plan", &events.items))
     }
 
-    /// Has the plan of the target checked: by a planner, else by a Job, else by the worker that runs.
+    /// Starts checking the target's plan with a planner, or else a Job, or else the running worker.
     pub(crate) async fn start_check(&self, job: &Job, scene: &Scene, status: &StreamingJobStatus) -> Result<(), ExecuteError> {
         let (Some(statements), Some(revision)) = (&scene.statements, &scene.revision) else { return Ok(()) };
         let image = scene.observed.image.clone();
@@ -101,8 +101,8 @@ impl Context {
         let is_same_image = status.deployed.as_ref().is_some_and(|deployed| deployed.image == image);
         let room = if is_up { self.room(&input).await? } else { Room::InPlace };
         let has_room = matches!(room, Room::InPlace);
-        // Only a pod shows whether an image can be had in the namespace, and whether another node has room for a larger worker: the one that runs isn't
-        // stopped before.
+        // Only a pod can show whether the image can be pulled in the namespace and whether another node can fit a larger worker.
+        // The running worker isn't stopped until then.
         if (!is_up || (is_same_image && has_room))
             && let Some(reply) = self.ask_planner(job, &image, statements).await
         {
@@ -145,7 +145,7 @@ impl Context {
         }
     }
 
-    /// Asks the planner, if its image is the one that would run.
+    /// Calls the planner, if its image is the one that would run.
     async fn ask_planner(&self, job: &Job, image: &str, statements: &str) -> Option<PlanCheckReply> {
         let planner = self.options.planner_url.as_ref().filter(|_| image == self.options.default_image)?;
         match self.workers.check_plan_by(planner, &plan_request(job, statements)?).await {
@@ -157,8 +157,8 @@ impl Context {
         }
     }
 
-    /// The namespace takes no more pods beside those that run. The worker that runs plans then, though it takes memory of the job; where there is none,
-    /// the new one says what is wrong.
+    /// The fallback when the namespace admits no more pods: the running worker plans, at the cost of some of the job's memory.
+    /// Without one, the new worker reports any errors.
     async fn check_without_pod(&self, job: &Job, scene: &Scene, statements: &str) -> Check {
         let (Some(worker), Some(request)) = (&scene.worker, plan_request(job, statements)) else {
             return Check::Done(PlanCheckReply {
@@ -193,7 +193,7 @@ impl Context {
     }
 }
 
-/// What a worker or planner is asked: the manifest with its statements inline.
+/// The request for a worker or planner: the manifest with its statements inline.
 #[must_use]
 pub fn plan_request(job: &Job, statements: &str) -> Option<PlanCheckRequest> {
     let mut spec = names::worker_spec(&job.spec);

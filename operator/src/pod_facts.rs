@@ -1,4 +1,4 @@
-//! From a pod as the API server has it to what `decide` needs to know of it.
+//! Extracts the facts that `decide` needs from a pod.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
@@ -7,16 +7,16 @@ use kube::ResourceExt;
 use crate::decide::{PodFacts, Reason};
 use crate::names::{EPOCH_LABEL, RESTARTED_ANNOTATION, WORKER_CONTAINER};
 
-/// How long a pod may be unscheduled before that is trouble: volumes are bound meanwhile, seconds.
+/// Seconds that a pod may stay unscheduled, while its volumes are bound, before this counts as a problem.
 const SCHEDULING_SECONDS: i64 = 5;
-/// How long a pod may be overdue in going away before that is trouble, seconds.
+/// Seconds that a pod's termination may be overdue before this counts as a problem.
 const TERMINATING_SECONDS: i64 = 20;
-/// Reasons of warnings that say nothing of why a pod doesn't start.
+/// Reasons of warnings that don't explain why a pod doesn't start.
 const PASSING: [&str; 7] =
     ["Unhealthy", "ProbeWarning", "BackOff", "Preempted", "Evicted", "TaintManagerEviction", "NodeNotReady"];
-/// Lines of a log that are kept where a container left no cause.
+/// How many log lines are kept if a container reported no cause.
 const LAST_LINES: usize = 3;
-/// The most of a container's last words that is kept.
+/// The size limit of a stored termination message.
 const LAST_WORDS_BYTES_MAX: usize = 2048;
 
 /// A worker's pod.
@@ -101,7 +101,7 @@ pub fn trouble(pod: &Pod, now: Timestamp) -> Option<Reason> {
 #[must_use]
 pub fn trouble_of_events(name: &str, events: &[Event]) -> Option<Reason> {
     let time = |e: &Event| e.last_timestamp.as_ref().map(|t| t.0).or_else(|| e.event_time.as_ref().map(|t| t.0));
-    // A probe that fails, or a pod that is moved, keeps none from starting.
+    // Failed probes and pod relocations don't keep a pod from starting.
     let tells = |e: &&Event| e.type_.as_deref() == Some("Warning") && !e.reason.as_deref().is_some_and(|r| PASSING.contains(&r));
     let newest = events.iter().filter(tells).max_by_key(|e| time(e))?;
     let why = newest.message.clone().unwrap_or_default();
@@ -136,8 +136,8 @@ fn last_words(container: &ContainerStatus) -> Option<String> {
         _ if (129..160).contains(&end.exit_code) => format!("killed by signal {}", end.exit_code - 128),
         _ => format!("exit {}", end.exit_code),
     };
-    // What a worker that was killed logged last is no cause of it, and may be rows. One that ended by itself wrote its cause, or its log's
-    // last lines tell it.
+    // The last log lines of a killed worker don't explain the kill and may contain row data. A worker that exited by itself wrote
+    // its cause, or its last log lines show it.
     let message = end.message.filter(|m| !m.trim().is_empty() && end.exit_code < 129);
     if let Some(message) = message {
         let lines: Vec<&str> = message.trim().lines().collect();
@@ -149,7 +149,7 @@ fn last_words(container: &ContainerStatus) -> Option<String> {
     Some(text)
 }
 
-/// How a container that ended did so: its exit code and what it left behind.
+/// The exit code and message of a terminated container.
 #[must_use]
 pub fn end_of(pod: &Pod, container: &str) -> Option<(i32, String)> {
     let status = containers(pod).find(|c| c.name == container)?;

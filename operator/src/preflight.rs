@@ -1,4 +1,4 @@
-//! Asks the API server, by dry runs, what it would say to a worker's pod: before a worker that runs is stopped for it.
+//! Uses dry runs to check that the API server would accept a new worker's pod before the running worker is stopped.
 
 use std::collections::BTreeMap;
 
@@ -21,24 +21,24 @@ use crate::render::TemplateInput;
 /// Amounts by the names that a ResourceQuota gives them, in thousandths.
 pub(crate) type Amounts = BTreeMap<String, u64>;
 
-/// Where a changed worker finds a place.
+/// Where a changed worker can be scheduled.
 pub(crate) enum Room {
-    /// Where the one that it replaces is.
+    /// On the node of the worker that it replaces.
     InPlace,
-    /// On another node, which must have it while that one still runs; and it must be one that the volume can come to.
+    /// On another node, which needs capacity while the old worker still runs and must be able to attach the volume.
     Elsewhere(Option<NodeSelector>),
 }
 
-/// What the API server says to an object.
+/// The API server's response to a dry run.
 enum Said {
     Yes,
-    /// There is no quota left, in its words.
+    /// The quota is exhausted; contains the server's message.
     NoQuota(String),
     No(String),
 }
 
 impl Context {
-    /// Why the namespace wouldn't take a worker, if it wouldn't; `freed` is what a worker that it replaces gives back.
+    /// Why the namespace would reject a worker, if it would. `freed` is the quota that the replaced worker releases.
     pub(crate) async fn refusal(
         &self,
         input: &TemplateInput<'_>,
@@ -51,14 +51,14 @@ impl Context {
         let path = Pod::url_path(&(), Some(input.namespace));
         match self.dry_run(&path, &pod, "asking whether the namespace takes the worker's pod").await? {
             Said::No(message) => return Ok(Some(Reason::new("ForbiddenTemplate", message))),
-            // For a new job quota is a matter of the moment, and of the real pod.
+            // For a new job, a lack of quota may be temporary and is left to the real pod.
             Said::NoQuota(message) if freed.is_some_and(|freed| !has_room(&message, freed)) => {
                 let text = format!("the changed worker would not fit, and the running one stays: {message}");
                 return Ok(Some(Reason::new("QuotaExceeded", text)));
             }
             Said::Yes | Said::NoQuota(_) => {}
         }
-        // A StatefulSet is judged by other rules than its pod, and it can be written only when the worker that runs is gone.
+        // A StatefulSet is validated differently from its pod, and is only written after the running worker is gone.
         let path = StatefulSet::url_path(&(), Some(input.namespace));
         match self.dry_run(&path, &input.set_for_dry_run(), "asking whether the namespace takes the StatefulSet").await? {
             Said::No(message) => Ok(Some(Reason::new("ForbiddenTemplate", message))),
@@ -66,13 +66,13 @@ impl Context {
         }
     }
 
-    /// Whether the namespace takes a pod now, beside all that runs.
+    /// Whether the namespace admits a pod now, in addition to the running ones.
     pub(crate) async fn takes_pod(&self, namespace: &str, pod: &Value) -> Result<bool, ExecuteError> {
         let path = Pod::url_path(&(), Some(namespace));
         Ok(matches!(self.dry_run(&path, pod, "asking whether the namespace takes the pod of a check").await?, Said::Yes))
     }
 
-    /// Whether a worker can run where the one that it replaces does.
+    /// Whether a worker fits on the node of the one that it replaces.
     pub(crate) async fn room(&self, input: &TemplateInput<'_>) -> Result<Room, ExecuteError> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), input.namespace);
         let running = pods.get_opt(&names::first_pod(input.job)).await.or_else(at("reading the worker's pod"))?;
@@ -80,7 +80,7 @@ impl Context {
         let (Some(running), Some(node), Ok(new)) = (running, node, serde_json::from_value::<Pod>(input.pod())) else {
             return Ok(Room::InPlace);
         };
-        // An operator without these rights leaves it to the scheduler.
+        // An operator without these permissions leaves it to the scheduler.
         let Ok(Some(found)) = Api::<Node>::all(self.client.clone()).get_opt(&node).await else { return Ok(Room::InPlace) };
         let is_admitted = new.spec.as_ref().is_none_or(|pod| admits(&found, pod));
         if is_admitted && self.has_room_on(&node, &found, &running, &new).await {
@@ -89,10 +89,10 @@ impl Context {
         Ok(Room::Elsewhere(self.nodes_of_volume(input).await))
     }
 
-    /// Why no node could take a worker even if nothing else ran there, if so. Asked where a quota leaves no room for a pod that would find out.
+    /// Why no node could fit a worker even if nothing else ran there, if so. Used when the quota doesn't allow a trial pod.
     pub(crate) async fn no_node_for(&self, input: &TemplateInput<'_>) -> Option<String> {
         let new: Pod = serde_json::from_value(input.pod()).ok()?;
-        // An operator without the right to list them leaves it to the scheduler.
+        // An operator without permission to list nodes leaves it to the scheduler.
         let nodes = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await.ok()?.items;
         no_node_for(&nodes, &new)
     }
@@ -106,7 +106,7 @@ impl Context {
         volume.spec?.node_affinity?.required
     }
 
-    /// Whether a node has room for a pod in the place of one that runs there.
+    /// Whether a node has the capacity for `new` in place of `running`.
     async fn has_room_on(&self, node: &str, found: &Node, running: &Pod, new: &Pod) -> bool {
         let (old, new) = (amounts([running]), amounts([new]));
         let of = |amounts: &Amounts, name: &str| amounts.get(name).copied().unwrap_or_default();
@@ -130,7 +130,7 @@ impl Context {
     }
 
     async fn dry_run(&self, path: &str, object: &Value, asking: &str) -> Result<Said, ExecuteError> {
-        // As it was rendered, and strictly: a field that no object of its kind has would be dropped in silence.
+        // Send the object as rendered, with strict validation; otherwise unknown fields would be dropped silently.
         let params = PostParams { dry_run: true, field_manager: Some(FIELD_MANAGER.to_owned()) };
         let mut request = match Request::new(path).create(&params, object.to_string().into_bytes()) {
             Ok(request) => request,
@@ -146,10 +146,10 @@ impl Context {
         };
         match status.code {
             409 => Ok(Said::Yes),
-            // A webhook that can't be asked without effects says nothing about the pod.
+            // A webhook that doesn't support dry runs gives no verdict on the pod.
             400 if status.message.contains("does not support dry run") => Ok(Said::Yes),
             403 if status.message.contains("exceeded quota") => Ok(Said::NoQuota(status.message.clone())),
-            // The operator's own rights, not the job's doing.
+            // The operator lacks a permission; the job is not at fault.
             403 if status.message.contains("cannot create resource") => at(asking)(kube::Error::Api(status)),
             400 | 403 | 422 => {
                 let message = status.message.clone();
@@ -192,7 +192,7 @@ fn no_node_for(nodes: &[Node], new: &Pod) -> Option<String> {
     ))
 }
 
-/// An amount in thousandths as people write it.
+/// Formats an amount given in thousandths.
 fn amount_text(name: &str, thousandths: u64) -> String {
     const MEBI: u64 = 1 << 20;
     match name {
@@ -202,7 +202,7 @@ fn amount_text(name: &str, thousandths: u64) -> String {
     }
 }
 
-/// What pods count for in a ResourceQuota.
+/// The amounts that pods count against a ResourceQuota.
 pub(crate) fn amounts<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Amounts {
     let mut all = Amounts::new();
     for pod in pods {
@@ -228,7 +228,7 @@ pub(crate) fn amounts<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Amounts {
     all
 }
 
-/// Whether a quota that was exceeded has room once `freed` is given back. The API server names what was too much:
+/// Whether an exceeded quota suffices once `freed` is released. The API server names the exceeded resources:
 /// `exceeded quota: small, requested: limits.cpu=2, used: limits.cpu=1, limited: limits.cpu=2`.
 fn has_room(message: &str, freed: &Amounts) -> bool {
     let part = |name: &str| -> Amounts {

@@ -1,30 +1,30 @@
-//! Every right the operator needs, in one table; the chart's roles are made from it.
+//! Every permission the operator needs, in one table; the chart's roles are generated from it.
 
 use serde_json::{Value, json};
 
-/// Where a right is needed.
+/// Where a permission is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The operator's own namespace.
     Own,
     /// Every namespace with jobs.
     Jobs,
-    /// The whole cluster; the operator does without where it isn't given.
+    /// The whole cluster; these permissions are optional.
     Cluster,
 }
 
 /// One line of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Right {
-    /// Where.
+    /// Where the permission is needed.
     pub scope: Scope,
     /// API group.
     pub group: &'static str,
     /// Plural, with its subresource.
     pub resource: &'static str,
-    /// What is done with it.
+    /// The required verbs.
     pub verbs: &'static [&'static str],
-    /// Why.
+    /// Why the operator needs it.
     pub why: &'static str,
 }
 
@@ -38,7 +38,7 @@ const fn right(
     Right { scope, group, resource, verbs, why }
 }
 
-/// The table.
+/// All permissions of the operator.
 pub const RIGHTS: &[Right] = &[
     right(Scope::Own, "coordination.k8s.io", "leases", &["get", "create", "update"], "election of the leader"),
     right(Scope::Own, "", "secrets", &["get", "create", "patch"], "the webhook's certificate"),
@@ -115,7 +115,7 @@ pub const RIGHTS: &[Right] = &[
     ),
 ];
 
-/// Rules of a Role for that scope, as RBAC has them.
+/// The RBAC rules of a Role for `scope`.
 #[must_use]
 pub fn rules(scope: Scope) -> Vec<Value> {
     RIGHTS
@@ -125,7 +125,7 @@ pub fn rules(scope: Scope) -> Vec<Value> {
         .collect()
 }
 
-/// All of them: `own`, `jobs`, `cluster`.
+/// The rules of all scopes: `own`, `jobs`, `cluster`.
 #[must_use]
 pub fn all() -> Value {
     json!({"own": rules(Scope::Own), "jobs": rules(Scope::Jobs), "cluster": rules(Scope::Cluster)})

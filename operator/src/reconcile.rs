@@ -1,4 +1,4 @@
-//! One pass over one object: read, decide, act. A job that runs, and of which no watch reports anything, has its health polled instead.
+//! One pass over one object: read, decide, act. A running job without watch events has its health polled instead.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -28,16 +28,16 @@ pub use crate::job_status::read_status;
 /// The longest wait after a pass that failed.
 const ERROR_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The same where the API server refused what the job asks for: somebody mends that, and wants to see it.
+/// The longest wait after the API server rejected a job's request. It is short, so that the user's fix takes effect quickly.
 const REFUSED_WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// So many passes must fail in a row before an error that may pass by itself is said on the job.
+/// How many consecutive passes must fail before a possibly transient error is reported on the job.
 const ERRORS_BEFORE_SAID: u32 = 4;
 
-/// How long a pass waits that found that this process doesn't lead just now.
+/// The requeue delay while this process is not the leader.
 const NOT_LEADING_WAIT: Duration = crate::election::RETRY;
 
-/// How long a pass may take: a planner's patience, and some calls that come to nothing.
+/// The timeout of a pass: enough for the planner's timeout plus a few calls that time out.
 const PASS_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The longest wait between polls of a job's health in its first minutes.
@@ -46,22 +46,22 @@ const POLL_MAX: Duration = Duration::from_secs(30);
 /// Polls of jobs that have run for a while fall on multiples of this, milliseconds: the process wakes once for many of them.
 const POLL_GRID_MS: i64 = 1_000;
 
-/// The longest wait between looks at something that no watch reports, and between polls of a job that has run for long.
+/// The longest wait between checks of something that no watch reports, and between polls of a long-running job.
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(60);
 
 /// Why a pass failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
-    /// Reading.
+    /// Reading the cluster's state failed.
     #[error("reading: {0}")]
     Observe(#[from] Box<kube::Error>),
-    /// Acting.
+    /// Executing the decision failed.
     #[error(transparent)]
     Execute(#[from] ExecuteError),
-    /// A mistake of this program's: one job's pass ended by it, and no other's.
+    /// The pass panicked; other jobs are unaffected.
     #[error("a mistake in the operator, please report it: {0}")]
     Panicked(String),
-    /// It was given up, so that it doesn't hold others up.
+    /// The pass timed out and was abandoned, so that it doesn't block others.
     #[error("the pass took longer than {} s", PASS_TIME_MAX.as_secs())]
     TooLong,
 }
@@ -77,12 +77,12 @@ impl ReconcileError {
         }
     }
 
-    /// Whether the API server refuses the operator what it must read.
+    /// Whether the API server denied a read that the operator needs.
     fn is_forbidden(&self) -> bool {
         matches!(self, Self::Observe(error) if matches!(&**error, kube::Error::Api(status) if matches!(status.code, 401 | 403)))
     }
 
-    /// Reason and message of the condition that tells of it, where no other does.
+    /// The reason and message for a condition, unless the error is reported elsewhere.
     fn untold(&self, failures: u32) -> Option<(&'static str, String)> {
         match self {
             Self::Panicked(_) => Some(("OperatorFailed", self.to_string())),
@@ -95,7 +95,7 @@ impl ReconcileError {
     }
 }
 
-/// What a custom resource says, as far as this operator can read it.
+/// Parses a custom resource into a job and its status.
 fn job_of(object: &DynamicObject) -> Result<(Job, StreamingJobStatus), String> {
     let spec: JobSpec = serde_json::from_value(object.data["spec"].clone()).map_err(|error| error.to_string())?;
     let job = Job {
@@ -118,13 +118,13 @@ pub async fn reconcile_job(trigger: Arc<DynamicObject>, context: Arc<Context>) -
     look_after(&trigger, &context).await.map(|wait| wait.map_or_else(Requeue::await_change, Requeue::requeue))
 }
 
-/// Polls the health of a job that runs, or makes a pass over it; when to come back, if not with a change alone.
+/// Polls a running job's health or runs a full pass. Returns the requeue delay, or `None` to wait for a change.
 pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
     let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
     let start = Instant::now();
     context.metrics.begin();
     let result = match poll_health(&key, context).await {
-        // A thousand of these a minute say nothing that a collector should keep.
+        // Health polls are too frequent to be worth tracing.
         Some(wait) => Ok(Some(wait)),
         None => {
             let span = tracing::info_span!(
@@ -138,7 +138,7 @@ pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Op
                 step = Empty,
                 error = Empty,
             );
-            // On the heap, and only when there is a place: thousands may wait for one.
+            // Allocate the future only once a permit is held, since thousands may be waiting.
             let pass = async { Box::pin(guarded_pass(trigger, context)).await };
             let result = context.places.work(context.is_urgent(&key), pass).instrument(span.clone()).await;
             if let Err(error) = &result {
@@ -151,7 +151,7 @@ pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Op
     result
 }
 
-/// A pass that comes to an end, whatever happens in it, and whose failure is said.
+/// Runs a pass with a timeout, catches panics and reports failures.
 async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
     let result = match tokio::time::timeout(PASS_TIME_MAX, AssertUnwindSafe(pass(trigger, context)).catch_unwind()).await {
         Ok(Ok(result)) => result,
@@ -168,14 +168,14 @@ async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Opti
     result
 }
 
-/// What a panic said. Nothing that passes share is left half written by one: each takes its locks for a statement or two.
+/// The message of a panic. Panics leave shared state consistent, since locks are held only for a statement or two.
 fn panic_text(cause: &(dyn std::any::Any + Send)) -> String {
     let text = cause.downcast_ref::<&str>().copied().map(ToOwned::to_owned).or_else(|| cause.downcast_ref::<String>().cloned());
     text.unwrap_or_else(|| "a panic without a text".to_owned())
 }
 
-/// Asks the worker of a job that runs, and of which no watch reports anything, whether it runs on; `None` where a whole pass is needed. It reads
-/// nothing from the API server.
+/// Checks that an idle job's worker is still running, without reading from the API server. Returns `None` if a full pass is
+/// needed.
 async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
     if !context.leadership.is_held() {
         return None;
@@ -205,7 +205,7 @@ fn until(at: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(at.duration_since(now)).unwrap_or_default()
 }
 
-/// Writes how far the job has come into its status, as it stands there.
+/// Updates the progress in the job's stored status.
 async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, shown: Shown) {
     let Ok(progress) = context.workers.progress(poll.worker).await else { return };
     context.metrics.set_lag([&key.0, &key.1], progress.lag);
@@ -216,7 +216,7 @@ async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, show
     }
     match apply_status(key, context, &shown, &status).await {
         Ok(Some(version)) => context.set_shown(key, Some(Shown { version: Some(version), status, ..shown })),
-        // Somebody else has written since: a whole pass looks at that.
+        // The job has been modified since, so a full pass is needed.
         Ok(None) => context.mark_changed(key.clone()),
         Err(error) => {
             tracing::debug!(%error, job = %key.1, namespace = %key.0, "the rows in the status can't be written");
@@ -225,14 +225,14 @@ async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, show
     }
 }
 
-/// Whether two statuses differ in how far the job has come, and in nothing else.
+/// Whether two statuses differ only in progress.
 fn tells_progress_alone(before: &StreamingJobStatus, now: &StreamingJobStatus) -> bool {
     before.rows.is_some() && before != now && *before == StreamingJobStatus { rows: before.rows, lag: before.lag, ..now.clone() }
 }
 
 async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
     if !context.leadership.is_held() {
-        // It couldn't renew in time: either it can the next time, or this process ends. No failure of the job's.
+        // The Lease wasn't renewed in time: either the next renewal succeeds or the process exits. This is not a job failure.
         return Ok(Some(NOT_LEADING_WAIT));
     }
     let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
@@ -246,7 +246,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     };
     let uid = object.uid().unwrap_or_default();
     if uid != known {
-        // It was made again under its name.
+        // The job was recreated under the same name.
         context.forget(&known);
         context.metrics.forget(&known);
     }
@@ -258,7 +258,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         context.forget_job(&key, &uid);
         return Ok(None);
     }
-    // Before it is read: what changes after that is reported.
+    // Register the ConfigMap before reading it, so that no later change is missed.
     let config_map = job.spec.sql.config_map_key_ref.as_ref().filter(|_| job.spec.sql.inline.is_none());
     context.follow_config_map(&key, config_map.map(|at| at.name.as_str()));
     let scene = context.observe(&job, &before).instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
@@ -284,7 +284,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
             return Ok(None);
         }
         Ok(()) => {
-            // What is refused is decided again by each pass: one that goes well has mended it. Its status was written before that.
+            // Every pass retries a rejected action, so success clears the failure. The status was written before that, though.
             if scene.observed.failure.is_some() {
                 context.remember_failure(&uid, None);
                 mended = true;
@@ -323,20 +323,21 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         context.set_shown(&key, Some(Shown { uid: uid.clone(), version, status: decision.status.clone() }));
     }
     if mended || decision.actions.contains(&Action::StartCheck) && context.has_remembered_check(&uid) {
-        // The status still says what is mended; or a worker or a planner has planned at once. No watch tells.
+        // Requeue at once: the status still shows a resolved failure, or a plan check finished synchronously. No watch reports
+        // either.
         return Ok(Some(Duration::from_millis(50)));
     }
     let mut wait = Duration::from_millis(decision.requeue_ms.max(50));
     let waits_for_others = decision.only_polls || matches!(scene.observed.target, Target::Missing(_));
     if waits_for_others && decision.status.operation.is_none() {
-        // The longer nothing has happened, the more rarely: a thousand jobs on lost nodes must not ask each second.
+        // Back off while nothing happens: a thousand jobs on lost nodes must not poll every second.
         wait = wait.max((context.rested_for(&key) / 2).min(LOOK_AGAIN_MAX));
         wait = deadline.map_or(wait, |deadline| wait.min(until(deadline, context.now()).max(Duration::from_millis(50))));
     }
     Ok(Some(wait))
 }
 
-/// Says in the pass's span what it is about: the operation that it begins, goes on with or ends.
+/// Records in the pass's span the operation that it begins, continues or ends.
 fn tell_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
     let span = tracing::Span::current();
     span.record("generation", job.generation);
@@ -350,11 +351,12 @@ fn tell_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
     }
 }
 
-/// A custom resource that the API server took and this operator can't read: of a newer version, or with a value that no rule refuses.
+/// Reports a custom resource that the API server accepted but this operator can't parse: it is from a newer version, or has a
+/// value that no rule rejects.
 async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) -> Result<Option<Duration>, ReconcileError> {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     if object.metadata.deletion_timestamp.is_some() {
-        // Whatever ran is owned by the job and goes with it.
+        // Anything that ran is owned by the job and is deleted with it.
         let api = context.api(names::API_VERSION, "StreamingJob", &namespace);
         let left: Vec<_> = object.finalizers().iter().filter(|f| *f != FINALIZER).collect();
         let patch = json!({"metadata": {"finalizers": left, "resourceVersion": object.resource_version()}});
@@ -367,7 +369,7 @@ async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) 
     Ok(Some(Duration::from_secs(300)))
 }
 
-/// A pass that failed before anything could be decided: what is known of the job stays, and whether it is ready isn't known any more.
+/// Reports a pass that failed before deciding anything: the status is kept, but readiness becomes unknown.
 async fn say_failure(trigger: &DynamicObject, context: &Context, reason: &str, message: &str) -> Result<(), kube::Error> {
     if !context.leadership.is_held() {
         return Ok(());
@@ -394,7 +396,7 @@ pub fn after_error(object: Arc<DynamicObject>, error: &ReconcileError, context: 
     Requeue::requeue(wait.min(if is_refused { REFUSED_WAIT_MAX } else { ERROR_WAIT_MAX }))
 }
 
-/// A pass over a snapshot: none can be taken yet, and it says so.
+/// Reconciles a snapshot by reporting that snapshots aren't supported yet.
 pub async fn reconcile_snapshot(trigger: Arc<DynamicObject>, context: Arc<Context>) -> Result<Requeue, ReconcileError> {
     if !context.leadership.is_held() || trigger.metadata.deletion_timestamp.is_some() {
         return Ok(Requeue::await_change());

@@ -1,4 +1,4 @@
-//! Revisions of a job: what its workers are made of, each in a ConfigMap that can't change.
+//! Revisions of a job: the definitions of its workers, each in an immutable ConfigMap.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::observe::Scene;
 use crate::ownership::{foreign_metadata, is_owned_by};
 use crate::render::TemplateInput;
 
-/// Revisions whose ConfigMaps are kept besides those in use.
+/// How many unused revisions keep their ConfigMaps.
 const REVISIONS_KEPT: usize = 3;
 
 impl Context {
@@ -49,7 +49,8 @@ impl Context {
         Ok((spec, statements))
     }
 
-    /// Writes the revision's ConfigMap, unless it is there: it can't change, and another version of the operator may have written it in other words.
+    /// Writes the revision's ConfigMap, unless it exists: it is immutable, and another version of the operator may have
+    /// serialized it differently.
     pub(crate) async fn store_revision(&self, job: &Job, input: &TemplateInput<'_>) -> Result<(), ExecuteError> {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), input.namespace);
         let name = input.revision;
@@ -63,7 +64,7 @@ impl Context {
         self.apply(job, &object).await
     }
 
-    /// ConfigMaps of revisions that nothing runs, plans or returns to.
+    /// Deletes old ConfigMaps of revisions that aren't running, being planned or a rollback target.
     pub(crate) async fn forget_old_revisions(&self, job: &Job, status: &StreamingJobStatus) -> Result<(), ExecuteError> {
         let maps = self.api("v1", "ConfigMap", &job.namespace);
         let found = maps
@@ -96,7 +97,7 @@ impl Context {
         .map(drop)
     }
 
-    /// The job's revisions that can be started whatever the manifest says.
+    /// The job's stored revisions, which can be started regardless of the manifest.
     pub(crate) async fn stored_revisions(&self, job: &Job) -> Result<BTreeSet<String>, kube::Error> {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
         let found = maps.list_metadata(&ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name))).await?;
@@ -105,7 +106,7 @@ impl Context {
     }
 }
 
-/// The revision of the manifest: the one that is known already where it means the same and is only written otherwise.
+/// The manifest's revision. A known revision is reused if it is equivalent and only spelled differently.
 pub(crate) fn revision(job: &Job, status: &StreamingJobStatus, statements: &str) -> String {
     let revision = names::revision(&job.name, &job.spec, statements);
     let known = [

@@ -29,36 +29,36 @@ use crate::{count_requests, listener, webhook};
 #[doc(hidden)]
 pub use crate::controllers::jobs;
 
-/// How often the API server is asked for the definitions while they are missing.
+/// How often to check for the CRDs while they are missing.
 const DEFINITIONS_RETRY: Duration = Duration::from_secs(2);
 
-/// How long a running job of which no watch reports anything has its health polled, and nothing else. Certificates live a day at least, and are due after
-/// two thirds of that.
+/// How long an idle job is only health-polled between full passes. Certificates live a day at least, and are due after two thirds
+/// of that.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// How long the end of the process waits for its last spans to be sent.
+/// How long shutdown waits for its last spans to be sent.
 const SPANS_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long the end of the process waits for passes that are under way, while it still leads, and when it doesn't.
+/// How long shutdown waits for in-flight passes, while still the leader and after losing leadership.
 const PASSES_PATIENCE: Duration = Duration::from_secs(20);
 
 const LOST_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Runs until SIGTERM, or until another operator leads. `Ok(false)` in the second case: the process must not go on.
+/// Runs until SIGTERM, or until another operator leads. `Ok(false)` in the second case: the process must exit.
 pub async fn run(args: RunArgs) -> Result<bool> {
     let ended = CancellationToken::new();
     let spans = start_log(&args)?.map(|exporter| tokio::spawn(exporter.run(ended.clone().cancelled_owned())));
     let result = serve(args).await;
     ended.cancel();
     if let Some(spans) = spans {
-        // What is left of them; a collector that is away holds up nobody.
+        // Flush the remaining spans; an unreachable collector must not block shutdown.
         let _sent = tokio::time::timeout(SPANS_PATIENCE, spans).await;
     }
     result
 }
 
 async fn serve(args: RunArgs) -> Result<bool> {
-    // Another library may have chosen it already; it is the same one.
+    // Another library may have installed the same provider already.
     let _already = rustls::crypto::ring::default_provider().install_default();
     let stop = CancellationToken::new();
     tokio::spawn(stop_on_signal(stop.clone()));
@@ -108,7 +108,7 @@ async fn serve(args: RunArgs) -> Result<bool> {
     }
     health.set_ready(true);
     if args.webhook {
-        // Followers serve it too: the API server may ask any of them.
+        // Followers serve the webhook too: the API server may call any of them.
         webhook::serve(&args, Arc::clone(&context), stop.clone()).await?;
     }
 
@@ -138,8 +138,9 @@ async fn serve(args: RunArgs) -> Result<bool> {
     Ok(is_asked)
 }
 
-/// Keeps the Lease while controllers run. When the process is to stop, it is given away after the last pass has ended: whoever leads next never meets
-/// one of ours. Where that takes longer than `patience`, the Lease runs out. `false` where the process ends for another reason.
+/// Holds the Lease while the controllers run. On shutdown it is released after the last pass, so that the next leader never
+/// overlaps with one; if that takes longer than `patience`, the Lease expires instead. Returns `false` if the process ends for
+/// another reason.
 pub async fn lead(
     candidate: &mut Candidate,
     mut running: JoinSet<()>,
@@ -157,7 +158,7 @@ pub async fn lead(
     controllers.cancel();
     let all = async { while running.join_next().await.is_some() {} };
     if is_lost {
-        // Passes that are under way find that they don't lead before their next write.
+        // In-flight passes notice the lost leadership before their next write.
         let _ended = tokio::time::timeout(LOST_PATIENCE, all).await;
         return false;
     }
@@ -174,7 +175,7 @@ pub async fn lead(
     is_asked
 }
 
-/// Log lines to stderr, and spans to a collector where there is one.
+/// Sends log lines to stderr, and spans to a collector if one is configured.
 fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
     use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
     use tracing_subscriber::util::SubscriberInitExt as _;
@@ -221,7 +222,7 @@ fn own_name() -> String {
     format!("{}-{}-{}", host.trim(), std::process::id(), jiff::Timestamp::now().as_millisecond())
 }
 
-/// Waits until the API server serves the custom resources; `false` when it is to stop first.
+/// Waits until the API server serves the custom resources; `false` if shutdown comes first.
 async fn wait_for_definitions(client: &Client, namespaces: &[String], metrics: &Metrics, stop: &CancellationToken) -> bool {
     let mut told = false;
     loop {

@@ -1,7 +1,7 @@
-//! The API server's clock, by the `Date` of its answers.
+//! The API server's clock, derived from the `Date` header of its responses.
 //!
-//! Times in objects are written by the API server, by this operator, and by the one that led before. Judged by one clock, a deadline is the same for
-//! all; by clocks that differ by minutes, a worker would be stopped before it has drained.
+//! Timestamps in objects come from the API server, this operator and previous leaders. With one clock they all agree on
+//! deadlines; with minutes of skew, a worker could be stopped before it has drained.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -10,7 +10,7 @@ use axum::http::HeaderMap;
 use axum::http::header::DATE;
 use jiff::{SignedDuration, Timestamp};
 
-/// Smaller differences are none: the header has whole seconds, and answers take their time.
+/// Smaller offsets are ignored: the header has whole seconds, and responses have latency.
 const DIFFERENCE_MIN_MS: i64 = 3_000;
 
 /// How far the API server's clock is ahead of this machine's; a cheap handle.
@@ -18,18 +18,18 @@ const DIFFERENCE_MIN_MS: i64 = 3_000;
 pub struct ServerTime(Arc<AtomicI64>);
 
 impl ServerTime {
-    /// The time there.
+    /// The API server's current time.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         let ahead = SignedDuration::from_millis(self.0.load(Ordering::Relaxed));
         Timestamp::now().checked_add(ahead).unwrap_or(Timestamp::MAX)
     }
 
-    /// Reads an answer's headers, which came at `now` by this machine's clock.
+    /// Updates the offset from response headers received at the local time `now`.
     pub fn hear(&self, headers: &HeaderMap, now: Timestamp) {
         let date = headers.get(DATE).and_then(|date| date.to_str().ok()).and_then(|date| jiff::fmt::rfc2822::parse(date).ok());
         let Some(date) = date else { return };
-        // The middle of its second.
+        // Assume the middle of the header's second.
         let ahead = date.timestamp().as_millisecond() + 500 - now.as_millisecond();
         let before = self.0.load(Ordering::Relaxed);
         if (ahead - before).abs() >= DIFFERENCE_MIN_MS {

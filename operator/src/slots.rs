@@ -1,4 +1,4 @@
-//! The replication slots of a deleted job. They go when its checkpoints do; only its worker can reach their servers.
+//! The replication slots of a deleted job. They are dropped along with its checkpoints; only its worker can reach their servers.
 
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice};
 use tiderace_crds::{OperationKind, Step, StreamingJobStatus};
@@ -12,10 +12,11 @@ fn is_drained_for_deletion(status: &StreamingJobStatus) -> bool {
 }
 
 impl Context {
-    /// Between a deletion's drain and the end of its pod: has the slots dropped, or tells why they stay. The deletion goes on either way.
+    /// Drops the slots, or reports why they stay, after a deletion's drain and before its pod ends. The deletion continues either
+    /// way.
     pub(crate) async fn settle_slots(&self, job: &Job, before: &StreamingJobStatus, scene: &Scene, decision: &Decision) {
         let Some(slots) = find(&decision.status.conditions, Notice::REPLICATION_SLOT) else { return };
-        // Decided again until it is done, so the next operator makes up for one that died here.
+        // This is decided again until it is done, so the next operator retries if this one dies here.
         let scales_down = decision.actions.iter().any(|action| matches!(action, Action::ScaleDown { .. }));
         let is_due = is_drained_for_deletion(&decision.status) && (scales_down || !is_drained_for_deletion(before));
         if !is_due || !self.leadership.is_held() {

@@ -1,4 +1,4 @@
-//! A limit on the time that a call to the API server may take, its answer included. Watches have their own: they are silent for minutes.
+//! A timeout for calls to the API server, including the response. Watches have their own, since they can be silent for minutes.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -16,12 +16,12 @@ use crate::server_time::ServerTime;
 /// How long a call may take.
 pub const CALL_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Puts [`Limited`] around a service.
+/// A layer that wraps a service in [`Limited`].
 #[derive(Clone, Debug)]
 pub struct TimeLimit {
     /// How long a call may take.
     pub limit: Duration,
-    /// Hears the API server's time.
+    /// Tracks the API server's time.
     pub time: ServerTime,
 }
 
@@ -39,14 +39,14 @@ impl<S> Layer<S> for TimeLimit {
     }
 }
 
-/// A service whose answers come in time or not at all; it hears the API server's time from them.
+/// A service that times out slow responses and reads the API server's time from the others.
 #[derive(Clone, Debug)]
 pub struct Limited<S> {
     inner: S,
     with: TimeLimit,
 }
 
-/// Nothing came in time.
+/// The error for a call that timed out.
 #[derive(Debug, thiserror::Error)]
 #[error("the API server didn't answer within {} s", .0.as_secs())]
 struct TooLate(Duration);
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a service's answer is taken whose headers come at once or never, and whose body never ends.
+    /// Whether a response is accepted when its headers arrive at once or never, and its body never ends.
     async fn is_taken(has_headers: bool, query: &str) -> bool {
         let inner = tower::service_fn(move |_: Request<Body>| async move {
             if !has_headers {

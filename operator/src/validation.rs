@@ -1,11 +1,11 @@
-//! Manifests that the schema lets through and no worker can run: told before anything is started.
+//! Rejects manifests that pass the schema but that no worker can run, before anything is started.
 
 use tiderace_crds::{StreamingJobSpec, UpgradeMode};
 
-/// The least memory of a worker's container. The process itself takes about half of it before the first row.
+/// The minimum memory of a worker's container. The process itself takes about half of it before the first row.
 const MEMORY_BYTES_MIN: u64 = 128 << 20;
 
-/// Why `spec` can't run, and what to change; `None` if nothing speaks against it.
+/// Why `spec` can't run, and what to change; `None` if it is valid.
 pub(crate) fn invalid(spec: &StreamingJobSpec) -> Option<String> {
     if spec.replicas > 1 {
         return Some(format!("spec.replicas is {}: several workers are not yet available; set it to 1", spec.replicas));

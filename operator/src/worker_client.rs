@@ -33,12 +33,12 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(3);
 const PLAN_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long dropping slots may take.
 const DROP_TIME_MAX: Duration = Duration::from_secs(20);
-/// The most that is read of an answer to a poll.
+/// The size limit of a poll response.
 const POLL_BYTES_MAX: u64 = 4096;
 /// The largest answer that is read.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// One worker: where it is, who it must be, and who asks.
+/// A worker to call: its address, its expected identity and the caller's credentials.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The pod's address.
@@ -47,57 +47,57 @@ pub struct Target {
     pub server_name: String,
     /// The operator's certificate for this job.
     pub identity: Arc<ClientIdentity>,
-    /// The operator's fencing token: a worker that has heard a higher one refuses orders.
+    /// The operator's fencing token: a worker that has seen a higher one refuses orders.
     pub token: u64,
 }
 
-/// Why a call gave nothing.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nobody there, or not who it should be.
+    /// The worker is unreachable or has the wrong identity.
     #[error("{0}")]
     Unreachable(String),
-    /// It answered with something else than success.
+    /// The worker returned an error status.
     #[error("{status}: {body}")]
     Refused {
         /// HTTP status.
         status: u16,
-        /// What it said.
+        /// The response body.
         body: String,
     },
 }
 
-/// A call under way.
+/// A call in flight.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
 
-/// How far a worker has come.
+/// A worker's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Progress {
     /// Rows since its start.
     pub rows: Rows,
-    /// How far it is behind, where its rows have a time.
+    /// Its lag, if its rows have an event time.
     pub lag: Option<Lag>,
 }
 
-/// What the operator asks workers. A trait, so that tests answer for them.
+/// The operator's calls to workers. A trait, so that tests can mock them.
 pub trait Workers: Send + Sync {
     /// `GET /v1/status`.
     fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply>;
-    /// The same with what a worker says besides; one of an earlier version says no more than that.
+    /// The status with its extended fields, which older workers omit.
     fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
         Box::pin(async move { self.status(target).await.map(|status| FullStatusReply::new(status, Vec::new())) })
     }
-    /// Whether `/readyz` of a pod says that rows flow; cheap, as it is plain HTTP.
+    /// Whether `/readyz` of a pod reports that rows flow; cheap, as it is plain HTTP.
     fn is_running(&self, address: IpAddr) -> Call<'_, bool>;
-    /// The same, with the version of the worker's notices if rows flow.
+    /// Polls `/readyz`, and returns the version of the worker's notices if rows flow.
     fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
         Box::pin(async move { self.is_running(address).await.map(|runs| runs.then_some(0)) })
     }
-    /// Rows and lag as `/metrics` of a pod has them; plain HTTP, too.
+    /// Row counts and lag from a pod's `/metrics`, also over plain HTTP.
     fn progress(&self, address: IpAddr) -> Call<'_, Progress> {
         Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its progress"))) })
     }
-    /// By sink, the rows that `/metrics` has as not sent.
+    /// The unsent rows by sink, from `/metrics`.
     fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
         Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its sinks"))) })
     }
@@ -171,7 +171,8 @@ impl Workers for Network {
     }
 }
 
-/// The version of the notices, if `/readyz` answers that the job runs; anything else is looked at by a whole pass. Written by hand, as it is what the operator does most.
+/// The version of the notices, if `/readyz` answers that the job runs; anything else triggers a full pass. Uses raw HTTP, since
+/// this is the operator's most frequent call.
 async fn poll(address: SocketAddr) -> Result<Option<u64>, CallError> {
     let lost = |error: std::io::Error| CallError::Unreachable(format!("{address}: {error}"));
     let mut stream = TcpStream::connect(address).await.map_err(lost)?;
@@ -185,7 +186,7 @@ async fn poll(address: SocketAddr) -> Result<Option<u64>, CallError> {
     Ok((head.split(' ').nth(1) == Some("200") && body.starts_with("Running")).then_some(version.unwrap_or(0)))
 }
 
-/// Asks a pod's plain port.
+/// Sends a request to a pod's plain HTTP port.
 async fn plain(address: IpAddr, path: &str) -> Result<Bytes, CallError> {
     let address = SocketAddr::new(address, HEALTH_PORT);
     let call = async {

@@ -1,4 +1,4 @@
-//! `kubectl tiderace`: what a person does with StreamingJobs.
+//! `kubectl tiderace`: the plugin for managing StreamingJobs.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;

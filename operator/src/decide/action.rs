@@ -1,4 +1,4 @@
-//! What `decide` wants done. Each is idempotent: doing it twice, or again after a crash, is doing it once.
+//! The actions that `decide` returns. All are idempotent, so they are safe to repeat after a crash.
 
 use tiderace_crds::StreamingJobStatus;
 use tiderace_crds::admin::StopMode;
@@ -8,17 +8,17 @@ use tiderace_crds::admin::StopMode;
 pub enum Action {
     /// Puts the finalizer on the job.
     AddFinalizer,
-    /// Takes the finalizer off: nothing of the job is done after that.
+    /// Removes the finalizer; the operator does nothing more for the job afterwards.
     RemoveFinalizer,
-    /// Writes certificates, Services, policies and so on, of the manifest as it is.
+    /// Writes certificates, Services, policies and so on for the current manifest.
     ApplySettings,
-    /// Has the target's plan checked.
+    /// Starts a check of the target's plan.
     StartCheck,
-    /// Takes finished checks away.
+    /// Deletes finished checks.
     ForgetChecks,
-    /// Writes the ConfigMap of the manifest's revision: from then on it can be started, whatever becomes of the manifest.
+    /// Writes the ConfigMap of the manifest's revision, so that it can be started even if the manifest changes.
     StoreRevision,
-    /// Writes the StatefulSet, and the revision's ConfigMap where it isn't there.
+    /// Writes the StatefulSet, and the revision's ConfigMap if it is missing.
     ApplySet {
         /// The revision.
         revision: String,
@@ -26,42 +26,42 @@ pub enum Action {
         image: String,
         /// The deploy epoch.
         epoch: u64,
-        /// Pods.
+        /// The number of pods.
         replicas: u32,
         /// The version of the templates.
         renderer_version: u32,
-        /// The resourceVersion that was seen; none where there was no StatefulSet. Another one refuses the write.
+        /// The observed resourceVersion, as a precondition of the write; `None` if there was no StatefulSet.
         seen: Option<String>,
     },
-    /// Has the StatefulSet start no other worker: a pod that it makes anew is never scheduled.
+    /// Keeps the StatefulSet from starting another worker: any new pod is never scheduled.
     HoldSet {
         /// The resourceVersion that was seen.
         seen: String,
     },
-    /// Sets the StatefulSet's replicas to none.
+    /// Scales the StatefulSet to zero.
     ScaleDown {
         /// The resourceVersion that was seen.
         seen: String,
     },
-    /// Deletes the pods that were seen: no StatefulSet does it.
+    /// Deletes the observed pods, which no StatefulSet will delete.
     DeletePods,
     /// Tells the worker to stop.
     StopWorker {
         /// `status.operation.id`.
         operation_id: String,
-        /// The epoch that is meant.
+        /// The target epoch.
         epoch: u64,
-        /// How.
+        /// How to stop.
         mode: StopMode,
     },
-    /// Makes a claim ask for the size of the manifest.
+    /// Sets a claim's requested size to that of the manifest.
     GrowClaim {
         /// The claim.
         name: String,
     },
     /// Deletes the StatefulSet and leaves its pods.
     OrphanSet {
-        /// The one that was seen.
+        /// The uid of the observed StatefulSet.
         uid: String,
     },
     /// Deletes the job's volume claims.
@@ -119,7 +119,7 @@ impl Action {
 /// A Kubernetes Event of the job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Whether it is something to worry about.
+    /// Whether the Event's type is Warning.
     pub is_warning: bool,
     /// One word.
     pub reason: &'static str,
@@ -132,12 +132,12 @@ pub struct Event {
 pub struct Decision {
     /// The new status.
     pub status: StreamingJobStatus,
-    /// In this order.
+    /// Executed in order.
     pub actions: Vec<Action>,
-    /// Told after the status was written.
+    /// Events to publish after the status is written.
     pub happenings: Vec<Event>,
-    /// When to look again, milliseconds.
+    /// The requeue delay, in milliseconds.
     pub requeue_ms: u64,
-    /// Whether that look is only to see that the worker runs on: whatever else may happen, a watch reports.
+    /// Whether the requeue only has to poll the worker, because watches report everything else.
     pub only_polls: bool,
 }

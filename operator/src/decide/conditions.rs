@@ -1,15 +1,15 @@
-//! From where a job is to what its conditions say.
+//! Derives a job's conditions from its state.
 //!
-//! Ready, Running and PlanValid are always there. Reconciling and Stalled are there only while they are True, and never both: a tool that sees
-//! Reconciling waits on, and a job that needs a person must not look as if waiting helped.
+//! Ready, Running and PlanValid are always present. Reconciling and Stalled are present only while True, and never together:
+//! tools keep waiting on Reconciling, which would be misleading for a job that needs intervention.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// The longest message: an API server takes 32 KiB, and people read less.
+/// The message size limit. The API server accepts 32 KiB, but that is more than anyone reads.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// One condition as it is to be.
+/// The desired state of a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// Its type.
@@ -18,11 +18,11 @@ pub struct Wanted {
     pub status: &'static str,
     /// One word.
     pub reason: &'static str,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }
 
-/// `old` made into `wanted`. A transition's time stays while the status does.
+/// Updates `old` to `wanted`. A condition keeps its transition time unless its status changes.
 #[must_use]
 pub fn transition(old: &[Condition], wanted: Vec<Wanted>, generation: i64, now: Timestamp) -> Vec<Condition> {
     wanted

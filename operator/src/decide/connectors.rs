@@ -1,4 +1,4 @@
-//! What the worker says of its sources and sinks, as conditions and events.
+//! Turns the worker's reports about its sources and sinks into conditions and events.
 
 use jiff::Timestamp;
 use tiderace_crds::admin::{Notice, StopMode, WorkerState};
@@ -7,11 +7,11 @@ use tiderace_crds::{Operation, Step};
 use super::conditions::{Wanted, find};
 use super::{Action, Event, Pass, Worker, after};
 
-/// A worker whose pod is being deleted ends at the deadline by itself, so it is asked this many seconds before.
+/// A worker whose pod is being deleted exits at the deadline by itself, so it is queried this many seconds earlier.
 const LAST_ASKED_SECONDS: i64 = 3;
 
 impl Pass<'_> {
-    /// Conditions that are there only while they are True.
+    /// Conditions that are present only while they are True.
     pub(super) fn notices(&self) -> impl Iterator<Item = Wanted> {
         let runs = self.said.is_some_and(|said| said.status.state == WorkerState::Running);
         let is_unknown = matches!(self.observed.worker, Worker::Unreachable(_));
@@ -31,7 +31,7 @@ impl Pass<'_> {
         })
     }
 
-    /// Tells of rows that a worker which was asked to stop still has, if it has any.
+    /// Reports the unsent rows of a stopping worker, if any.
     pub(super) fn tell_unsent(&mut self, volume_stays: bool) -> Option<String> {
         if self.unsent_rows.is_empty() {
             return None;
@@ -47,7 +47,7 @@ impl Pass<'_> {
         Some(message)
     }
 
-    /// Gives up on sinks when a deletion's time is over, and tells once what they still have.
+    /// Gives up on sinks when a deletion times out, and reports their unsent rows once.
     pub(super) fn give_up_sinks(&mut self, operation: &Operation, deadline: Timestamp) {
         if operation.last_error.is_some() || self.unsent_rows.is_empty() {
             return;
@@ -59,7 +59,7 @@ impl Pass<'_> {
         }
         let told = self.tell_unsent(self.observed.keeps_volume(self.job));
         if told.is_some() && by_order {
-            // SIGTERM would wait as long again.
+            // SIGTERM would start another wait of the same length.
             let operation_id = format!("{}-cancel", operation.id);
             self.actions.push(Action::StopWorker { operation_id, epoch: operation.from_epoch, mode: StopMode::Cancel });
         }

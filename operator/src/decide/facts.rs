@@ -1,4 +1,4 @@
-//! What `decide` is told: plain values, read by `observe` and made up by tests.
+//! The inputs of `decide`: plain values, read by `observe` or constructed by tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use tiderace_crds::admin::{PlanCheckReply, StatusReply};
 use tiderace_crds::{JobSpec, Retention};
 
-/// The job as its manifest says.
+/// The job as its manifest declares it.
 #[derive(Clone, Debug)]
 pub struct Job {
     /// `metadata.name`.
@@ -21,7 +21,7 @@ pub struct Job {
     pub generation: i64,
     /// `metadata.deletionTimestamp`.
     pub deleted_at: Option<Timestamp>,
-    /// Whether it is to be deleted without what it owns.
+    /// Whether its deletion orphans the objects it owns.
     pub is_orphaning: bool,
     /// Whether the operator's finalizer is on it.
     pub has_finalizer: bool,
@@ -31,14 +31,14 @@ pub struct Job {
     pub spec: JobSpec,
 }
 
-/// What the manifest asks workers to be.
+/// What the manifest wants the workers to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// This revision.
     Revision(String),
-    /// Nothing that can ever run: the manifest must change.
+    /// The manifest can never run and must change.
     Refused(Reason),
-    /// Something else must be there first.
+    /// A prerequisite is missing.
     Missing(Reason),
 }
 
@@ -52,7 +52,7 @@ pub struct Reason {
 }
 
 impl Reason {
-    /// Both.
+    /// Creates a reason with its message.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
@@ -65,7 +65,7 @@ pub struct SetFacts {
     pub uid: String,
     /// Its resourceVersion, for preconditions.
     pub resource_version: String,
-    /// Pods it is to have.
+    /// The desired number of pods.
     pub replicas: u32,
     /// The deploy epoch of its template.
     pub epoch: u64,
@@ -73,11 +73,11 @@ pub struct SetFacts {
     pub revision: String,
     /// Whether somebody else changed what the operator wrote.
     pub is_changed: bool,
-    /// What its claims ask for.
+    /// The size that its claims request.
     pub claim_size: Option<String>,
     /// Whether it is being deleted.
     pub is_deleting: bool,
-    /// Whether pods that it makes anew are held back: the job has ended.
+    /// Whether new pods are gated because the job has ended.
     pub is_held: bool,
     /// When `kubectl rollout restart` was last called on it.
     pub restarted_at: Option<String>,
@@ -96,13 +96,13 @@ pub struct PodFacts {
     pub is_ready: bool,
     /// Whether it is being deleted.
     pub is_deleting: bool,
-    /// Whether no StatefulSet takes it away: it lost its labels.
+    /// Whether it lost its labels, so that no StatefulSet will delete it.
     pub is_stray: bool,
     /// Whether its worker's container runs.
     pub is_running: bool,
-    /// How often that container was started anew.
+    /// The container's restart count.
     pub restarts: i32,
-    /// What the container said when it last ended.
+    /// The container's last termination message.
     pub last_end: Option<String>,
     /// Whether the kubelet waits before it starts the container again.
     pub is_backing_off: bool,
@@ -110,14 +110,14 @@ pub struct PodFacts {
     pub trouble: Option<Reason>,
     /// When it was created.
     pub created_at: Option<Timestamp>,
-    /// The call of `kubectl rollout restart` that its template had.
+    /// The time of `kubectl rollout restart` recorded in its template.
     pub restarted_at: Option<String>,
     /// Its address.
     pub address: Option<String>,
 }
 
 impl PodFacts {
-    /// Why its container ended, or that it did.
+    /// Why its container terminated, or a generic message.
     #[must_use]
     pub fn last_words(&self) -> String {
         self.last_end.clone().unwrap_or_else(|| "its container ended".to_owned())
@@ -131,56 +131,56 @@ pub struct ClaimFacts {
     pub name: String,
     /// Its uid, for preconditions.
     pub uid: String,
-    /// Whether the job's StatefulSet made it. One that a person made by this name is used, and is not deleted with the job.
+    /// Whether the job's StatefulSet created it. A user-created claim with this name is used but not deleted with the job.
     pub is_made_here: bool,
     /// Its StorageClass.
     pub class: Option<String>,
-    /// Whether that class doesn't let it grow.
+    /// Whether that class forbids expansion.
     pub is_fixed: bool,
-    /// Whether it says that it belongs to an installation: some GitOps tools delete it then.
+    /// Whether it has the instance label, which makes some GitOps tools prune it.
     pub has_instance_label: bool,
-    /// Bytes it asks for.
+    /// The requested size.
     pub requested_bytes: u64,
-    /// Bytes it has; none before it is bound.
+    /// The actual capacity; `None` until it is bound.
     pub capacity_bytes: Option<u64>,
-    /// Why it doesn't grow, if the storage says so.
+    /// Why expansion fails, if the storage reports a reason.
     pub trouble: Option<String>,
 }
 
 impl ClaimFacts {
-    /// Whether it can be asked for more, and has not been yet: a claim that isn't bound can't change.
+    /// Whether its request still has to be raised to `bytes` and can be: an unbound claim can't change.
     #[must_use]
     pub fn must_grow_to(&self, bytes: u64) -> bool {
         self.capacity_bytes.is_some() && self.requested_bytes < bytes
     }
 
-    /// Whether it has been asked for more than is wanted now, and can be asked for less: no less than it has.
+    /// Whether it requests more than `bytes` and the request can be lowered, which is possible only down to its capacity.
     #[must_use]
     pub fn is_asked_too_much(&self, bytes: u64) -> bool {
         self.requested_bytes > bytes && self.capacity_bytes.is_some_and(|has| has < bytes)
     }
 }
 
-/// How the check of the target's plan stands.
+/// The state of the target's plan check.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub enum Check {
-    /// Nobody was asked.
+    /// No check has been started.
     #[default]
     None,
-    /// It is being planned; with what holds that up.
+    /// The check is running; includes what blocks it, if anything.
     Running(Option<Reason>),
-    /// It was planned.
+    /// The check has finished.
     Done(PlanCheckReply),
-    /// The API server wouldn't take the worker's pod: the namespace forbids it.
+    /// The API server would reject the worker's pod: the namespace forbids it.
     Forbidden(String),
-    /// The check itself went wrong; it is tried again.
+    /// The check itself failed and will be retried.
     Broken(String),
 }
 
-/// What the worker of the newest epoch says.
+/// The status reported by the worker of the newest epoch.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub enum Worker {
-    /// There is none that could be asked.
+    /// There is no worker to query.
     #[default]
     None,
     /// It doesn't answer.
@@ -189,12 +189,12 @@ pub enum Worker {
     Status(StatusReply),
 }
 
-/// All that was read.
+/// The observed state of a job.
 #[derive(Clone, Debug)]
 pub struct Observed {
     /// What the manifest asks for.
     pub target: Target,
-    /// The image that an upgrade would take: the manifest's, or the operator's default.
+    /// The image that an upgrade would use: the manifest's, or the operator's default.
     pub image: String,
     /// The StatefulSet.
     pub set: Option<SetFacts>,
@@ -204,25 +204,25 @@ pub struct Observed {
     pub check: Check,
     /// The worker.
     pub worker: Worker,
-    /// How many checkpoints its process has completed; none where it writes none, or doesn't say.
+    /// How many checkpoints its process has completed; `None` if it writes none or doesn't report them.
     pub checkpoints_completed: Option<u64>,
     /// Volume claims.
     pub claims: Vec<ClaimFacts>,
-    /// The revisions whose ConfigMaps are there; not asked for while the job only has to run on.
+    /// The revisions whose ConfigMaps exist; not fetched while the job is in steady state.
     pub revisions: Option<BTreeSet<String>>,
-    /// Whether all settings (Services, policies, …), certificates and the deployed revision's ConfigMap are there and as they should be.
+    /// Whether all settings (Services, policies, …), certificates and the deployed revision's ConfigMap exist and are up to date.
     pub settings_current: bool,
-    /// Whether something that the job would own is there and owned by somebody else.
+    /// Set if an object that the job needs already exists with another owner.
     pub foreign: Option<Reason>,
-    /// Whether the StatefulSet was left behind by a deletion that took its owner alone.
+    /// Whether the StatefulSet was orphaned by the deletion of its owner.
     pub is_orphaned: bool,
-    /// What the API server refused when the last pass acted, if it did: it is tried again, and said until it goes well.
+    /// The API server's rejection of the last pass's action, if any. It is retried and reported until it succeeds.
     pub failure: Option<Reason>,
-    /// What the last passes were refused that holds nothing else up.
+    /// Non-blocking rejections from recent passes.
     pub warnings: Vec<Reason>,
-    /// Whether the API server takes new objects in this namespace.
+    /// Whether the namespace is terminating, so that the API server rejects new objects in it.
     pub namespace_is_terminating: bool,
-    /// How often the leader's lease has changed hands.
+    /// The leader's fencing token.
     pub token: u64,
 }
 
@@ -231,7 +231,7 @@ impl Observed {
     pub(crate) fn keeps_volume(&self, job: &Job) -> bool {
         match &job.spec.storage {
             Some(storage) => storage.retention == Retention::Retain || self.claims.iter().any(|claim| !claim.is_made_here),
-            // What runs may be of an earlier manifest.
+            // The running worker may stem from an earlier manifest.
             None => self.set.as_ref().is_some_and(|set| set.claim_size.is_some()),
         }
     }

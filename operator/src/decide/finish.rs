@@ -1,14 +1,14 @@
-//! What stays of a job that came to its end: its pod, for a while, with its log and its files.
+//! Keeps the pod of a finished job for a while, with its log and files.
 
 use jiff::Timestamp;
 
 use super::{Action, LOOK_AGAIN_MS, Pass, after};
 
 impl Pass<'_> {
-    /// Whether the pod of a job that finished `at` stays for now; sees to it that no other worker is started in its place.
+    /// Whether the pod of a job that finished `at` stays for now; ensures that no other worker is started in its place.
     pub(super) fn keeps_output(&mut self, at: Timestamp) -> bool {
         let end = after(at, i64::from(self.job.spec.pod_ttl_seconds_after_finished()));
-        // A pod that has never run has come in the place of the one with the output.
+        // A pod that has never run is a replacement for the one that had the output.
         let has_output = self.pod().is_some_and(|pod| pod.is_running || pod.restarts > 0);
         if self.now >= end || !has_output {
             return false;

@@ -6,8 +6,9 @@
 //!                    └─ operation ────▶ advance: Draining ▶ Stopping ▶ (BackingOff) ▶ Starting ◀─────┘
 //!                                                                        └▶ done: Suspended, Finished, gone
 //! ```
-//! An operation is written to the status before anything is done for it, and every step is taken again until its effect is seen. So an operator
-//! may die at any point: the next one reads the operation and goes on. A new deploy epoch begins only when no pod of another one is left.
+//! An operation is written to the status before anything is done for it, and every step is repeated until its effect is seen. So
+//! an operator may die at any point: the next one reads the operation and continues it. A new deploy epoch begins only when no
+//! pod of another epoch is left.
 
 mod action;
 mod conditions;
@@ -42,30 +43,30 @@ pub use wording::problems_text;
 
 use crate::names;
 
-/// How long a running job's worker is left alone between two looks, milliseconds.
+/// The poll interval for a running job's worker, in milliseconds.
 pub const POLL_MS: u64 = 15_000;
-/// The same in the first minute of an epoch: short jobs end.
+/// The poll interval in the first minute of an epoch, when short jobs finish.
 pub const POLL_EARLY_MS: u64 = 1_000;
-/// How long to wait at first for something that a watch should report anyhow, milliseconds.
+/// The initial requeue delay for changes that a watch should report anyway, in milliseconds.
 const LOOK_AGAIN_MS: u64 = 1_000;
-/// For so long after its start a worker is looked at often.
+/// How long after its start a worker is polled frequently.
 pub const EARLY: SignedDuration = SignedDuration::from_secs(60);
-/// The longest wait for such a thing: a thousand jobs that wait for nodes must not ask for the same thing every second.
+/// The cap on that requeue delay: a thousand jobs waiting for nodes must not each query the API server every second.
 const LOOK_AGAIN_MS_MAX: u64 = 15_000;
 /// How long to wait for something that no watch reports, milliseconds.
 const ASK_AGAIN_MS: u64 = 300;
-/// How long between looks at a job of which only a watch can tell anything new, milliseconds.
+/// The requeue delay for a job whose changes all arrive through watches, in milliseconds.
 const IDLE_MS: u64 = 21_600_000;
-/// How long between looks at something that is missing, milliseconds.
+/// The poll interval for a missing prerequisite, in milliseconds.
 const MISSING_MS: u64 = 5_000;
 /// How long a worker may drain when it isn't being deleted, seconds.
 const DRAIN_SECONDS: i64 = 60;
-/// How long a worker that doesn't answer is asked, seconds. SIGTERM makes it drain as well.
+/// How long an unreachable worker is retried, in seconds. SIGTERM makes it drain as well.
 const UNREACHABLE_SECONDS: i64 = 5;
-/// How long after its deadline a deletion waits for pods to go, seconds.
+/// How long after its deadline a deletion waits for pods to terminate, in seconds.
 const DELETION_GRACE_SECONDS: i64 = 60;
 
-/// Why a worker that does nothing is started anew.
+/// The reason given for restarting a worker that stopped unasked.
 const STOPPED: &str = "it had stopped, and nobody had asked it to";
 
 /// Decides. Pure: the same facts give the same decision.
@@ -74,7 +75,7 @@ pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: 
     decide_with(job, status, observed, None, &BTreeMap::new(), now)
 }
 
-/// The same with all that the worker has said.
+/// Like [`decide`], but with the worker's full status.
 pub(crate) fn decide_with(
     job: &Job,
     status: &StreamingJobStatus,
@@ -142,7 +143,7 @@ impl Pass<'_> {
         self.count_failures();
         let verdict = self.validate();
         if self.observed.foreign.is_some() {
-            // Nothing is written by a name that is somebody else's: not even what a check needs.
+            // Never write under a name that has another owner, not even for a check.
             self.actions.retain(|action| *action != Action::StartCheck);
             self.look_again(MISSING_MS);
         } else if self.status.operation.is_some() {
@@ -154,13 +155,13 @@ impl Pass<'_> {
         self.tell_changes();
     }
 
-    // === what is seen
+    // === observed state
 
     fn count_pods(&mut self) {
         let there: Vec<_> = self.observed.pods.iter().filter(|p| !p.is_deleting).collect();
         self.status.observed_generation = Some(self.job.generation);
         if let Some(set) = self.observed.set.as_ref().filter(|_| self.status.deployed.is_none()) {
-            // The status was lost. No epoch is given twice, and the worker of the last one is drained before another starts.
+            // The status was lost. Epochs are never reused, and the worker of the last one is drained before another starts.
             self.status.epoch = self.status.epoch.max(set.epoch);
         }
         self.status.replicas = i32::try_from(there.len()).unwrap_or(i32::MAX);
@@ -183,17 +184,17 @@ impl Pass<'_> {
         self.observed.pods.iter().find(|p| p.epoch == self.status.epoch && !p.is_deleting)
     }
 
-    /// Whether the worker of an epoch stands still though no operation stopped it. One of an older version does when its volume has the end of an
-    /// earlier job of the same name.
+    /// Whether the worker of `epoch` has stopped although no operation stopped it. Older workers do so when their volume holds
+    /// the end marker of an earlier job of the same name.
     fn has_stopped(&self, epoch: u64) -> bool {
         let is_up = self.pod().is_some_and(|pod| pod.epoch == epoch && pod.is_running);
         is_up
             && matches!(&self.observed.worker, Worker::Status(said) if said.epoch == epoch && said.state == WorkerState::Stopped)
     }
 
-    /// Container restarts and replaced pods since the last pass.
+    /// Counts container restarts and replaced pods since the last pass.
     fn count_failures(&mut self) {
-        // What becomes of the pod of a job that has ended is no failure.
+        // Once the job has ended, nothing that happens to its pod counts as a failure.
         let Some(pod) = self.pod().cloned().filter(|_| self.status.outcome.is_none()) else { return };
         let mut restarts = self.status.restarts.clone().unwrap_or_default();
         let is_same = restarts.pod_uid.as_deref() == Some(pod.uid.as_str());
@@ -202,7 +203,8 @@ impl Pass<'_> {
             restarts.pod_uid = Some(pod.uid.clone());
             restarts.pod_restarts = 0;
             if is_replacement {
-                // Somebody took the pod away (a drain, a delete, an eviction): no fault of the job, so the policy doesn't count it.
+                // The pod was removed externally (a drain, a delete, an eviction): not the job's fault, so the policy doesn't
+                // count it.
                 restarts.count += 1;
                 let message = format!("the worker's pod was replaced by another {}", pod.name);
                 restarts.last_reason = Some(message.clone());
@@ -250,13 +252,13 @@ impl Pass<'_> {
         })
     }
 
-    // === what is wanted
+    // === desired state
 
     fn wants_to_run(&self) -> bool {
         self.job.spec.state == DesiredState::Running
     }
 
-    /// No operation: is there something to begin?
+    /// Decides whether to begin an operation when none is in progress.
     fn consider(&mut self, verdict: &Verdict) {
         let is_up = self.observed.set.as_ref().is_some_and(|set| set.replicas > 0) || !self.observed.pods.is_empty();
         let outcome = self.status.outcome.as_ref().map(|o| (o.kind, o.generation, o.at.0));
@@ -271,7 +273,7 @@ impl Pass<'_> {
         if !self.wants_to_run() {
             let is_finished = outcome.is_some_and(|(kind, ..)| kind == OutcomeKind::Finished);
             if is_finished && is_up {
-                // Not suspended: it would run again when it is resumed.
+                // Finish rather than suspend: a suspended job would run again when resumed.
                 self.begin(OperationKind::Finish, Step::Stopping, "spec.state is Suspended");
                 self.advance(verdict);
             } else if (!deployed.suspended && !is_finished) || is_up {
@@ -310,7 +312,7 @@ impl Pass<'_> {
         self.watch_running(verdict, &deployed);
     }
 
-    /// A job that runs, and that nobody changed.
+    /// Handles a running job whose manifest is unchanged.
     fn watch_running(&mut self, verdict: &Verdict, deployed: &tiderace_crds::Deployed) {
         self.wait_for(verdict);
         if self.ended(deployed) {
@@ -346,7 +348,7 @@ impl Pass<'_> {
                 && !set.is_changed
         });
         if !is_right {
-            // Somebody changed or deleted the StatefulSet. The epoch stays: names of pods keep a second worker from starting.
+            // Somebody changed or deleted the StatefulSet. The epoch stays: unique pod names keep a second worker from starting.
             self.begin(OperationKind::Restart, Step::Starting, "the StatefulSet is not as it should be");
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
@@ -358,7 +360,7 @@ impl Pass<'_> {
         }
         self.keep_settings(verdict);
         let poll_ms = if self.pod().is_none_or(|p| !p.is_ready) {
-            // A watch tells when it is. A thousand pods on lost nodes must not be asked for each second.
+            // A watch reports when the pod is ready. A thousand pods on lost nodes must not be polled every second.
             let since = find(&self.before.conditions, "Running").map_or(self.now, |running| running.last_transition_time.0);
             patience(self.now.duration_since(since), POLL_EARLY_MS)
         } else if self.now.duration_since(deployed.at.0) < EARLY {
@@ -367,7 +369,7 @@ impl Pass<'_> {
             POLL_MS
         };
         self.look_again(poll_ms);
-        // What is missing, or holds a check up, may come without a watch that tells.
+        // A missing prerequisite or a blocked check may resolve without a watch event.
         let waits = matches!(verdict, Verdict::Pending(_) | Verdict::Missing(_))
             || self.is_growing()
             || self.awaits_proof()
@@ -375,7 +377,7 @@ impl Pass<'_> {
         self.only_polls = !waits && self.requeue_ms == poll_ms;
     }
 
-    /// Whether the running job came to an end, good or bad; the operation that takes its workers away is begun.
+    /// Whether the running job has finished or failed; if so, begins the operation that removes its workers.
     fn ended(&mut self, deployed: &tiderace_crds::Deployed) -> bool {
         if let Worker::Status(said) = &self.observed.worker
             && said.epoch == deployed.epoch
@@ -428,7 +430,7 @@ impl Pass<'_> {
     }
 
     fn keep_settings(&mut self, verdict: &Verdict) {
-        // Without a known target there is nothing to render them from.
+        // Without a known target there is nothing to render the settings from.
         let can_render = self.status.deployed.is_some() || verdict.revision().is_some();
         if !self.observed.settings_current && can_render && !self.observed.namespace_is_terminating {
             self.actions.push(Action::ApplySettings);
@@ -438,7 +440,7 @@ impl Pass<'_> {
 
     fn wait_for(&mut self, verdict: &Verdict) {
         match verdict {
-            // The end of the check is reported by a watch; what holds it up may not be.
+            // The end of the check is reported by a watch; what blocks it may not be.
             Verdict::Pending(_) => self.look_again(MISSING_MS),
             Verdict::Missing(_) => self.look_again(MISSING_MS),
             Verdict::Refused(_) | Verdict::Valid { .. } | Verdict::Idle => {}
@@ -451,7 +453,8 @@ impl Pass<'_> {
         self.observed.revisions.as_ref().is_none_or(|stored| stored.contains(revision))
     }
 
-    /// Whether a worker of a revision can be started later: nothing that runs is stopped for one that can't. The manifest's own is stored first.
+    /// Whether a worker of `revision` can be started later; if not, the running worker is not stopped. Stores the manifest's own
+    /// revision first.
     fn can_start(&mut self, revision: &str, verdict: &Verdict) -> bool {
         let is_stored = self.is_stored(revision);
         if !is_stored && verdict.revision() == Some(revision) {
@@ -508,7 +511,7 @@ impl Pass<'_> {
                     self.retarget(&operation, revision, image);
                     return self.advance(verdict);
                 }
-                // What is under way goes on meanwhile: the new revision may never be taken.
+                // Continue the current operation meanwhile: the new revision may never be accepted.
                 self.take_step(&operation, verdict);
                 self.actions.push(Action::StoreRevision);
                 return self.look_again(0);
@@ -534,13 +537,13 @@ impl Pass<'_> {
         self.look_again(0);
     }
 
-    // === when to look again
+    // === requeueing
 
     fn look_again(&mut self, ms: u64) {
         self.requeue_ms = self.requeue_ms.min(ms);
     }
 
-    /// Looks again after `least_ms`, ever more rarely the longer the step takes: a watch reports what it waits for.
+    /// Requeues after at least `least_ms`, backing off as the step takes longer, since a watch reports the awaited change.
     fn look_again_patiently(&mut self, least_ms: u64) {
         let waited = self.status.operation.as_ref().map_or(SignedDuration::ZERO, |o| self.now.duration_since(o.step_at.0));
         self.look_again(patience(waited, least_ms));
@@ -552,12 +555,12 @@ impl Pass<'_> {
     }
 }
 
-/// How long to wait for something that has taken `waited` by now, milliseconds.
+/// The requeue delay after having waited for `waited`, in milliseconds.
 fn patience(waited: SignedDuration, least_ms: u64) -> u64 {
     u64::try_from(waited.as_millis() / 2).unwrap_or(0).clamp(least_ms, LOOK_AGAIN_MS_MAX)
 }
 
-/// Whether an operation of that kind ends with a worker.
+/// Whether an operation of that kind ends with a running worker.
 #[must_use]
 pub fn starts_workers(kind: OperationKind) -> bool {
     match kind {
@@ -570,7 +573,7 @@ pub fn starts_workers(kind: OperationKind) -> bool {
     }
 }
 
-/// `seconds` after `at`, or the end of time: a status may have been edited by hand, and nothing in it may end the process.
+/// Adds `seconds` to `at`, saturating: a manually edited status must not crash the process.
 pub fn after(at: Timestamp, seconds: i64) -> Timestamp {
     at.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX)
 }

@@ -1,4 +1,4 @@
-//! When a changed job has shown that it runs, and what becomes of one that doesn't.
+//! Decides when a changed job has proven that it runs, and rolls back one that doesn't.
 
 use jiff::{SignedDuration, Timestamp};
 use tiderace_crds::{Operation, OperationKind, Rollback, Step};
@@ -6,13 +6,13 @@ use tiderace_crds::{Operation, OperationKind, Rollback, Step};
 use super::{Pass, Target, find};
 use crate::render::RENDERER_VERSION;
 
-/// How long a worker must have been ready to be proven, where no checkpoint tells.
+/// How long a worker must have been ready to count as proven, absent checkpoints.
 const PROVEN: SignedDuration = SignedDuration::from_secs(60);
 /// `upgrade.progressDeadlineSeconds` of a manifest without `upgrade`.
 const PROGRESS_SECONDS: u32 = 600;
 
 impl Pass<'_> {
-    /// Seconds that a start has to lead to a worker that runs.
+    /// The seconds allowed for a start to produce a running worker.
     pub(super) fn progress_limit(&self) -> u32 {
         self.job.spec.upgrade.as_ref().map_or(PROGRESS_SECONDS, |upgrade| upgrade.progress_deadline_seconds)
     }
@@ -21,7 +21,7 @@ impl Pass<'_> {
         self.status.restarts.as_ref().map_or(0, |restarts| restarts.window_count)
     }
 
-    /// Whether what is deployed has written a checkpoint, or where it writes none, has run for a while.
+    /// Whether the deployed revision has written a checkpoint or, if it writes none, has run for a while.
     fn is_proven(&self) -> bool {
         let is_up =
             self.pod().is_some_and(|pod| pod.is_ready && self.status.deployed.as_ref().is_some_and(|d| d.epoch == pod.epoch));
@@ -37,7 +37,7 @@ impl Pass<'_> {
         self.status.deployed.as_ref().is_none_or(|deployed| self.status.stable_revision.as_ref() == Some(&deployed.revision))
     }
 
-    /// Whether there is something to be found out that no watch tells.
+    /// Whether the proof is still pending; no watch reports it.
     pub(super) fn awaits_proof(&self) -> bool {
         !self.is_stable() && self.way_back().is_some()
     }
@@ -49,14 +49,15 @@ impl Pass<'_> {
         }
     }
 
-    /// From now on a rollback returns to what runs, if it has shown that it does.
+    /// Makes the running revision the rollback target, once it is proven.
     pub(super) fn note_proof(&mut self) {
         if !self.is_stable() && self.is_proven() {
             self.set_stable();
         }
     }
 
-    /// The same as it is about to be replaced: one that has run without a failure so far is better than what ran before it.
+    /// Makes a revision that is about to be replaced the rollback target if it hasn't failed so far: it is a better one than its
+    /// predecessor.
     pub(super) fn note_replacement(&mut self) {
         let is_up = self.pod().is_some_and(|pod| pod.is_ready) && self.status.deployed.as_ref().is_some_and(|d| d.was_ready);
         if !self.is_stable() && (self.is_proven() || (is_up && self.failures() == 0)) {
@@ -64,14 +65,14 @@ impl Pass<'_> {
         }
     }
 
-    /// A first worker that is ready is all that there is to return to.
+    /// Makes the first ready revision the rollback target, since there is no other.
     pub(super) fn note_first(&mut self) {
         if self.status.stable_revision.is_none() {
             self.set_stable();
         }
     }
 
-    /// The revision that comes back where the one that is being started, or runs, comes to nothing.
+    /// The revision to roll back to if the starting or running one fails.
     pub(super) fn way_back(&self) -> Option<String> {
         let is_asked = self.job.spec.upgrade.as_ref().is_some_and(|upgrade| upgrade.rollback == Rollback::Automatic);
         let operation = self.status.operation.as_ref();
@@ -84,7 +85,7 @@ impl Pass<'_> {
             .filter(|stable| is_asked && Some(stable) != current.as_ref() && self.is_stored(stable))
     }
 
-    /// Why a change that was ready, and has failed since, is given up: it has had its time.
+    /// The reason to give up on a change that became ready but has since failed, once its deadline has passed.
     pub(super) fn fruitless_change(&self, since: Timestamp) -> Option<String> {
         let limit = self.progress_limit();
         let is_late = self.now.duration_since(since).as_secs() > i64::from(limit);
@@ -94,7 +95,7 @@ impl Pass<'_> {
         })
     }
 
-    /// The same for an operation that starts it.
+    /// The reason to give up on an operation that is still starting a change.
     pub(super) fn fruitless_start(&self, operation: &Operation) -> Option<String> {
         let limit = self.progress_limit();
         let is_late = |since: Timestamp| self.now.duration_since(since).as_secs() > i64::from(limit);
@@ -108,7 +109,7 @@ impl Pass<'_> {
         })
     }
 
-    /// What went wrong with the worker, as far as anybody said.
+    /// The worker's failure cause, if one was reported.
     fn cause(&self) -> String {
         let pod = self.pod();
         let trouble = pod.and_then(|pod| pod.trouble.as_ref().map(|trouble| trouble.message.clone()));
@@ -125,7 +126,7 @@ impl Pass<'_> {
         plan.is_some_and(|plan| plan.revision == revision)
     }
 
-    /// Begins to bring back what ran before.
+    /// Begins a rollback to the previous revision.
     pub(super) fn roll_back(&mut self, why: &str) {
         let (Some(stable), Some(deployed)) = (self.way_back(), self.status.deployed.clone()) else { return };
         let operation = self.status.operation.clone();

@@ -10,7 +10,7 @@ use super::{ASK_AGAIN_MS, Action, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, PodFac
 use crate::names;
 use crate::render::RENDERER_VERSION;
 
-/// How long a change waits for settings that are written without an error and aren't as they should be.
+/// How long a change waits for settings that were applied successfully but still differ.
 const SETTINGS_PATIENCE: SignedDuration = SignedDuration::from_secs(60);
 
 impl Pass<'_> {
@@ -21,18 +21,18 @@ impl Pass<'_> {
             return;
         }
         let is_up = !self.observed.pods.is_empty() || self.observed.set.as_ref().is_some_and(|set| set.replicas > 0);
-        // Somebody may change a setting back each time that it is written: that is no reason to wait for ever.
+        // Another controller may revert a setting after every write; don't wait forever.
         let reconciling = find(&self.before.conditions, "Reconciling").filter(|condition| condition.reason == "Deploying");
         let is_disputed = self.observed.failure.is_none()
             && reconciling.is_some_and(|since| self.now.duration_since(since.last_transition_time.0) > SETTINGS_PATIENCE);
         if is_up && !self.observed.settings_current && !is_disputed {
-            // No worker is stopped before all that the next one needs is written.
+            // No worker is stopped before everything the next one needs is written.
             self.actions.push(Action::ApplySettings);
             return self.look_again(LOOK_AGAIN_MS);
         }
         self.note_replacement();
         self.begin(kind, if is_up { Step::Draining } else { Step::Stopping }, why);
-        // A resumed job is what it was; a changed one is made by the newest templates.
+        // A resumed job keeps its template version; a changed one gets the newest.
         let version = match (&self.status.deployed, kind) {
             (Some(deployed), OperationKind::Resume) => deployed.renderer_version,
             _ => RENDERER_VERSION,
@@ -43,8 +43,8 @@ impl Pass<'_> {
         self.advance(verdict);
     }
 
-    /// No epoch that an earlier job of the name has come to is above this. Workers of 0.1.0 know by name and epoch alone whose end and figures are on
-    /// a volume: in an epoch of their own they find none.
+    /// An upper bound on the epochs of earlier jobs with this name. Workers of 0.1.0 identify the end marker and counters on a
+    /// volume by name and epoch only, so a fresh epoch keeps them from finding another job's.
     fn epochs_before(&self) -> u64 {
         let is_first_on_kept_volume = self.status.epoch == 0 && !self.observed.claims.is_empty();
         if !is_first_on_kept_volume || self.job.spec.image.is_none() {
@@ -53,11 +53,11 @@ impl Pass<'_> {
         u64::try_from(self.now.as_second() - names::COUNTED_SINCE).unwrap_or(0)
     }
 
-    /// Begins to start the deployed revision again in a new epoch, its failures forgotten.
+    /// Begins restarting the deployed revision in a new epoch, and resets its failure count.
     pub(super) fn begin_again(&mut self, why: &str, verdict: &Verdict) {
         let is_up = self.pod().is_some_and(|pod| pod.is_ready);
         if is_up && matches!(verdict, Verdict::Missing(trouble) if trouble.reason != "ConfigMapMissing") {
-            // What runs could not be started again.
+            // The running revision couldn't be started again, so don't stop it.
             return self.wait_for(verdict);
         }
         let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
@@ -65,7 +65,7 @@ impl Pass<'_> {
         };
         self.begin(OperationKind::Restart, Step::Draining, why);
         if let Some(deployed) = &mut self.status.deployed {
-            // A run of its own: its deadline counts anew.
+            // This is a new run, so its deadline restarts.
             deployed.was_ready = false;
         }
         let epoch = self.status.epoch + 1;
@@ -74,13 +74,13 @@ impl Pass<'_> {
         self.advance(&Verdict::Idle);
     }
 
-    /// Whether `kubectl rollout restart` was called since the pod was made. A StatefulSet of ours replaces no pods by itself.
+    /// Whether `kubectl rollout restart` was called since the pod was created. Our StatefulSet never replaces pods by itself.
     pub(super) fn is_restart_ordered(&self) -> bool {
         let order = self.observed.set.as_ref().and_then(|set| set.restarted_at.as_ref());
         order.is_some() && self.pod().is_some_and(|pod| pod.restarted_at.as_ref() != order)
     }
 
-    /// A new manifest, or a person who asks, gets the whole budget of restarts.
+    /// Resets the restart budget, after a new manifest or a manual request.
     pub(super) fn forget_failures(&mut self) {
         self.status.outcome = None;
         self.status.restart_nonce.clone_from(&self.job.restart_nonce);
@@ -91,7 +91,7 @@ impl Pass<'_> {
         }
     }
 
-    /// What the operation brings about. An epoch is never given twice: the highest one is in the status from here on.
+    /// Sets the operation's target. Epochs are never reused: from here on the status records the highest one.
     pub(super) fn target(&mut self, revision: &str, image: &str, renderer_version: u32, epoch: u64) {
         if let Some(operation) = &mut self.status.operation {
             operation.target_revision = Some(revision.to_owned());
@@ -103,7 +103,7 @@ impl Pass<'_> {
         self.status.epoch = self.status.epoch.max(epoch);
     }
 
-    /// The manifest changed again while its last change was being brought about.
+    /// Handles a manifest that changed again while its last change was being rolled out.
     pub(super) fn retarget(&mut self, operation: &Operation, revision: &str, image: &str) {
         let has_begun = operation.step == Step::Starting;
         let why = "the manifest changed again";
@@ -123,7 +123,7 @@ impl Pass<'_> {
             return self.done();
         };
         if self.observed.pods.iter().any(|pod| pod.epoch != operation.to_epoch) {
-            // Never two epochs: what is left of another one goes first.
+            // Two epochs must never coexist: remove the remains of the other one first.
             self.step(Step::Stopping);
             return self.look_again(0);
         }
@@ -166,7 +166,7 @@ impl Pass<'_> {
         self.struggle(operation, pod.as_ref(), verdict);
     }
 
-    /// Writes down what is being started, once.
+    /// Records what is being started, once.
     fn order(&mut self, operation: &Operation, revision: &str, image: &str) {
         let old = self.status.deployed.as_ref();
         if old.is_some_and(|d| d.epoch == operation.to_epoch && !d.suspended) {
@@ -211,7 +211,7 @@ impl Pass<'_> {
         self.done();
     }
 
-    /// A worker that isn't up yet: fails, hangs, or only takes its time.
+    /// Handles a worker that isn't up yet, whether it is failing, stuck or just slow.
     fn struggle(&mut self, operation: &Operation, pod: Option<&PodFacts>, verdict: &Verdict) {
         if let Some(deployed) = self.status.deployed.clone()
             && self.ended(&deployed)
@@ -231,7 +231,7 @@ impl Pass<'_> {
         self.look_again_patiently(if pod.is_some_and(|p| p.is_running) { ASK_AGAIN_MS } else { LOOK_AGAIN_MS });
     }
 
-    /// The worker of this start has failed: the next one has a new epoch.
+    /// Retries a failed start with a new epoch.
     fn try_again(&mut self, cause: &str, verdict: &Verdict) {
         self.back_off(cause);
         if let Some(deployed) = self.status.deployed.clone()
@@ -251,7 +251,7 @@ impl Pass<'_> {
         self.advance(verdict);
     }
 
-    /// A failure whose restart is ours: the next start waits.
+    /// Delays the next start after a failure that the operator itself restarts from.
     pub(super) fn back_off(&mut self, cause: &str) {
         self.record_failure(cause);
         let policy = self.job.spec.restart_policy.clone().unwrap_or_default();
@@ -261,7 +261,8 @@ impl Pass<'_> {
         let seconds = (u64::from(policy.initial_backoff_seconds) << doublings).min(u64::from(policy.max_backoff_seconds));
         let seconds = i64::try_from(seconds).unwrap_or(3600);
         restarts.backoff_until = Some(Time(after(self.now, seconds)));
-        // The pause doesn't count: else failures would leave the window before there are enough of them, and nothing would ever be given up.
+        // Exclude the backoff from the window; otherwise failures would expire before reaching the limit, and the policy would
+        // never give up.
         for at in &mut restarts.window {
             at.0 = after(at.0, seconds);
         }

@@ -11,7 +11,7 @@ use super::{
 };
 
 impl Pass<'_> {
-    /// The step Draining: the worker brings what it took in to the sinks, within bounds.
+    /// The step Draining: the worker flushes the rows it has read to the sinks, within a time limit.
     pub(super) fn drain(&mut self, operation: &Operation, verdict: &Verdict) {
         let limit = SignedDuration::from_secs(DRAIN_SECONDS);
         if self.is_drained(operation, limit) {
@@ -23,7 +23,7 @@ impl Pass<'_> {
         self.look_again(ASK_AGAIN_MS);
     }
 
-    /// Whether there is no more to wait for; tells the worker to stop where there is.
+    /// Whether draining is over; if not, orders the worker to stop.
     fn is_drained(&mut self, operation: &Operation, limit: SignedDuration) -> bool {
         let waited = self.in_step_for(operation);
         let can_drain = self.observed.pods.iter().any(|p| p.epoch == operation.from_epoch && p.is_running && !p.is_deleting);
@@ -40,7 +40,7 @@ impl Pass<'_> {
                     mode: StopMode::Drain,
                 }),
             },
-            // SIGTERM makes it drain too, in the time that its pod has.
+            // SIGTERM makes it drain too, within its pod's grace period.
             Worker::Status(_) | Worker::None | Worker::Unreachable(_) => {
                 return waited > SignedDuration::from_secs(UNREACHABLE_SECONDS);
             }
@@ -48,7 +48,7 @@ impl Pass<'_> {
         false
     }
 
-    /// The step Stopping: no pod is left.
+    /// The step Stopping: waits until no pod is left.
     pub(super) fn stop(&mut self, operation: &Operation, verdict: &Verdict) {
         self.scale_down();
         let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0);
@@ -75,7 +75,7 @@ impl Pass<'_> {
     fn scale_down(&mut self) {
         let is_alone = self.observed.set.is_none() && self.observed.foreign.is_none();
         if self.observed.pods.iter().any(|pod| !pod.is_deleting && (is_alone || pod.is_stray)) {
-            // Somebody deleted the StatefulSet and left its pods, or took their labels off.
+            // Somebody deleted the StatefulSet and left its pods, or removed their labels.
             self.actions.push(Action::DeletePods);
         }
         if let Some(set) = self.observed.set.as_ref().filter(|set| set.replicas > 0 && !set.is_deleting) {
@@ -83,11 +83,11 @@ impl Pass<'_> {
         }
     }
 
-    /// The job is being deleted: bounded, whatever its workers do.
+    /// Handles the job's deletion, in bounded time regardless of its workers.
     pub(super) fn delete(&mut self) {
         let Some(deleted_at) = self.job.deleted_at else { return };
         if self.job.is_orphaning || (self.observed.is_orphaned && self.status.deployed.is_some()) {
-            // `--cascade=orphan`: the worker is to run on, and a job of the same name takes it up.
+            // `--cascade=orphan`: the worker keeps running, and a job of the same name adopts it.
             return self.actions.push(Action::RemoveFinalizer);
         }
         let timeout = self.job.spec.deletion.clone().unwrap_or_default().timeout_seconds;
@@ -95,7 +95,7 @@ impl Pass<'_> {
             self.begin(OperationKind::Delete, Step::Draining, "the job was deleted");
         }
         let Some(mut operation) = self.status.operation.clone() else { return };
-        // Where no operator was there to see the deletion, the worker's time begins when one is.
+        // If no operator was running at the time of the deletion, the timeout starts when one notices it.
         let deadline = after(deleted_at.max(operation.started_at.0), i64::from(timeout));
         let last = after(deadline, DELETION_GRACE_SECONDS);
         self.give_up_sinks(&operation, deadline);
@@ -133,7 +133,7 @@ impl Pass<'_> {
         }
         let is_delete = self.job.spec.storage.as_ref().is_some_and(|s| s.retention == Retention::Delete);
         if is_delete && self.observed.claims.iter().any(|claim| claim.is_made_here) {
-            // However late it is, they are told to go. Only the waiting for it has an end: a pod on a lost node holds on to its claim.
+            // Always delete the claims, however late. Only the wait is bounded, since a pod on a lost node holds on to its claim.
             self.actions.push(Action::DeleteClaims);
             if self.now < last {
                 self.look_again_at(last);

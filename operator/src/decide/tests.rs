@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
-//! Tables, and a small world in which decisions are carried out, delayed, repeated and cut off at random.
+//! Table tests, and a simulated cluster in which decisions are carried out, delayed, repeated and cut off at random.
 
 mod world;
 
@@ -49,7 +49,7 @@ fn a_steady_job_is_left_alone() {
     assert_eq!(world.decide().requeue_ms, POLL_MS);
 }
 
-/// A Secret that the user makes at last is in no watch, so a job that waits for it isn't looked at by its worker alone, however young it is.
+/// No watch reports a Secret that the user creates later, so a job waiting for one needs full passes, even just after its start.
 #[test]
 fn a_young_job_whose_change_waits_for_something_is_more_than_polled() {
     let mut world = running(json!({}));
@@ -120,7 +120,7 @@ fn a_bad_change_leaves_the_old_job_running() {
     assert!(message.contains("TR-1002 (line 2, column 8): no column nope"), "{message}");
     assert_eq!(world.pods[0].uid, pod);
     assert_eq!(world.told("PlanInvalid"), 1, "once, not with every pass");
-    // Back to what runs: nothing is restarted. Then a good one.
+    // Reverting to the running revision restarts nothing. Then apply a valid change.
     world.revise("orders-a");
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -175,7 +175,7 @@ fn a_good_change_goes_on_when_a_bad_one_follows() {
     assert!(world.pods[0].is_ready);
 }
 
-/// Somebody has deleted the ConfigMap of what runs, and the manifest is another by now.
+/// The running revision's ConfigMap was deleted, and the manifest has changed since.
 #[test]
 fn what_could_not_be_started_again_is_not_stopped() {
     let mut world = running(json!({}));
@@ -215,7 +215,7 @@ fn without_rollback_a_change_is_tried_on_and_says_so() {
     world.new_pods = PodFate::Run;
     world.worker_answers = true;
     world.revise("orders-b");
-    // Pods that are never ready, without a cause anybody can see.
+    // Pods that are never ready, without a visible cause.
     for _ in 0..100 {
         world.pass(usize::MAX);
         world.live();
@@ -230,7 +230,7 @@ fn without_rollback_a_change_is_tried_on_and_says_so() {
     world.expect(Phase::Running, "True", "Running");
 }
 
-/// It was ready, and that proves nothing: it fails at its fiftieth row, again and again.
+/// Readiness proves nothing: the worker keeps failing at its fiftieth row.
 #[test]
 fn a_change_that_is_ready_and_fails_is_rolled_back_where_asked() {
     for checkpoints in [None, Some(0)] {
@@ -253,7 +253,7 @@ fn a_change_that_is_ready_and_fails_is_rolled_back_where_asked() {
     }
 }
 
-/// A checkpoint, or a minute, proves it: from then on a failure is one like any other.
+/// A checkpoint or a minute of running proves a change; later failures are ordinary ones.
 #[test]
 fn a_change_that_has_run_stays() {
     for (checkpoints, seconds) in [(Some(1), 5), (None, 70)] {
@@ -272,7 +272,7 @@ fn a_change_that_has_run_stays() {
     }
 }
 
-/// What ran before may not come up any more either: the corrected manifest doesn't wait for it.
+/// The previous revision may fail to start too; a corrected manifest doesn't wait for it.
 #[test]
 fn a_newer_manifest_wins_over_a_rollback() {
     let mut world = running(json!({"upgrade": {"progressDeadlineSeconds": 30, "rollback": "Automatic"}}));
@@ -286,13 +286,13 @@ fn a_newer_manifest_wins_over_a_rollback() {
     world.new_pods = PodFate::Run;
     world.settle_for(30);
     world.expect(Phase::Running, "True", "Running");
-    // The one that was rolled back may be tried again once the manifest has been another.
+    // A rolled-back revision may be retried once the manifest has changed in between.
     world.revise("orders-b");
     world.settle_for(30);
     world.expect(Phase::Running, "True", "Running");
 }
 
-/// Whatever the cluster refuses or lacks is found out while the old worker runs.
+/// Rejections and missing prerequisites are detected while the old worker still runs.
 #[test]
 fn nothing_that_runs_is_stopped_for_what_can_not_start() {
     let mut world = running(json!({}));
@@ -324,7 +324,7 @@ fn nothing_that_runs_is_stopped_for_what_can_not_start() {
     assert_eq!(world.pods[0].uid, pod);
 }
 
-/// Another controller may write a Service back each time.
+/// Another controller may revert a Service after every write.
 #[test]
 fn a_setting_that_never_stays_holds_no_change_up_for_ever() {
     let mut world = running(json!({}));
@@ -347,7 +347,7 @@ fn a_rollout_restart_is_one() {
 
 // === failures
 
-/// Tools that see Stalled give up, and a node may come yet.
+/// Tools that see Stalled give up, and a node may still become available.
 #[test]
 fn what_may_mend_itself_has_time_to() {
     let mut world = World::new(json!({"upgrade": {"progressDeadlineSeconds": 60}}));
@@ -367,7 +367,7 @@ fn what_may_mend_itself_has_time_to() {
     world.expect(Phase::Running, "True", "Running");
 }
 
-/// The cause stands where people look; and by default too a job that can never run is given up.
+/// The cause appears in the status, and even the default policy gives up on a job that can never run.
 #[test]
 fn a_start_that_fails_says_why_and_ends() {
     let mut world = World::new(json!({}));
@@ -434,14 +434,14 @@ fn a_job_that_fails_on_and_on_is_given_up_with_its_own_error() {
     let epoch = world.status.epoch;
     world.settle();
     assert_eq!(world.status.epoch, epoch, "it stays down");
-    // A change, or a person who asks, begins anew.
+    // A change or a manual request starts over.
     world.new_pods = PodFate::Run;
     world.job.restart_nonce = Some("now".into());
     world.settle();
     world.expect(Phase::Running, "True", "Running");
 }
 
-/// A worker of an older version finds the end of an earlier job of this name on the volume, and doesn't run.
+/// A worker of an older version finds the end marker of an earlier job of this name on the volume, and doesn't run.
 #[test]
 fn a_worker_that_stands_still_is_started_anew() {
     let mut world = World::new(json!({"storage": {"size": "1Gi"}}));
@@ -456,7 +456,7 @@ fn a_worker_that_stands_still_is_started_anew() {
     world.settle_for(30);
     world.expect(Phase::Running, "True", "Running");
     assert_eq!(world.status.epoch, 2);
-    // And later, in the middle of its life.
+    // The same happens later, while the worker is running.
     world.worker = Some(WorkerState::Stopped);
     world.pass(usize::MAX);
     world.expect(Phase::Recovering, "False", "Recovering");
@@ -526,7 +526,7 @@ fn a_new_epoch_waits_for_a_pod_on_a_lost_node() {
 
 // === ends
 
-/// What it printed and wrote stays readable for a while, and no other worker runs it again.
+/// The job's log and files stay readable for a while, and no other worker runs it again.
 #[test]
 fn the_pod_of_a_finished_job_stays_for_a_while() {
     let finished = || {
@@ -625,7 +625,7 @@ fn a_volume_that_an_earlier_job_left_grows_to_what_is_asked_for() {
     };
     let mut world = World::new(json!({"storage": {"size": "2Gi"}}));
     world.claims.push(claim(Some(1 << 30)));
-    // One that isn't bound can't be changed, and holds nothing up.
+    // An unbound claim can't be changed, and blocks nothing.
     world.claims.push(ClaimFacts { name: "work-orders-1".into(), ..claim(None) });
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -634,7 +634,7 @@ fn a_volume_that_an_earlier_job_left_grows_to_what_is_asked_for() {
     assert_eq!((world.told("VolumeResized"), world.status.epoch), (1, 1));
 }
 
-/// A worker of 0.1.0 would take the end of an earlier job for its own where the epoch is the same.
+/// A 0.1.0 worker would mistake an earlier job's end marker for its own if the epochs were equal.
 #[test]
 fn a_job_of_its_own_image_comes_to_no_epoch_of_an_earlier_one() {
     let mut epochs = Vec::new();
@@ -651,7 +651,7 @@ fn a_job_of_its_own_image_comes_to_no_epoch_of_an_earlier_one() {
     assert!(epochs[0] > 1_000_000 && epochs[1] >= epochs[0] + 1000, "{epochs:?}");
 }
 
-/// Storage that refuses, or never answers, holds up nothing; and what was asked for in vain can be taken back.
+/// Storage that refuses or never responds blocks nothing, and an unfulfilled request can be withdrawn.
 #[test]
 fn a_volume_that_does_not_grow_holds_up_nothing() {
     for is_fixed in [true, false] {
@@ -683,7 +683,7 @@ fn a_volume_that_does_not_grow_holds_up_nothing() {
         back.settle_for(30);
         back.expect(Phase::Running, "True", "Running");
         assert_eq!(back.told("VolumeResized"), 0, "nothing was resized");
-        // A size between the two can be asked for.
+        // A size between the two can be requested.
         let mut between = stuck();
         between.storage_is_full = false;
         between.claims[0].is_fixed = false;
@@ -744,7 +744,7 @@ fn claims_go_or_stay_as_the_manifest_says() {
     }
 }
 
-/// `--cascade=orphan`: what runs is for the next job of the name.
+/// `--cascade=orphan`: the worker is left for the next job of the same name.
 #[test]
 fn a_job_that_is_deleted_alone_leaves_its_worker() {
     let mut world = running(json!({}));
@@ -755,7 +755,7 @@ fn a_job_that_is_deleted_alone_leaves_its_worker() {
     assert!(!world.log.iter().any(|a| a.contains("StopWorker")));
 }
 
-/// Nobody was there to see it: the worker still drains, and the volumes go.
+/// No operator saw the deletion in time: the worker still drains, and the volumes are deleted.
 #[test]
 fn a_deletion_that_is_handled_late_is_a_whole_one() {
     let mut world = running(json!({"storage": {"size": "1Gi", "retention": "Delete"}}));
@@ -765,7 +765,7 @@ fn a_deletion_that_is_handled_late_is_a_whole_one() {
     assert!(world.log.iter().any(|a| a.contains("StopWorker")), "it drains");
     world.settle();
     assert!(world.gone && world.claims.is_empty());
-    // The pod's node is lost, and so its claim stays for now; it was told to go.
+    // The pod's node is lost, and so its claim stays for now, marked for deletion.
     let mut lost = running(json!({"storage": {"size": "1Gi", "retention": "Delete"}}));
     lost.node_is_lost = true;
     lost.delete();
@@ -778,7 +778,7 @@ fn a_deletion_that_is_handled_late_is_a_whole_one() {
 #[derive(Clone, Debug)]
 enum Event {
     Pass,
-    /// The operator dies after so many writes.
+    /// The operator dies after this many writes.
     Die(usize),
     Live,
     Wait(u16),
@@ -871,8 +871,8 @@ fn happen(world: &mut World, event: &Event) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
-    /// Whatever happens, in whatever order, with the operator dying anywhere: never two epochs, no action without an operation (both asserted by
-    /// the world), and once things calm down the job is where its manifest wants it; deleted, it goes within its bounds.
+    /// Whatever happens, in whatever order, with the operator dying anywhere: never two epochs, no action without an operation
+    /// (both asserted by the world), and once things settle the job matches its manifest. A deletion completes in bounded time.
     #[test]
     fn every_history_ends_well(events in prop::collection::vec(event(), 0..80), has_storage in any::<bool>()) {
         let mut value = json!({"deletion": {"timeoutSeconds": 30}, "restartPolicy": {"maxRestarts": 3}});
@@ -908,7 +908,7 @@ proptest! {
         if phase == Phase::Failed {
             prop_assert_eq!(world.condition("Stalled").0, "True");
         }
-        // Deletion from wherever it came to rest.
+        // Delete the job from whichever state it settled in.
         world.delete();
         world.settle_for(100);
         prop_assert!(world.gone);

@@ -1,25 +1,25 @@
-//! Whether the manifest can be run, and what the conditions, the phase and the events say.
+//! Decides whether the manifest can be run.
 
 use super::wording::{problem_text, problems_text};
 use super::{Action, Check, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, Reason, Target};
 
-/// What is known of the manifest.
+/// The result of validating the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// It can be run.
     Valid {
-        /// As this revision.
+        /// The revision to run.
         revision: String,
-        /// By this image.
+        /// The image to run it with.
         image: String,
     },
-    /// It is being checked; with what holds that up.
+    /// It is being checked; includes what blocks the check, if anything.
     Pending(Option<Reason>),
     /// It can't be run, and must change.
     Refused(Reason),
-    /// Something else must come first.
+    /// A prerequisite is missing.
     Missing(Reason),
-    /// Nobody asks: it isn't to run.
+    /// Not checked, because the job isn't meant to run.
     Idle,
 }
 
@@ -30,11 +30,11 @@ impl Verdict {
 }
 
 impl Pass<'_> {
-    /// Finds out whether the target can be run; has its plan checked where that isn't known.
+    /// Determines whether the target can be run, starting a plan check if that is unknown.
     pub(super) fn validate(&mut self) -> Verdict {
         let verdict = self.judge();
         if !matches!(verdict, Verdict::Pending(_) | Verdict::Missing(_)) && self.status.checking.take().is_some() {
-            // Nobody waits for it any more: it was answered, or the manifest changed back.
+            // The check is no longer needed: it has finished, or the manifest was reverted.
             self.actions.push(Action::ForgetChecks);
         }
         verdict
@@ -49,13 +49,13 @@ impl Pass<'_> {
         };
         if let Some(plan) = self.status.plan.as_ref().filter(|plan| plan.reason.as_deref() == Some("RolledBack")) {
             if plan.revision == revision {
-                // By whatever image: a new default of the operator's is no reason to try it again.
+                // Regardless of the image: a new default image is no reason to retry.
                 return Verdict::Refused(Reason::new("RolledBack", plan.message.clone().unwrap_or_default()));
             }
-            // The manifest is another: from now on it may be tried again.
+            // The manifest has changed, so the rolled-back revision may be retried from now on.
             self.status.plan = None;
         }
-        // What was started was checked before.
+        // A deployed revision has already been checked.
         if let Some(deployed) = self.status.deployed.as_ref().filter(|d| d.revision == revision) {
             return Verdict::Valid { revision, image: deployed.image.clone() };
         }

@@ -1,4 +1,4 @@
-//! Volumes grow beside all else: a storage that takes its time, or refuses, holds up nothing of the job.
+//! Volumes are expanded in the background, so that slow or refusing storage never blocks the job.
 
 use tiderace_crds::{OperationKind, Step};
 
@@ -18,7 +18,7 @@ impl Pass<'_> {
         self.observed.claims.iter().any(|claim| claim.capacity_bytes.is_some_and(|has| has < wanted))
     }
 
-    /// Has every claim ask for what the manifest does.
+    /// Sets every claim's request to the manifest's size.
     pub(super) fn resize_volumes(&mut self) {
         let Some(wanted) = self.wanted_bytes() else { return };
         let is_due = |claim: &&ClaimFacts| !claim.is_fixed && (claim.must_grow_to(wanted) || claim.is_asked_too_much(wanted));
@@ -42,7 +42,7 @@ impl Pass<'_> {
         self.observed.claims.iter().find_map(of_claim).or(refused)
     }
 
-    /// A volume that has been asked for more than the manifest does.
+    /// Reports a claim that requests more than the manifest does.
     pub(super) fn larger_volume(&self) -> Option<Reason> {
         let wanted = self.wanted_bytes()?;
         let claim =
@@ -54,19 +54,19 @@ impl Pass<'_> {
         Some(Reason::new("VolumeLarger", message))
     }
 
-    /// Whether the StatefulSet would make new volumes smaller than the manifest asks for.
+    /// Whether the StatefulSet would create volumes smaller than the manifest asks for.
     pub(super) fn has_small_template(&self) -> bool {
         let has = self.observed.set.as_ref().and_then(|set| set.claim_size.as_deref()).and_then(quantity::bytes);
         matches!((has, self.wanted_bytes()), (Some(has), Some(wanted)) if has < wanted)
     }
 
-    /// Nothing is torn by leaving a resize off; what is still to be done is found again.
+    /// Abandons a resize. This is safe: any remaining work is detected again later.
     pub(super) fn leave_off(&mut self, verdict: &Verdict) {
         self.status.operation = None;
         self.consider(verdict);
     }
 
-    /// The step RecreatingStatefulSet: the size in a StatefulSet can't change, so it is made anew around its pods.
+    /// The step RecreatingStatefulSet: the size in a StatefulSet can't change, so it is recreated while its pods keep running.
     pub(super) fn recreate(&mut self, verdict: &Verdict) {
         let Some(deployed) = self.status.deployed.clone() else { return self.done() };
         if self.ended(&deployed) {
@@ -89,7 +89,7 @@ impl Pass<'_> {
         self.look_again(ASK_AGAIN_MS);
     }
 
-    /// Whether volumes are being changed, by an operation or beside all.
+    /// Whether volumes are being resized, by an operation or in the background.
     pub(super) fn is_resizing(&self) -> bool {
         let operation = self.status.operation.as_ref();
         operation.map_or_else(|| self.is_growing(), |o| o.kind == OperationKind::ResizeVolumes && o.step != Step::ResizingVolumes)

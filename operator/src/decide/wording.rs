@@ -1,4 +1,4 @@
-//! What the conditions, the phase and the events say.
+//! The wording of conditions, the phase and events.
 
 use jiff::SignedDuration;
 use tiderace_crds::{OperationKind, OutcomeKind, Phase, Step};
@@ -7,10 +7,11 @@ use super::conditions::{Wanted, find, is_true, transition};
 use super::verdict::Verdict;
 use super::{Event, Pass, Reason, Worker, starts_workers};
 
-/// So many failures of a worker that has never been ready are told as a reason to look at it.
+/// A worker that has never been ready is reported as needing attention after this many failures.
 const HOPELESS_FAILURES: u32 = 3;
 
-/// What may mend itself, or be mended beside the job: a node comes, a Secret is made a moment later. Tools that see Stalled give up.
+/// Problems that may resolve without a change to the job, as when a node or a Secret appears. They get a grace period, since
+/// tools give up on Stalled.
 const MENDING: [&str; 10] = [
     "PodUnschedulable",
     "VolumeNotBound",
@@ -24,7 +25,7 @@ const MENDING: [&str; 10] = [
     "PodNotTerminating",
 ];
 
-/// How long a ready worker may be out of reach before that is told.
+/// How long a ready worker may be unreachable before this is reported.
 const UNREACHABLE: SignedDuration = SignedDuration::from_secs(60);
 
 /// Every reason of the condition Stalled, which are also reasons of events.
@@ -56,7 +57,7 @@ pub(super) const STALLED_REASONS: [&str; 24] = [
 ];
 
 impl Pass<'_> {
-    /// Why nothing gets better by waiting, if that is so.
+    /// Why the job is stalled, if waiting won't help.
     fn stalled(&self, verdict: &Verdict) -> Option<Reason> {
         if let Some(foreign) = &self.observed.foreign {
             return Some(foreign.clone());
@@ -106,7 +107,7 @@ impl Pass<'_> {
         None
     }
 
-    /// Whether something that may mend itself still has time to.
+    /// Whether a possibly transient problem is still within its grace period.
     fn may_mend(&self, trouble: &Reason) -> bool {
         let before = find(&self.before.conditions, "Stalled").filter(|stalled| stalled.status == "True");
         if !MENDING.contains(&trouble.reason)
@@ -148,7 +149,7 @@ impl Pass<'_> {
         self.status.conditions = transition(&self.before.conditions, wanted, self.job.generation, self.now);
     }
 
-    /// What isn't as it should be and holds nothing up.
+    /// Problems that don't block the job.
     pub(super) fn warnings(&self) -> Vec<Reason> {
         if self.job.deleted_at.is_some() {
             return Vec::new();
@@ -161,7 +162,7 @@ impl Pass<'_> {
         warnings
     }
 
-    /// Without an answer nobody knows whether the job ends, and nothing drains by order.
+    /// Warns of an unreachable worker: the operator can neither see the job end nor order a drain.
     fn unreachable_worker(&self) -> Option<Reason> {
         let Worker::Unreachable(why) = &self.observed.worker else { return None };
         let running = find(&self.before.conditions, "Running").filter(|running| running.status == "True")?;
@@ -228,7 +229,7 @@ impl Pass<'_> {
         Wanted { kind: "Ready", status, reason, message }
     }
 
-    /// Whether what runs is what the manifest asks for.
+    /// Whether the running job matches the manifest.
     fn is_as_wanted(&self, verdict: &Verdict) -> bool {
         verdict.revision().is_some() && self.status.deployed.as_ref().map(|d| d.revision.as_str()) == verdict.revision()
     }
@@ -329,14 +330,14 @@ impl Pass<'_> {
         Wanted { kind: "PlanValid", status, reason, message }
     }
 
-    /// Events: what changed since the last status.
+    /// Emits events for the changes since the last status.
     pub(super) fn tell_changes(&mut self) {
         let (old, new) = (&self.before.conditions, &self.status.conditions);
         let mut happenings = Vec::new();
         if let Some(stalled) = find(new, "Stalled")
             && find(old, "Stalled").is_none_or(|c| c.reason != stalled.reason || c.message != stalled.message)
         {
-            // Reasons come from a fixed list; the text of the condition is what the event tells.
+            // Reasons come from a fixed list; the event carries the condition's message.
             let reason = STALLED_REASONS.iter().find(|r| **r == stalled.reason).copied().unwrap_or("Stalled");
             happenings.push(Event { is_warning: true, reason, message: stalled.message.clone() });
         }
@@ -393,7 +394,7 @@ impl Pass<'_> {
     }
 }
 
-/// Problems of a plan, one a line, the first few.
+/// Formats the first few problems of a plan, one per line.
 #[must_use]
 pub fn problems_text(problems: &[tiderace_crds::admin::Problem]) -> String {
     const SHOWN_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! A tarball, in memory: what a bug report needs of the format (ustar, files alone).
+//! A minimal in-memory tar writer for bug reports (ustar, regular files only).
 
 use std::io::{self, Write};
 
@@ -16,7 +16,7 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// An empty one, whose files are of this time.
+    /// Creates an empty archive whose files get this modification time.
     pub fn new(modified_s: u64) -> Self {
         Self { out: GzEncoder::new(Vec::new(), Compression::default()), modified_s }
     }

@@ -1,4 +1,4 @@
-//! `suspend`, `resume`, `restart`: what could be done with `kubectl patch`, with a look at what became of it.
+//! `suspend`, `resume`, `restart`: like `kubectl patch`, but they also watch the outcome.
 
 use std::io::Write;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use tiderace_crds::{DesiredState, RESTART_ANNOTATION, StreamingJob};
 use super::cli::ChangeArgs;
 use super::{Outcome, Session, explain_error};
 
-/// How often the job is looked at.
+/// How often the job is polled.
 const LOOK: Duration = Duration::from_millis(500);
-/// Field managers of programs that put a job back to what Git says.
+/// Field managers of GitOps tools, which revert manual changes to a job.
 const GIT_MANAGERS: [&str; 4] = ["argocd", "kustomize-controller", "helm-controller", "flux"];
 
 /// Stops a job.
@@ -28,7 +28,7 @@ pub(crate) async fn resume(session: &Session, arguments: &ChangeArgs, out: &mut 
     change(session, arguments, patch, "running", |job| job.spec.state == DesiredState::Running, out).await
 }
 
-/// Starts a job anew.
+/// Restarts a job.
 pub(crate) async fn restart(session: &Session, arguments: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let api: Api<StreamingJob> = Api::namespaced(session.client.clone(), &session.namespace);
     let job =
@@ -77,7 +77,7 @@ async fn change(
             && find("Reconciling").is_none()
             && let Some(ready) = find("Ready")
         {
-            // A job that has finished is as it should be, and neither runs nor is suspended.
+            // A finished job is Ready, but neither running nor suspended.
             match ready.reason.as_str() {
                 "Finished" => writeln!(out, "{namespace}/{name}: has finished: {}", ready.message)?,
                 _ => writeln!(out, "{namespace}/{name}: {word}")?,
@@ -106,7 +106,7 @@ async fn change(
     }
 }
 
-/// Who applies the job from Git, if somebody does.
+/// The GitOps tool that manages the job, if any.
 fn git_manager(job: &StreamingJob) -> Option<String> {
     let managers = job.metadata.managed_fields.iter().flatten().filter_map(|entry| entry.manager.clone());
     managers.into_iter().find(|manager| GIT_MANAGERS.iter().any(|git| manager.starts_with(git)))

@@ -210,7 +210,7 @@ pub(crate) enum PlanFormat {
 }
 
 impl PlanFormat {
-    /// As `tiderace explain` takes it.
+    /// The value to pass to `tiderace explain`.
     pub fn word(self) -> &'static str {
         match self {
             Self::Text => "text",

@@ -1,4 +1,4 @@
-//! Amounts as people read them.
+//! Human-readable formatting of quantities.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -11,7 +11,7 @@ pub(crate) fn age(since: Option<&Time>, now: Timestamp) -> String {
     }
 }
 
-/// The same of a number of seconds.
+/// Formats a number of seconds like an age.
 pub(crate) fn seconds(seconds: i64) -> String {
     match seconds.max(0) {
         s @ 0..120 => format!("{s}s"),

@@ -1,4 +1,4 @@
-//! `kubectl tiderace logs`: what a job's workers say, as text.
+//! `kubectl tiderace logs`: the logs of a job's workers, as text.
 
 use std::io::Write;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::status::pods;
 use super::{Outcome, Session, explain_error};
 use crate::names::WORKER_CONTAINER;
 
-/// How long `--follow` waits for a worker that has begun, and how often it looks.
+/// How long `--follow` waits for a worker to start, and how often it polls.
 const WORKER_WAIT: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(300);
 
-/// The job's workers. Right after `kubectl apply` there is none yet, or none that has begun: who follows the log means those that come.
+/// The job's workers. Right after `kubectl apply` none has started yet, so `--follow` waits for them.
 async fn workers(session: &Session, arguments: &LogsArgs) -> anyhow::Result<Vec<Pod>> {
     let deadline = tokio::time::Instant::now() + WORKER_WAIT;
     loop {

@@ -1,4 +1,4 @@
-//! An API server of a few answers, for the plugin's tests.
+//! A mock API server for the plugin's tests.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::Session;
 
-/// A request as it came in.
+/// A received request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Call {
     pub method: String,
@@ -19,7 +19,7 @@ pub(crate) struct Call {
     pub body: Value,
 }
 
-/// What came in, in order.
+/// The received requests, in order.
 pub(crate) type Calls = Arc<Mutex<Vec<Call>>>;
 
 /// Answers of a server: a status and a text; `None` is 404.
@@ -33,7 +33,7 @@ fn now() -> Timestamp {
     Timestamp::from_second(NOW_S).unwrap_or_default()
 }
 
-/// A session whose every call `answers` answers; it gets the call, and how many came before.
+/// A session served by `answers`, which gets each call and the number of calls before it.
 pub(crate) fn session(answers: impl Answers) -> (Session, Calls) {
     let calls = Calls::default();
     let (seen, answers) = (calls.clone(), Arc::new(answers));

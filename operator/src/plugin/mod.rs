@@ -1,10 +1,10 @@
-//! `kubectl tiderace`: looks at jobs, changes what people change, and gathers what a bug report needs.
+//! `kubectl tiderace`: inspects and controls jobs, and collects bug reports.
 //!
 //! ```text
 //! arguments ─ cli ─▶ command ─ user's kubeconfig ─▶ API server ─┬─ objects, events, logs
 //!                                                               └─ proxy to a worker's plain port: /metrics
 //! ```
-//! It has the rights of the person who calls it and no others: it reads no Secret, and asks a worker nothing that Prometheus couldn't.
+//! It has only the calling user's permissions. It reads no Secrets, and queries workers only for what Prometheus can read too.
 
 mod archive;
 mod change;
@@ -35,9 +35,9 @@ use kube::{Client, Config};
 pub use cli::Cli;
 use cli::{Command, Connection};
 
-/// What a command works with.
+/// The context of a command.
 pub(crate) struct Session {
-    /// With the user's rights.
+    /// A client with the user's credentials.
     pub client: Client,
     /// Where jobs are looked for.
     pub namespace: String,
@@ -48,13 +48,13 @@ pub(crate) struct Session {
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// As asked.
+    /// The command succeeded.
     Done,
-    /// What was looked at is not well: the job can't be planned, or didn't become ready in time.
+    /// The job is unhealthy: it can't be planned, or didn't become ready in time.
     NotWell,
 }
 
-/// Runs what the process's arguments say: exit code 0 done, 1 not well, 2 the command line or the cluster is wrong.
+/// Runs the command line. Exit codes: 0 for success, 1 for an unhealthy job, 2 for a usage or cluster error.
 #[must_use]
 pub fn main_with_arguments() -> ExitCode {
     let cli = Cli::parse();
@@ -79,7 +79,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 fn told(error: &anyhow::Error) -> ExitCode {
-    // If stderr can't be written there is nobody left to tell.
+    // If stderr can't be written there is nowhere left to report it.
     let _nobody_left: io::Result<()> = writeln!(io::stderr(), "error: {error:#}");
     ExitCode::from(2)
 }
@@ -95,7 +95,7 @@ async fn connect(connection: &Connection) -> anyhow::Result<Session> {
     };
     let config = config.context("there is no usable kubeconfig: set KUBECONFIG or give --kubeconfig")?;
     let namespace = connection.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
-    // Several crates bring a provider; the process needs one answer.
+    // Several crates bring a crypto provider, so one must be chosen explicitly.
     let _already_set = rustls::crypto::ring::default_provider().install_default();
     Ok(Session { client: Client::try_from(config)?, namespace, now: Timestamp::now })
 }
@@ -114,7 +114,7 @@ async fn run(session: &Session, command: Command, out: &mut dyn Write) -> anyhow
     }
 }
 
-/// What a failed call to the API server means, in the user's words.
+/// Turns an API server error into a message for the user.
 pub(crate) fn explain_error(error: kube::Error, what: &str) -> anyhow::Error {
     let text = match &error {
         kube::Error::Api(status) if status.code == 404 => format!("{what} is not there"),

@@ -1,4 +1,4 @@
-//! `check` and `explain`: a pod of the job's own image plans it, so that the planner that judges is the one that will run.
+//! `check` and `explain`: a pod of the job's own image plans it, so that the same planner checks and runs it.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -16,14 +16,14 @@ use super::cli::{CheckArgs, ExplainArgs, PlanningArgs};
 use super::status::jobs;
 use super::{Outcome, Session, explain_error};
 
-/// How often the pod is looked at.
+/// How often the pod is polled.
 const LOOK: Duration = Duration::from_millis(300);
-/// Reasons for which a container waits that don't go away by waiting.
+/// Container waiting reasons that don't resolve by themselves.
 const HOPELESS: [&str; 5] =
     ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CreateContainerConfigError"];
 const CONTAINER: &str = "plan";
 
-/// Says all that is wrong with a manifest.
+/// Reports all errors in a manifest.
 pub(crate) async fn check(session: &Session, arguments: &CheckArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let Some(job) = read_manifest(&arguments.filename, out)? else { return Ok(Outcome::NotWell) };
     let log = plan(session, &job, &arguments.planning, &["check", "--format", "json", JOB_DIRECTORY]).await?;
@@ -71,7 +71,7 @@ pub(crate) async fn explain(session: &Session, arguments: &ExplainArgs, out: &mu
     Ok(Outcome::Done)
 }
 
-/// The job of a file; `None` when it is wrong, which is then told.
+/// Reads a job from a file; prints the errors and returns `None` if it is invalid.
 fn read_manifest(path: &Path, out: &mut dyn Write) -> anyhow::Result<Option<StreamingJob>> {
     let mut text = String::new();
     let limit = MANIFEST_BYTES_MAX as u64 + 1;
@@ -97,14 +97,14 @@ fn read_manifest(path: &Path, out: &mut dyn Write) -> anyhow::Result<Option<Stre
     }
 }
 
-/// Runs a pod that plans `job`, and gives what it printed.
+/// Runs a pod that plans `job`, and returns its output.
 async fn plan(session: &Session, job: &StreamingJob, planning: &PlanningArgs, command: &[&str]) -> anyhow::Result<String> {
     let image = image(session, job, planning).await?;
     let pods: Api<Pod> = Api::namespaced(session.client.clone(), &session.namespace);
     let pod: Pod = serde_json::from_value(pod(job, &image, command, planning.timeout))?;
     let pod = pods.create(&PostParams::default(), &pod).await.map_err(|error| explain_error(error, "a pod that plans"))?;
     let printed = printed(session, job, &pod, planning).await;
-    // The ConfigMap belongs to the pod and goes with it.
+    // The ConfigMap belongs to the pod and is deleted with it.
     let deleted = pods.delete(&pod.name_any(), &DeleteParams::default().grace_period(0)).await;
     let printed = printed?;
     deleted.map_err(|error| explain_error(error, &format!("the pod {}", pod.name_any())))?;
@@ -146,7 +146,7 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
     pods.logs(&name, &parameters).await.map_err(|error| explain_error(error, &format!("the log of the pod {name}")))
 }
 
-/// The manifest as the pod reads it: the job, without what the cluster wrote into it.
+/// The manifest as the pod reads it: the job, without server-populated fields.
 fn manifest(job: &StreamingJob, namespace: &str) -> Value {
     json!({
         "apiVersion": "tiderace.dev/v1alpha1",
@@ -157,11 +157,11 @@ fn manifest(job: &StreamingJob, namespace: &str) -> Value {
 }
 
 fn labels() -> Value {
-    // Not the job's labels: the operator would take the pod for one of its workers.
+    // Not the job's labels: the operator would mistake the pod for one of its workers.
     json!({"app.kubernetes.io/name": "streamingjob-plan", "app.kubernetes.io/managed-by": "kubectl-tiderace"})
 }
 
-/// It meets the "restricted" Pod Security Standard.
+/// Renders the planning pod, which meets the "restricted" Pod Security Standard.
 fn pod(job: &StreamingJob, image: &str, command: &[&str], timeout_seconds: u64) -> Value {
     let mut sources = vec![json!({"configMap": {"name": "", "items": [{"key": "job.yaml", "path": "job.yaml"}]}})];
     if let Some(statements) = &job.spec.sql.config_map_key_ref {
@@ -175,7 +175,7 @@ fn pod(job: &StreamingJob, image: &str, command: &[&str], timeout_seconds: u64) 
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "restartPolicy": "Never",
-            // Should nobody be left to delete it.
+            // In case the plugin dies before deleting the pod.
             "activeDeadlineSeconds": timeout_seconds + 60,
             "terminationGracePeriodSeconds": 1,
             "securityContext": {
@@ -200,7 +200,7 @@ fn pod(job: &StreamingJob, image: &str, command: &[&str], timeout_seconds: u64) 
     pod
 }
 
-/// A few characters that no other call at this time has.
+/// A short suffix that is unique among concurrent calls.
 fn suffix() -> String {
     let nanoseconds = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
     format!("{:x}{:x}", std::process::id(), nanoseconds)

@@ -1,11 +1,11 @@
-//! Takes what looks like a credential out of what is given away.
+//! Redacts anything that looks like a credential from data that will be shared.
 
 use serde_json::Value;
 
-/// What stands in its place.
+/// The replacement text.
 pub(crate) const HIDDEN: &str = "<redacted>";
 
-/// Parts of names behind which a credential may stand.
+/// Substrings of names whose values may be credentials.
 const WORDS: [&str; 14] = [
     "password",
     "passwd",
@@ -45,13 +45,13 @@ const NAMING: [&str; 12] = [
     "allowPrivilegeEscalation",
 ];
 
-/// Every object that is given away: no values of variables and keys that look like credentials, nor what only the API server cares for.
+/// Redacts the values of credential-like variables and keys in an object, and drops the API server's bookkeeping fields.
 pub(crate) fn object(value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.remove("managedFields");
             if let Some(annotations) = map.get_mut("annotations").and_then(Value::as_object_mut) {
-                // A second copy of the object, as text.
+                // This annotation holds a second copy of the object, as text.
                 annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
             }
             let named = map.get("name").and_then(Value::as_str).is_some_and(is_sensitive);
@@ -71,7 +71,8 @@ pub(crate) fn object(value: &mut Value) {
     }
 }
 
-/// A text, line by line: `password = '…'`, `token: …`, `https://user:pass@host`, `Bearer …`. `SECRET 'name'` stays: it is a name.
+/// Redacts text line by line: `password = '…'`, `token: …`, `https://user:pass@host`, `Bearer …`. `SECRET 'name'` stays: it is a
+/// name.
 pub(crate) fn text(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
@@ -102,7 +103,7 @@ fn addresses(line: &str) -> String {
     out
 }
 
-/// What stands behind `name =` or `name:` of a sensitive name, up to the end of the text in quotes, or of the word.
+/// Redacts the quoted string or word after `name =` or `name:` if the name is sensitive.
 fn assignments(line: &str) -> String {
     let lower = line.to_ascii_lowercase();
     let mut out = String::new();
@@ -110,7 +111,7 @@ fn assignments(line: &str) -> String {
     while let Some((at, word)) =
         WORDS.iter().chain(&["bearer"]).filter_map(|word| Some((lower[from..].find(word)? + from, *word))).min()
     {
-        // The rest of the name, its closing quote, and what assigns.
+        // Skip the rest of the name, its closing quote and the assignment operator.
         let name_end = at
             + word.len()
             + line[at + word.len()..]

@@ -21,14 +21,14 @@ use crate::names;
 
 /// Labels that the chart gives to the operator's pods.
 const OPERATOR: &str = "app.kubernetes.io/name=tiderace,app.kubernetes.io/component=operator";
-/// Lines of each log.
+/// The line limit per log.
 const LOG_LINES_MAX: i64 = 5000;
-/// Bytes of each log.
+/// The byte limit per log.
 const LOG_BYTES_MAX: i64 = 4 << 20;
-/// Objects of each kind.
+/// The object limit per kind.
 const LIST_MAX: u32 = 500;
 
-/// Files of the report, and what could not be had.
+/// Files of the report, and what could not be collected.
 struct Report {
     files: BTreeMap<String, String>,
     missing: Vec<String>,
@@ -37,7 +37,7 @@ struct Report {
 /// Runs the command.
 pub(crate) async fn run(session: &Session, arguments: &ReportArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let (name, namespace) = (arguments.job.as_str(), session.namespace.as_str());
-    // As it is, also with fields that this version doesn't know.
+    // Fetch the job untyped, to keep fields that this version doesn't know.
     let job =
         Api::<DynamicObject>::namespaced_with(session.client.clone(), namespace, &resource(names::API_VERSION, "StreamingJob"))
             .get(name)

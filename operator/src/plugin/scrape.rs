@@ -34,13 +34,13 @@ pub(crate) async fn text(client: &Client, namespace: &str, pod: &str) -> anyhow:
     Ok(text)
 }
 
-/// The page of a pod; `None` when it can't be had.
+/// The page of a pod; `None` when it can't be fetched.
 pub(crate) async fn page(client: &Client, namespace: &str, pod: &str) -> Option<Page> {
     text(client, namespace, pod).await.ok().map(|text| Page::parse(&text))
 }
 
 impl Page {
-    /// Reads the text format. Lines that are none of it are passed over.
+    /// Parses the Prometheus text format, skipping other lines.
     pub fn parse(text: &str) -> Self {
         Self { samples: text.lines().filter(|line| !line.starts_with('#')).filter_map(sample).collect() }
     }
@@ -52,7 +52,7 @@ impl Page {
         Some(values.sum())
     }
 
-    /// The greatest over all samples of a name with this label.
+    /// The maximum over all samples of a name with this label.
     pub fn max_with(&self, name: &str, label: &str, value: &str) -> Option<f64> {
         self.with(name, label, value).reduce(f64::max)
     }
@@ -90,7 +90,7 @@ fn sample(line: &str) -> Option<Sample> {
     Some(Sample { name: name.to_owned(), labels, value })
 }
 
-/// The labels up to the closing brace, and what is behind it.
+/// Parses the labels up to the closing brace; also returns the remaining text.
 fn labels(text: &str) -> Option<(BTreeMap<String, String>, &str)> {
     let mut out = BTreeMap::new();
     let mut rest = text;

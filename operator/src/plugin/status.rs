@@ -1,4 +1,4 @@
-//! `kubectl tiderace status`: what was asked of a job, what is, and why they differ.
+//! `kubectl tiderace status`: a job's desired and actual state, and why they differ.
 
 use std::io::Write;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::scrape::{self, Page};
 use super::{Outcome, Session, explain_error};
 use crate::names;
 
-/// How often `--watch` shows.
+/// How often `--watch` refreshes.
 const WATCH: Duration = Duration::from_secs(2);
-/// Over what time rates are measured.
+/// The interval over which rates are measured.
 const RATE: Duration = Duration::from_secs(1);
-/// Events that are shown, the newest.
+/// How many of the newest events are shown.
 const EVENTS_SHOWN_MAX: usize = 8;
-/// Jobs and events that are asked for.
+/// The limit on listed jobs and events.
 const LIST_MAX: u32 = 500;
 
 /// Runs the command.
@@ -36,7 +36,7 @@ pub(crate) async fn run(session: &Session, arguments: &StatusArgs, out: &mut dyn
             None => (list(&jobs(session, arguments.all_namespaces).await?, (session.now)(), arguments.all_namespaces), true),
         };
         if arguments.watch {
-            // Clears the screen and goes to its beginning.
+            // Clears the screen and moves the cursor to the top.
             out.write_all(b"\x1b[2J\x1b[H")?;
         }
         out.write_all(text.as_bytes())?;
@@ -78,7 +78,7 @@ pub(crate) struct PodFacts {
 }
 
 impl Facts {
-    /// Whether the job is as it was asked to be.
+    /// Whether the job is in its desired state.
     fn is_ready(&self) -> bool {
         condition(&self.job, "Ready").is_some_and(|ready| ready.status == "True")
     }
@@ -113,7 +113,7 @@ async fn gather(session: &Session, name: &str) -> anyhow::Result<Facts> {
         .await
         .map_err(|error| explain_error(error, &format!("the StreamingJob {namespace}/{name}")))?;
     let selector = ListParams::default().labels(&format!("{}={name}", names::JOB_LABEL));
-    // What may not be seen is left out: a person with few rights still sees the job.
+    // Omit forbidden objects, so that a user with few permissions still sees the job.
     let sets =
         Api::<StatefulSet>::namespaced(client.clone(), namespace).list(&selector).await.map(|l| l.items).unwrap_or_default();
     let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace)
@@ -160,7 +160,7 @@ fn list(jobs: &[StreamingJob], now: Timestamp, all: bool) -> String {
     table(&rows)
 }
 
-/// Lines that hang under each other: how deep, and what.
+/// The lines of a tree, each with its depth.
 struct Tree(Vec<(usize, String)>);
 
 impl Tree {
@@ -169,7 +169,7 @@ impl Tree {
     }
 
     fn text(&self) -> String {
-        // Whether another line hangs at this depth under the same parent, from the line `at` on.
+        // Whether a sibling at `depth` follows, from line `at` on.
         let goes_on = |at: usize, depth: usize| {
             let below = self.0[at + 1..].iter().map(|(other, _)| *other);
             below.take_while(|other| *other >= depth).any(|other| other == depth)
@@ -381,7 +381,7 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
     }
 }
 
-/// What a counter grew by in a second.
+/// The per-second rate of a counter.
 pub(crate) fn rate(first: &Page, second: &Page, name: &str, apart: Duration) -> f64 {
     let grown = second.sum(name).unwrap_or(0.0) - first.sum(name).unwrap_or(0.0);
     grown.max(0.0) / apart.as_secs_f64().max(1e-3)

@@ -1,4 +1,4 @@
-//! Every command against an API server of a few answers.
+//! Every command against a mock API server.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use clap::Parser;
@@ -15,7 +15,7 @@ async fn command(session: &Session, words: &[&str]) -> (anyhow::Result<Outcome>,
     (outcome, String::from_utf8(out).unwrap())
 }
 
-/// What a cluster with one running job says.
+/// The responses of a cluster with one running job.
 fn cluster(call: &Call, before: usize) -> Option<(u16, String)> {
     let path = call.path.split('?').next().unwrap();
     let namespace = "/api/v1/namespaces/shop";
@@ -247,7 +247,7 @@ async fn who_follows_the_log_waits_for_the_worker() {
     assert!(text.starts_with("19:08:32 INFO"), "{text}");
 }
 
-/// Writes a manifest and gives its path.
+/// Writes a manifest and returns its path.
 fn manifest(folder: &tempfile::TempDir, sql: &str) -> String {
     let path = folder.path().join("job.yaml");
     let text = format!(

@@ -1,4 +1,4 @@
-//! `kubectl tiderace top`: what jobs use and do right now.
+//! `kubectl tiderace top`: the current resource usage and activity of jobs.
 
 use std::io::Write;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::format::{bytes, short, table};
 use super::status::{jobs, pages, pods, rate};
 use super::{Outcome, Session, explain_error};
 
-/// Workers that are asked at the same time.
+/// How many workers are scraped concurrently.
 const ASKED_MAX: usize = 16;
 
 /// Runs the command.

@@ -1,11 +1,12 @@
-//! Lays a user's PodTemplateSpec over the operator's.
+//! Merges a user's PodTemplateSpec over the operator's.
 
 use serde_json::{Map, Value};
 
 /// How deep a template may be nested; deeper parts are taken as they are.
 const DEPTH_MAX: usize = 32;
 
-/// `over` laid on `base`: maps by key, lists whose items all have a `name` by that name, every other value replaced; `null` removes.
+/// Merges `over` into `base`: maps by key, lists whose items all have a `name` by that name, every other value replaced; `null`
+/// removes.
 ///
 /// Items of named lists keep the order of `base`, new ones follow in the order of `over`; an empty list over a named one adds nothing.
 #[must_use]

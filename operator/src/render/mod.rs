@@ -1,4 +1,4 @@
-//! The objects that a job owns, as JSON: what is applied is what stands here.
+//! Renders the objects that a job owns as JSON, exactly as they are applied.
 //!
 //! ```text
 //! TemplateInput ──▶ ServiceAccount, Services, NetworkPolicy, PodDisruptionBudget, PodMonitor      (settings: written whenever they differ)
@@ -6,8 +6,8 @@
 //!      ──▶ StatefulSet of an epoch                                                       (written by an operation alone)
 //!      ──▶ Job that checks the plan
 //! ```
-//! Rendering is versioned: a job's StatefulSet is made by the version that its running epoch was made by, until the job is changed. So a new
-//! operator restarts nothing.
+//! Rendering is versioned: a job's StatefulSet keeps the version that rendered its running epoch until the job is changed. So a
+//! new operator restarts nothing.
 
 mod merge;
 mod pod;
@@ -26,33 +26,33 @@ use tiderace_crds::{DesiredState, JobSpec, NetworkPolicyMode, StreamingJobSpec};
 use crate::job_labels::JobLabels;
 use crate::names::{self, RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
 
-/// The version that new epochs are made by. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
+/// The version used for new epochs. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
 pub const RENDERER_VERSION: u32 = 2;
 
-/// A ConfigMap may hold so many bytes in all; the rest is for the other key and the object itself.
+/// A ConfigMap may hold this many bytes in total; the rest is for the other key and the object itself.
 pub const CONFIG_MAP_BYTES_MAX: usize = 1 << 20;
 
 #[doc(hidden)]
 pub use self::TemplateInput as Plan;
 
-/// What objects are made from.
+/// The input from which objects are rendered.
 #[derive(Clone, Copy, Debug)]
 pub struct TemplateInput<'a> {
     /// The job's name.
     pub job: &'a str,
     /// Its namespace.
     pub namespace: &'a str,
-    /// Its uid, which owns all.
+    /// Its uid, for owner references.
     pub uid: &'a str,
-    /// The labels that it passes on.
+    /// The labels that it propagates.
     pub labels: JobLabels<'a>,
-    /// The spec that workers are made from: the manifest's, or the stored one of a revision.
+    /// The spec that workers are rendered from: the manifest's, or the stored one of a revision.
     pub spec: &'a StreamingJobSpec,
-    /// The statements, wherever they stand.
+    /// The statements, whether inline or from a ConfigMap.
     pub statements: &'a str,
-    /// The revision of those.
+    /// The revision of the spec and statements.
     pub revision: &'a str,
-    /// The image, the default put in.
+    /// The image, with the default applied.
     pub image: &'a str,
     /// The operator's setting.
     pub image_pull_policy: Option<&'a str>,
@@ -60,29 +60,29 @@ pub struct TemplateInput<'a> {
     pub operator_namespace: &'a str,
     /// A collector for the worker's spans: the operator's setting.
     pub otlp_endpoint: Option<&'a str>,
-    /// Secrets that the image is pulled with where the manifest names none: the operator's setting.
+    /// The operator's default image pull secrets.
     pub image_pull_secrets: &'a [String],
     /// Labels of every job's PodMonitor: the operator's setting.
     pub pod_monitor_labels: &'a BTreeMap<String, String>,
 }
 
-/// A StatefulSet's size and place.
+/// The per-deployment parameters of a StatefulSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scale<'a> {
     /// The deploy epoch of its pods.
     pub epoch: u64,
-    /// How many.
+    /// The number of pods.
     pub replicas: u32,
-    /// What its claims ask for; it can't change in a StatefulSet that exists.
+    /// The size that its claims request; immutable in an existing StatefulSet.
     pub claim_size: Option<&'a str>,
-    /// By which version of the templates.
+    /// The version of the templates.
     pub renderer_version: u32,
 }
 
-/// What a rendering can't be made of.
+/// Why rendering failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RenderError {
-    /// The user's template takes away what the operator needs.
+    /// The user's template overrides something that the operator needs.
     #[error("{0}")]
     ForbiddenTemplate(String),
     /// The manifest and its statements don't fit into a ConfigMap.
@@ -90,7 +90,7 @@ pub enum RenderError {
         "the manifest and its statements have {bytes} bytes, and a ConfigMap may have {CONFIG_MAP_BYTES_MAX}: shorten the statements"
     )]
     TooLarge {
-        /// How many there are.
+        /// Their size.
         bytes: usize,
     },
     /// It couldn't be written as YAML.
@@ -132,7 +132,7 @@ impl TemplateInput<'_> {
         objects.into_iter().map(|object| self.finish(object)).collect()
     }
 
-    /// The revision's ConfigMap: the manifest that the worker reads, and from which the operator renders the revision anew.
+    /// The revision's ConfigMap: the manifest that the worker reads, and from which the operator renders the revision again.
     pub fn config_map(&self) -> Result<Value, RenderError> {
         if let Some(reason) = self.spec.template.as_ref().and_then(pod::forbidden) {
             return Err(RenderError::ForbiddenTemplate(reason));
@@ -158,7 +158,7 @@ impl TemplateInput<'_> {
     /// The StatefulSet of an epoch.
     #[must_use]
     pub fn stateful_set(&self, scale: Scale<'_>) -> Value {
-        // What an unknown version (of a newer operator, after a downgrade) made is made anew by the newest one with the next epoch.
+        // An unknown version (from a newer operator, after a downgrade) is rendered with the newest one from the next epoch on.
         let mut spec = json!({
             "serviceName": names::headless_service(self.job),
             "replicas": scale.replicas,
@@ -191,7 +191,7 @@ impl TemplateInput<'_> {
         set
     }
 
-    /// The pod of an epoch by itself, for a dry run: the API server says what its namespace forbids.
+    /// A standalone worker pod, for a dry run that reveals what the namespace forbids.
     #[must_use]
     pub fn pod(&self) -> Value {
         let mut pod = pod::template(self, 0, RENDERER_VERSION);
@@ -207,7 +207,7 @@ impl TemplateInput<'_> {
         pod
     }
 
-    /// The pod of a check by itself, for a dry run.
+    /// A standalone check pod, for a dry run.
     #[must_use]
     pub fn check_pod(&self, size: CheckSize) -> Value {
         let mut pod = pod::check_template(self, size);
@@ -218,7 +218,7 @@ impl TemplateInput<'_> {
         pod
     }
 
-    /// The StatefulSet by a name that nobody has, for a dry run: it is judged by other rules than its pod.
+    /// The StatefulSet under an unused name, for a dry run: it is validated differently from its pod.
     #[must_use]
     pub fn set_for_dry_run(&self) -> Value {
         let mut set = self.stateful_set(Scale { epoch: 0, replicas: 1, claim_size: None, renderer_version: RENDERER_VERSION });
@@ -226,13 +226,13 @@ impl TemplateInput<'_> {
         set
     }
 
-    /// The Job that plans the revision by its own image.
+    /// The Job that plans the revision with its own image.
     #[must_use]
     pub fn check_job(&self) -> Value {
         self.check_job_of(CheckSize::Small)
     }
 
-    /// The same, with a pod that asks for so much.
+    /// The check Job, with a pod of the given size.
     #[must_use]
     pub fn check_job_of(&self, size: CheckSize) -> Value {
         let body = json!({"spec": {
@@ -253,7 +253,7 @@ impl TemplateInput<'_> {
         self.finish(self.object("v1", "Secret", name, json!({"type": kind, "stringData": data})))
     }
 
-    /// An object with the operator's labels, and the job as its owner; to be finished.
+    /// An object with the operator's labels, and the job as its owner; pass it to `finish` afterwards.
     fn object(&self, api_version: &str, kind: &str, name: &str, body: Value) -> Value {
         let mut object = json!({
             "apiVersion": api_version,
@@ -271,7 +271,7 @@ impl TemplateInput<'_> {
         object
     }
 
-    /// Lays the job's own labels on an object, and writes the hash of all that into its annotations.
+    /// Adds the job's own labels to an object, and stores the hash of the result in its annotations.
     fn finish(&self, mut object: Value) -> Value {
         self.labels.put(&mut object["metadata"], false);
         let hash = names::hash_object(&object);
@@ -317,7 +317,7 @@ impl TemplateInput<'_> {
     }
 }
 
-/// An object with labels or annotations of the user's. Those of the operator stay.
+/// Adds the user's labels or annotations to an object; the operator's take precedence.
 fn with_metadata(mut object: Value, field: &str, more: &BTreeMap<String, String>) -> Value {
     let owned = object["metadata"][field].clone();
     for (key, value) in more.iter().filter(|(key, _)| owned[key.as_str()].is_null()) {
@@ -326,7 +326,7 @@ fn with_metadata(mut object: Value, field: &str, more: &BTreeMap<String, String>
     object
 }
 
-/// How an object says that it is the job's.
+/// The owner reference that points to the job.
 pub(crate) fn owner_reference(job: &str, uid: &str) -> Value {
     json!({
         "apiVersion": names::API_VERSION, "kind": "StreamingJob", "name": job, "uid": uid, "controller": true, "blockOwnerDeletion": true,
@@ -437,7 +437,7 @@ mod tests {
         assert_eq!(text, include_str!("../../tests/golden/pod_of_version_1.yaml"));
     }
 
-    /// A volume may hold what an earlier job of the same name left; and whoever takes the pod away gives it the time that a deletion would.
+    /// A volume may hold data of an earlier job of the same name; and a pod gets the deletion's drain time however it is removed.
     #[test]
     fn a_worker_knows_its_job_and_how_long_it_may_drain() {
         let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "deletion": {"timeoutSeconds": 600}}));
@@ -478,7 +478,7 @@ mod tests {
         assert_eq!(plan(&full).check_job()["spec"]["template"]["spec"]["nodeSelector"], json!({"disk": "nvme"}));
     }
 
-    /// A namespace that takes the worker takes its check.
+    /// A namespace that admits the worker also admits its check.
     #[test]
     fn a_check_is_made_like_its_worker() {
         let template = json!({

@@ -13,8 +13,8 @@ use super::merge::merge;
 use super::{TemplateInput, job_files};
 use crate::names::{self, EPOCH_LABEL, JOB_LABEL, REVISION_ANNOTATION, WORK_VOLUME, WORKER_CONTAINER};
 
-/// How long a worker may drain on SIGTERM at least, seconds. From version 2 on it has as long as `deletion.timeoutSeconds` says: a deletion in the
-/// foreground, as GitOps tools make it, takes the pod away before the operator can order anything.
+/// The minimum drain time on SIGTERM, in seconds. From version 2 on the worker gets `deletion.timeoutSeconds`, because foreground
+/// deletion, which GitOps tools use, removes the pod before the operator can order a drain.
 const DRAIN_SECONDS: u32 = 25;
 /// How long after that the kubelet waits before SIGKILL, seconds.
 const END_SECONDS: u32 = 5;
@@ -23,12 +23,12 @@ const START_SECONDS: [u32; 2] = [300, 1800];
 /// The user that the image runs as.
 const USER: u32 = 65532;
 
-/// What every pod of a job may not be changed in by a template.
+/// Container fields that a user's template may not override.
 const OWNED_CONTAINER_FIELDS: [&str; 5] = ["command", "args", "image", "ports", "resources"];
 /// Volumes that are the operator's, and their mounts in the worker.
 const OWNED_VOLUMES: [&str; 4] = ["job", "tls", WORK_VOLUME, "secrets"];
 
-/// The pod template for `epoch` by a version of the templates, the user's laid over it.
+/// Renders the pod template for `epoch` with the given template version, and merges the user's template over it.
 #[must_use]
 pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Value {
     let spec = plan.spec;
@@ -136,12 +136,12 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Va
     template
 }
 
-/// What the pod of a check asks for; never more than its worker. Which of them a namespace takes depends on its LimitRanges.
+/// The resource requests of a check pod, never more than its worker's. Which sizes a namespace admits depends on its LimitRanges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckSize {
-    /// Little, and more when there is more: it fits beside all that runs.
+    /// Small requests with higher limits, so that it fits next to running pods.
     Small,
-    /// As much as it may use.
+    /// Requests equal to its limits.
     Even,
     /// As much as the worker.
     Worker,
@@ -156,7 +156,7 @@ impl CheckSize {
             let has = worker["memory"].as_str().and_then(crate::quantity::bytes);
             if has.is_some_and(|has| has < bytes) { worker["memory"].clone() } else { json!(text) }
         };
-        // With a limit of CPU: a namespace with a quota of it takes no pod without.
+        // Set a CPU limit: a namespace with a CPU quota rejects pods without one.
         let most = json!({"cpu": "1", "memory": memory(512 << 20, "512Mi")});
         match self {
             Self::Small => json!({"requests": {"cpu": "100m", "memory": memory(128 << 20, "128Mi")}, "limits": most}),
@@ -166,7 +166,7 @@ impl CheckSize {
     }
 }
 
-/// The pod that checks the plan of a revision: the worker's, so that a namespace which takes one takes the other, without all that it doesn't need.
+/// The pod that checks a revision's plan: a stripped-down worker pod, so that a namespace that admits one admits the other.
 #[must_use]
 pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value {
     let mut template = template(plan, 0, super::RENDERER_VERSION);
@@ -208,7 +208,7 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         labels.remove(EPOCH_LABEL);
         labels.remove(JOB_LABEL);
         labels.insert(names::CHECK_LABEL.to_owned(), json!(plan.job));
-        // A mesh's sidecar would outlive the check, and it opens no connection.
+        // A mesh's sidecar would outlive the check, which opens no connection.
         labels.insert("sidecar.istio.io/inject".to_owned(), json!("false"));
     }
     if let Some(annotations) = template["metadata"]["annotations"].as_object_mut() {
@@ -219,7 +219,7 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
     template
 }
 
-/// Labels of a check's Job; not those that the workers' selector asks for.
+/// Labels of a check's Job; they don't match the workers' selector.
 #[must_use]
 pub(super) fn check_labels(job: &str) -> Value {
     let mut labels = json!(names::labels(job));
@@ -228,7 +228,7 @@ pub(super) fn check_labels(job: &str) -> Value {
     labels
 }
 
-/// Why a template can't be laid over the operator's, if it can't: it would take away what a worker needs.
+/// Why a user's template can't be merged, if it would override something that a worker needs.
 #[must_use]
 pub(super) fn forbidden(template: &Value) -> Option<String> {
     let refuse =

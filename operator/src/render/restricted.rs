@@ -1,11 +1,11 @@
-//! The Pod Security Standard "restricted": what a pod asks for beyond it.
+//! Checks pods against the "restricted" Pod Security Standard.
 
 use serde_json::{Value, json};
 
 /// Volumes that the standard allows.
 const VOLUMES: [&str; 8] =
     ["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"];
-/// Settings of the kernel that are a pod's own.
+/// The sysctls that are isolated per pod.
 const SYSCTLS: [&str; 11] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -21,7 +21,7 @@ const SYSCTLS: [&str; 11] = [
 ];
 const SELINUX_TYPES: [&str; 5] = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
-/// Gives containers of the user's that say nothing of it no more than the worker's has.
+/// Defaults the security context of the user's containers to the worker's restrictions.
 pub(super) fn hold(template: &mut Value) {
     for list in ["containers", "initContainers"] {
         let Some(containers) = template["spec"][list].as_array_mut() else { continue };
@@ -41,7 +41,7 @@ pub(super) fn hold(template: &mut Value) {
             }
         }
     }
-    // An empty list of the operator's making would be a change where there was none.
+    // Don't introduce an empty list, which would look like a change.
     if let Some(pod) = template["spec"].as_object_mut()
         && pod.get("initContainers").is_some_and(Value::is_null)
     {
@@ -49,7 +49,7 @@ pub(super) fn hold(template: &mut Value) {
     }
 }
 
-/// The first field of a pod, or of a template of pods, by which it asks for more than the standard allows.
+/// The first field of a pod or pod template that violates the standard.
 #[must_use]
 pub fn beyond_restricted(pod: &Value) -> Option<String> {
     let mut pod = pod.clone();
@@ -87,7 +87,7 @@ fn judge(pod: &Value) -> Option<String> {
     None
 }
 
-/// What a pod's and a container's security context have in common.
+/// Checks the fields common to pod and container security contexts.
 fn common(security: &Value) -> Option<&'static str> {
     let selinux = &security["seLinuxOptions"];
     let is_empty = |value: &Value| value.as_str().unwrap_or_default().is_empty();

@@ -1,4 +1,4 @@
-//! The webhook's own certificate: somebody else's files, or a Secret that the operator and its replicas share.
+//! The webhook's own certificate: externally managed files, or a Secret that the operator and its replicas share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::{certificates, names};
 
 /// Where the certificate comes from.
 pub(super) enum Source {
-    /// Somebody else looks after it.
+    /// Externally managed files.
     Directory(std::path::PathBuf),
     /// A Secret that this operator and its replicas share.
     Own { context: Arc<Context>, namespace: String, service: String, configuration: Option<String> },
@@ -37,7 +37,7 @@ impl Source {
         }
     }
 
-    /// Certificate and key, PEM; issued where they are due.
+    /// Returns the certificate and key as PEM, issuing new ones if they are due.
     pub(super) async fn read(&self) -> Result<(String, String)> {
         let (context, namespace, service, configuration) = match self {
             Self::Directory(folder) => {
@@ -56,7 +56,7 @@ impl Source {
             let host = format!("{service}.{namespace}.svc");
             let issued =
                 certificates::issue_server(&[host.clone(), format!("{host}.cluster.local")], context.options.lifetimes, now)?;
-            // What was trusted until now stays so for a while: the API server may ask a replica that has the old certificate.
+            // The previous CA stays trusted for a while: the API server may call a replica that has the old certificate.
             let before = contents
                 .get(certificates::CA_CERTIFICATE)
                 .and_then(|pem| certificates::first_certificate(pem))
@@ -69,7 +69,7 @@ impl Source {
                 "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "stringData": data,
                 "metadata": {"name": name, "namespace": namespace, "labels": labels, "resourceVersion": version},
             });
-            // Of two replicas that find it missing one writes, and the other takes that.
+            // If two replicas find the Secret missing, one writes it and the other uses the result.
             let written = match &found {
                 Some(_) => secrets.patch(&name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(&secret)).await,
                 None => secrets.create(&PostParams::default(), &serde_json::from_value(secret)?).await,
@@ -92,7 +92,7 @@ impl Source {
     }
 }
 
-/// A server's side of TLS, by HTTP/1 alone: what the listener bounds.
+/// The server's TLS configuration. It offers only HTTP/1, which the listener's limits assume.
 pub(super) async fn tls(certificate: &str, key: String) -> std::io::Result<Arc<ServerConfig>> {
     let config = RustlsConfig::from_pem(certificate.as_bytes().to_vec(), key.into_bytes()).await?;
     let mut config = ServerConfig::clone(&config.get_inner());
@@ -100,7 +100,7 @@ pub(super) async fn tls(certificate: &str, key: String) -> std::io::Result<Arc<S
     Ok(Arc::new(config))
 }
 
-/// Writes the CA into the configuration, where it is another.
+/// Writes the CA into the webhook configuration if it differs.
 async fn publish(context: &Context, name: &str, contents: &certificates::Contents) -> Result<(), kube::Error> {
     let Some(ca) = contents.get(certificates::CA_CERTIFICATE) else { return Ok(()) };
     let api: Api<ValidatingWebhookConfiguration> = Api::all(context.client.clone());
@@ -115,7 +115,7 @@ async fn publish(context: &Context, name: &str, contents: &certificates::Content
         .map(|w| json!({"name": w.name, "admissionReviewVersions": w.admission_review_versions, "sideEffects": w.side_effects, "clientConfig": {"caBundle": bundle}}))
         .collect();
     let patch = json!({"webhooks": webhooks});
-    // By name: everything else in a webhook stays whoever wrote it.
+    // Patch by name, so that the webhook's other fields are left alone.
     api.patch(
         name,
         &PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() },

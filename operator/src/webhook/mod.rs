@@ -1,7 +1,8 @@
-//! The validating webhook: what is wrong with a manifest is said at `kubectl apply`.
+//! The validating webhook, which reports manifest errors at `kubectl apply`.
 //!
-//! It is an answer sooner, not a gate: the API server goes on without it (`failurePolicy: Ignore`), and every check is made again when the job is
-//! reconciled. A job of another image than the planner's is warned about, not refused: another version may judge otherwise.
+//! It gives early feedback and is not a gate: the API server proceeds without it (`failurePolicy: Ignore`), and reconciliation
+//! repeats every check. A job whose image differs from the planner's only gets warnings, since another version may give a
+//! different result.
 
 mod certificate;
 mod review;
@@ -26,10 +27,10 @@ use crate::listener::Limits;
 use crate::webhook::certificate::{Source, tls};
 use crate::webhook::review::validate;
 
-/// How often the certificate is looked at.
+/// How often the certificate is checked.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Serves it until `stop`.
+/// Serves the webhook until `stop`.
 pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToken) -> Result<()> {
     let source = Source::of(args, Arc::clone(&context));
     let (certificate, key) = source.read().await?;

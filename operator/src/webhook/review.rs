@@ -1,4 +1,4 @@
-//! What is said to a manifest.
+//! The admission review of a manifest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::decide::Job;
 use crate::plan_check::plan_request;
 use crate::validation::invalid;
 
-/// How long the API server waits where it doesn't say so.
+/// The API server's timeout if the request doesn't specify one.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 
-/// What the API server says besides the manifest.
+/// The query parameters of a review request.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Parameters {
-    /// How long it waits, as Go writes it: `10s`. Then it goes on without this answer, and nobody hears of it.
+    /// The API server's timeout as a Go duration (`10s`), after which it silently proceeds without our response.
     timeout: Option<String>,
 }
 
@@ -38,7 +38,7 @@ impl Parameters {
 
 pub(super) enum Verdict {
     Good,
-    /// It can't be said, or only with a warning.
+    /// The result is inconclusive, or merits only a warning.
     Unknown(String),
     Bad(String),
 }
@@ -86,7 +86,7 @@ pub(super) async fn judge(context: &Context, request: &AdmissionRequest<DynamicO
         return Verdict::Bad(why);
     }
     let Some(statements) = spec.sql.inline.clone() else {
-        return Verdict::Good; // the ConfigMap may come after the job; the job's conditions tell
+        return Verdict::Good; // the ConfigMap may come after the job; the job's conditions report that
     };
     let Some(planner) = &context.options.planner_url else { return Verdict::Good };
     let is_same_image = spec.image.as_ref().is_none_or(|image| *image == context.options.default_image);

@@ -1,4 +1,4 @@
-//! The small world: what the API server, the StatefulSet controller, the kubelet and the worker make of decisions.
+//! A simulated cluster: how the API server, the StatefulSet controller, the kubelet and the worker react to decisions.
 
 use super::*;
 
@@ -12,14 +12,14 @@ pub(super) struct World {
     pub(super) pods: Vec<PodFacts>,
     pub(super) claims: Vec<ClaimFacts>,
     pub(super) check: Check,
-    /// What a check will say.
+    /// The result of plan checks.
     pub(super) plan_is_good: bool,
     pub(super) worker: Option<WorkerState>,
     pub(super) worker_answers: bool,
     pub(super) settings_current: bool,
-    /// The node holds on to pods that should go.
+    /// Deleted pods never terminate.
     pub(super) node_is_lost: bool,
-    /// The storage takes requests for more, and gives none.
+    /// The storage accepts expansion requests but never fulfils them.
     pub(super) storage_is_full: bool,
     /// How many checkpoints the worker has completed, if it writes any.
     pub(super) checkpoints: Option<u64>,
@@ -28,7 +28,7 @@ pub(super) struct World {
     pub(super) version: u64,
     pub(super) uids: u64,
     pub(super) revision: String,
-    /// Revisions whose ConfigMaps are there.
+    /// Revisions whose ConfigMaps exist.
     pub(super) stored: BTreeSet<String>,
     pub(super) log: Vec<String>,
     pub(super) happenings: Vec<crate::decide::Event>,
@@ -176,7 +176,7 @@ impl World {
             Action::StoreRevision => drop(self.stored.insert(self.revision.clone())),
             Action::ApplySet { revision, epoch, replicas, seen, .. } => {
                 if *revision != self.revision && !self.stored.contains(revision) {
-                    return; // nobody knows it any more
+                    return; // the revision is no longer stored
                 }
                 if self.set.as_ref().map(|set| set.resource_version.clone()) != *seen {
                     return; // refused by the API server
@@ -249,7 +249,7 @@ impl World {
         }
     }
 
-    /// What Kubernetes and the worker do by themselves in a second.
+    /// Simulates one second of Kubernetes and the worker.
     pub(super) fn live(&mut self) {
         self.now += SignedDuration::from_secs(1);
         if matches!(self.check, Check::Running(None)) {
