@@ -66,7 +66,7 @@ fn evenness(records: &[(usize, Vec<&str>)]) -> (usize, usize, usize) {
 }
 
 /// Inspects a file. `None` if its lines don't have several cells and nothing else indicates CSV.
-pub fn look(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Option<Found>> {
+pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Option<Found>> {
     let Sample { path, content, mut text, bytes } = sample;
     let character =
         |key: &str| given.get(key).map(|text| if text == "\\t" { b'\t' } else { text.bytes().next().unwrap_or(b',') });

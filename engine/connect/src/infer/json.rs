@@ -132,7 +132,7 @@ impl Shape {
 }
 
 /// Infers columns from the records of a file.
-pub fn look(sample: Sample<'_>, given: &Given) -> Result<Vec<Column>> {
+pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Vec<Column>> {
     let Sample { path, content, mut text, bytes } = sample;
     let (mut record, mut scratch) = (Shape::default(), String::new());
     loop {

@@ -55,7 +55,7 @@ struct Sample<'a> {
 }
 
 /// The inference result for one file.
-struct Look {
+struct Inspection {
     format: &'static str,
     columns: Vec<Column>,
     options: Vec<(String, String)>,
@@ -76,54 +76,54 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     }
     let chosen = chosen(&files, given.looks_at_all);
     let bytes = if chosen.len() == 1 { SAMPLE_BYTES } else { (SAMPLE_BYTES / chosen.len()).max(SAMPLE_BYTES_MIN) };
-    let mut table: Option<(Look, &Path)> = None;
+    let mut table: Option<(Inspection, &Path)> = None;
     for file in &chosen {
-        let look = look(&file.path, given, bytes)?;
+        let inspection = inspect(&file.path, given, bytes)?;
         table = match table {
-            None => Some((look, &file.path)),
+            None => Some((inspection, &file.path)),
             // A file without rows contributes nothing.
-            Some((_, _)) if look.columns.is_empty() => table,
-            Some((first, _)) if first.columns.is_empty() => Some((look, &file.path)),
-            Some((first, at)) if first.format != look.format => {
+            Some((_, _)) if inspection.columns.is_empty() => table,
+            Some((first, _)) if first.columns.is_empty() => Some((inspection, &file.path)),
+            Some((first, at)) if first.format != inspection.format => {
                 let message = format!(
                     "'{path}' means files of several formats: '{}' is {}, and '{}' is {}",
                     at.display(),
                     first.format,
                     file.path.display(),
-                    look.format
+                    inspection.format
                 );
                 return Err(Diagnostic::new(Code::NoColumns, message).hint("name those of one format, as in 'folder/*.csv'"));
             }
-            Some((first, at)) => Some((both(first, look), at)),
+            Some((first, at)) => Some((both(first, inspection), at)),
         };
     }
-    let (mut look, _) = table.unwrap_or_else(|| unreachable!("there is a file"));
+    let (mut inspection, _) = table.unwrap_or_else(|| unreachable!("there is a file"));
     let partitions = partitions(&files);
-    if look.columns.is_empty() {
+    if inspection.columns.is_empty() {
         let what = if files.len() == 1 { "is empty" } else { "has empty files only" };
         return Err(Diagnostic::new(Code::NoColumns, format!("'{path}' {what}: there is nothing to find columns by"))
             .hint("declare its columns by CREATE TABLE"));
     }
-    if look.has_names {
-        look.columns.retain(|column| !partitions.iter().any(|(other, _)| other.name == column.name));
+    if inspection.has_names {
+        inspection.columns.retain(|column| !partitions.iter().any(|(other, _)| other.name == column.name));
     }
     if partitions.iter().any(|(_, is_hive)| *is_hive) {
-        look.options.push(("partition.default-name".to_owned(), HIVE_DEFAULT_NAME.to_owned()));
+        inspection.options.push(("partition.default-name".to_owned(), HIVE_DEFAULT_NAME.to_owned()));
     }
-    for (key, value) in given.iter().filter(|(key, _)| !key.starts_with("csv.") || look.format == "csv") {
-        look.options.retain(|(known, _)| known != key);
+    for (key, value) in given.iter().filter(|(key, _)| !key.starts_with("csv.") || inspection.format == "csv") {
+        inspection.options.retain(|(known, _)| known != key);
         if key != "format" {
-            look.options.push((key.to_owned(), value.to_owned()));
+            inspection.options.push((key.to_owned(), value.to_owned()));
         }
     }
     Ok(FoundTable {
         path: path.to_owned(),
-        format: look.format,
+        format: inspection.format,
         partitioned_by: partitions.iter().map(|(column, _)| column.name.clone()).collect(),
-        columns: look.columns.into_iter().chain(partitions.into_iter().map(|(column, _)| column)).collect(),
-        options: look.options,
-        left_out: look.left_out,
-        notes: look.notes,
+        columns: inspection.columns.into_iter().chain(partitions.into_iter().map(|(column, _)| column)).collect(),
+        options: inspection.options,
+        left_out: inspection.left_out,
+        notes: inspection.notes,
         files: files.len(),
         files_seen: chosen.len(),
     })
@@ -139,11 +139,18 @@ fn chosen(files: &[FileInfo], is_all: bool) -> Vec<&FileInfo> {
     }
 }
 
-fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
+fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
     let mut content = match content::open(path, given)? {
         Opened::Parquet => {
-            let (columns, left_out) = parquet::look(path)?;
-            return Ok(Look { format: "parquet", columns, options: Vec::new(), has_names: true, left_out, notes: Vec::new() });
+            let (columns, left_out) = parquet::inspect(path)?;
+            return Ok(Inspection {
+                format: "parquet",
+                columns,
+                options: Vec::new(),
+                has_names: true,
+                left_out,
+                notes: Vec::new(),
+            });
         }
         Opened::Text(content) => content,
     };
@@ -169,7 +176,7 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
         None => "",
     };
     if text.trim().is_empty() {
-        return Ok(Look {
+        return Ok(Inspection {
             format: "csv",
             columns: Vec::new(),
             options,
@@ -180,18 +187,18 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
     }
     let sample = Sample { path, content: &mut content, text, bytes };
     if format == "json" {
-        let columns = json::look(sample, given)?;
+        let columns = json::inspect(sample, given)?;
         if columns.is_empty() {
             let message = format!("file '{}' has no JSON object at its start, whose fields would be columns", path.display());
             return Err(Diagnostic::new(Code::NoColumns, message));
         }
-        return Ok(Look { format, columns, options, has_names: true, left_out: Vec::new(), notes: Vec::new() });
+        return Ok(Inspection { format, columns, options, has_names: true, left_out: Vec::new(), notes: Vec::new() });
     }
-    let found = if format == "raw" { None } else { csv::look(sample, given, is_named_csv || format == "csv")? };
+    let found = if format == "raw" { None } else { csv::inspect(sample, given, is_named_csv || format == "csv")? };
     Ok(match found {
         Some(found) => {
             options.extend(found.options);
-            Look {
+            Inspection {
                 format: "csv",
                 columns: found.columns,
                 options,
@@ -202,7 +209,7 @@ fn look(path: &Path, given: &Given, bytes: usize) -> Result<Look> {
         }
         None => {
             let columns = vec![Column { name: "line".to_owned(), kind: Kind::Text }];
-            Look { format: "raw", columns, options, has_names: false, left_out: Vec::new(), notes: Vec::new() }
+            Inspection { format: "raw", columns, options, has_names: false, left_out: Vec::new(), notes: Vec::new() }
         }
     })
 }
@@ -215,7 +222,7 @@ fn endings(path: &Path) -> Vec<String> {
 }
 
 /// Merges the results for two files.
-fn both(mut one: Look, two: Look) -> Look {
+fn both(mut one: Inspection, two: Inspection) -> Inspection {
     if one.has_names && two.has_names {
         let fields = |columns: Vec<Column>| columns.into_iter().map(|column| (column.name, column.kind)).collect();
         let joined = kind::joined(fields(one.columns), fields(two.columns));

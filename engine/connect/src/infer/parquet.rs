@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::types;
 
 /// The columns of a file, and the names of unsupported ones.
-pub fn look(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {
+pub fn inspect(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {
     let schema = parquet::columns(path)?;
     let (mut columns, mut left_out) = (Vec::new(), Vec::new());
     for field in schema.fields() {

@@ -6,9 +6,9 @@ use crate::types::TIME_DIGITS_MAX;
 use super::kind::{DateOrder, Kind};
 
 /// Bit flags for the types that a text can be parsed as.
-struct Readings;
+struct TypeFlags;
 
-impl Readings {
+impl TypeFlags {
     const BOOLEAN: u16 = 1;
     /// A BIGINT.
     const INTEGER: u16 = 1 << 1;
@@ -78,7 +78,7 @@ pub struct Texts {
 impl Default for Texts {
     fn default() -> Self {
         Self {
-            common: Readings::ALL,
+            common: TypeFlags::ALL,
             has_any: false,
             words: NullWords::default(),
             whole_digits: 0,
@@ -168,33 +168,33 @@ impl Texts {
 
     fn of(&self, common: u16) -> Kind {
         let has = |reading: u16| common & reading != 0;
-        if has(Readings::BOOLEAN) {
+        if has(TypeFlags::BOOLEAN) {
             Kind::Boolean
-        } else if has(Readings::INTEGER) {
+        } else if has(TypeFlags::INTEGER) {
             Kind::Integer
-        } else if has(Readings::DOUBLE) {
+        } else if has(TypeFlags::DOUBLE) {
             Kind::Double
-        } else if has(Readings::DECIMAL) && self.whole_digits + self.fraction_digits <= 38 {
+        } else if has(TypeFlags::DECIMAL) && self.whole_digits + self.fraction_digits <= 38 {
             Kind::Decimal(self.fraction_digits as u8)
-        } else if has(Readings::DATE) {
+        } else if has(TypeFlags::DATE) {
             Kind::Date
-        } else if has(Readings::TIME) {
+        } else if has(TypeFlags::TIME) {
             Kind::Time
-        } else if has(Readings::TIMESTAMP) {
+        } else if has(TypeFlags::TIMESTAMP) {
             Kind::Timestamp
-        } else if has(Readings::INSTANT) {
+        } else if has(TypeFlags::INSTANT) {
             Kind::Instant
-        } else if has(Readings::DOTTED_DATE) {
+        } else if has(TypeFlags::DOTTED_DATE) {
             Kind::LocalDate(DateOrder::Dotted)
         } else {
-            match (has(Readings::DAY_FIRST), has(Readings::MONTH_FIRST)) {
+            match (has(TypeFlags::DAY_FIRST), has(TypeFlags::MONTH_FIRST)) {
                 (true, false) => return Kind::LocalDate(DateOrder::DayFirst),
                 (false, true) => return Kind::LocalDate(DateOrder::MonthFirst),
                 // 01/02/2025 is ambiguous.
                 (true, true) => return Kind::Text,
                 (false, false) => {}
             }
-            match (has(Readings::DECIMAL_COMMA), has(Readings::GROUPED)) {
+            match (has(TypeFlags::DECIMAL_COMMA), has(TypeFlags::GROUPED)) {
                 (true, false) => Kind::LocalNumber { has_decimal_comma: true },
                 (false, true) => Kind::LocalNumber { has_decimal_comma: false },
                 // 1,234 is ambiguous.
@@ -209,12 +209,12 @@ fn readings(text: &str) -> (u16, usize, usize) {
     let bytes = text.as_bytes();
     match bytes[0] {
         b't' | b'T' | b'f' | b'F' if text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false") => {
-            (Readings::BOOLEAN, 0, 0)
+            (TypeFlags::BOOLEAN, 0, 0)
         }
-        b'N' | b'I' if matches!(text, "NaN" | "Infinity") => (Readings::DOUBLE, 0, 0),
+        b'N' | b'I' if matches!(text, "NaN" | "Infinity") => (TypeFlags::DOUBLE, 0, 0),
         b'0'..=b'9' | b'-' | b'.' if bytes.len() <= 64 => {
             if text == "-Infinity" {
-                return (Readings::DOUBLE, 0, 0);
+                return (TypeFlags::DOUBLE, 0, 0);
             }
             if let Some((readings, whole, fraction)) = number(text) {
                 return (readings, whole, fraction);
@@ -241,32 +241,32 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
         let is_sure = size.is_some() || mantissa.contains('.');
         let size = size.unwrap_or(exponent);
         return (is_sure && !size.is_empty() && are_digits(size) && text.parse::<f64>().is_ok_and(f64::is_finite)).then_some((
-            Readings::DOUBLE,
+            TypeFlags::DOUBLE,
             0,
             0,
         ));
     }
-    let mut readings = Readings::DECIMAL;
-    if whole.len() + fraction.len() <= 15 || gives_back(text, whole, fraction) {
-        readings |= Readings::DOUBLE;
+    let mut readings = TypeFlags::DECIMAL;
+    if whole.len() + fraction.len() <= 15 || round_trips(text, whole, fraction) {
+        readings |= TypeFlags::DOUBLE;
     }
     if !mantissa.contains('.') {
         // It is also valid in a column with decimal commas or digit groups.
-        readings |= Readings::DECIMAL_COMMA | Readings::GROUPED;
+        readings |= TypeFlags::DECIMAL_COMMA | TypeFlags::GROUPED;
         if whole.len() <= 18 || text.parse::<i64>().is_ok() {
-            readings |= Readings::INTEGER;
+            readings |= TypeFlags::INTEGER;
         }
     } else if whole.len() <= 3 && fraction.len() == 3 {
-        readings |= Readings::DECIMAL_COMMA;
+        readings |= TypeFlags::DECIMAL_COMMA;
     }
     if mantissa.contains('.') {
-        readings |= Readings::GROUPED;
+        readings |= TypeFlags::GROUPED;
     }
     Some((readings, whole.len(), fraction.len()))
 }
 
 /// Whether a long number round-trips through DOUBLE, as it does if it was printed from one.
-fn gives_back(text: &str, whole: &str, fraction: &str) -> bool {
+fn round_trips(text: &str, whole: &str, fraction: &str) -> bool {
     if whole.len() + fraction.len() > 40 || (fraction.is_empty() && whole.len() > 15) {
         return false;
     }
@@ -279,18 +279,18 @@ fn gives_back(text: &str, whole: &str, fraction: &str) -> bool {
 fn time(text: &str) -> u16 {
     let bytes = text.as_bytes();
     match bytes.get(4) {
-        Some(b'-') if bytes.len() == 10 && scalar::parse_date(text).is_ok() => Readings::DATE,
+        Some(b'-') if bytes.len() == 10 && scalar::parse_date(text).is_ok() => TypeFlags::DATE,
         Some(b'-') if bytes.len() > 10 => {
             if scalar::parse_timestamp(text, false, None).is_ok() && fraction_digits(text) <= TIME_DIGITS_MAX as usize {
-                Readings::TIMESTAMP
+                TypeFlags::TIMESTAMP
             } else if scalar::parse_timestamp(text, true, None).is_ok() {
-                Readings::INSTANT
+                TypeFlags::INSTANT
             } else {
                 0
             }
         }
         // `12:30` could also be a duration.
-        _ if bytes.len() >= 8 && bytes[2] == b':' && scalar::parse_time(text).is_ok() => Readings::TIME,
+        _ if bytes.len() >= 8 && bytes[2] == b':' && scalar::parse_time(text).is_ok() => TypeFlags::TIME,
         _ => 0,
     }
 }
@@ -310,10 +310,10 @@ fn local(text: &str) -> u16 {
     {
         let is_date = |day: &str, month: &str| scalar::parse_date(&format!("{year}-{month:0>2}-{day:0>2}")).is_ok();
         return match (text.matches('.').count(), text.matches('/').count()) {
-            (2, 0) if is_date(first, second) => Readings::DOTTED_DATE,
+            (2, 0) if is_date(first, second) => TypeFlags::DOTTED_DATE,
             (0, 2) => {
-                let day_first = if is_date(first, second) { Readings::DAY_FIRST } else { 0 };
-                day_first | if is_date(second, first) { Readings::MONTH_FIRST } else { 0 }
+                let day_first = if is_date(first, second) { TypeFlags::DAY_FIRST } else { 0 };
+                day_first | if is_date(second, first) { TypeFlags::MONTH_FIRST } else { 0 }
             }
             _ => 0,
         };
@@ -332,8 +332,8 @@ fn local(text: &str) -> u16 {
         let is_name = first.len() > 1 && first.starts_with('0');
         are_groups && is_first && !is_name && fraction.bytes().all(|byte| byte.is_ascii_digit()) && !digits.ends_with(point)
     };
-    let comma = if has_form('.', ',') { Readings::DECIMAL_COMMA } else { 0 };
-    comma | if has_form(',', '.') { Readings::GROUPED } else { 0 }
+    let comma = if has_form('.', ',') { TypeFlags::DECIMAL_COMMA } else { 0 };
+    comma | if has_form(',', '.') { TypeFlags::GROUPED } else { 0 }
 }
 
 #[cfg(test)]

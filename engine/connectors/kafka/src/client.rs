@@ -19,13 +19,13 @@ use crate::{internal, lock};
 /// How long one request may take. Below the time that an aborted job waits for its threads.
 pub const REQUEST: Duration = Duration::from_secs(4);
 /// How long a starting job waits for a broker. A running job waits indefinitely.
-pub const START_PATIENCE: Duration = Duration::from_secs(30);
+pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a topic may be unknown before it counts as missing: a new topic takes time to reach all brokers.
-pub const TOPIC_PATIENCE: Duration = Duration::from_secs(5);
+pub const TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before another attempt.
 pub const RETRY: Duration = Duration::from_millis(200);
 /// How long a client gets to commit its last offsets and close; after that it is left to its thread.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// librdkafka's memory overhead per record.
 pub const RECORD_OVERHEAD_BYTES: usize = 512;
@@ -133,8 +133,8 @@ pub fn at_start<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
 
 fn patience(code: Code) -> Duration {
     match code {
-        Code::SourceUnavailable | Code::SinkUnavailable => START_PATIENCE,
-        Code::UnknownTopic => TOPIC_PATIENCE,
+        Code::SourceUnavailable | Code::SinkUnavailable => START_TIMEOUT,
+        Code::UnknownTopic => TOPIC_TIMEOUT,
         _ => Duration::ZERO,
     }
 }
@@ -155,7 +155,7 @@ struct Closed(Mutex<Receiver<()>>);
 
 impl Drop for Closed {
     fn drop(&mut self) {
-        let _late = lock(&self.0).recv_timeout(CLOSE_PATIENCE);
+        let _late = lock(&self.0).recv_timeout(CLOSE_TIMEOUT);
     }
 }
 

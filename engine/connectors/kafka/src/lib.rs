@@ -1,7 +1,7 @@
 //! Kafka as a source and a sink: the connectors `kafka` and `upsert-kafka`.
 //!
 //! ```text
-//! broker ─▶ one client ─▶ queue per core ─▶ reader ─▶ rows          dealer: lists partitions, checks that nothing is lost
+//! broker ─▶ one client ─▶ queue per core ─▶ reader ─▶ rows          assigner: lists partitions, checks that nothing is lost
 //! rows ─▶ writer ─┬─ at least once ─────────────────────────────▶ producer ─▶ broker
 //!                 └─ exactly once ─▶ outbox ─ checkpoint done ─▶ one transaction with the checkpoint's number
 //! ```
@@ -26,7 +26,8 @@ use tiderace_connect::format;
 /// Adds `kafka` and `upsert-kafka`.
 #[must_use]
 pub fn register(connectors: Connectors) -> Connectors {
-    let connector = |spec| Connector::new(spec).with_records().of_running(options::OF_RUNNING).of_results(options::OF_RESULTS);
+    let connector =
+        |spec| Connector::new(spec).with_records().of_running(options::RUNTIME_OPTIONS).of_results(options::RESULT_OPTIONS);
     connectors.with_connector(connector(&options::KAFKA)).with_connector(connector(&options::UPSERT_KAFKA).upserts_if(|_| true))
 }
 

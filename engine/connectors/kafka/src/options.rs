@@ -14,7 +14,7 @@ pub const ON_TOO_LARGE: &[&str] = &["reject", "skip"];
 pub const FIELDS_INCLUDE: &[&str] = &["ALL", "EXCEPT_KEY"];
 
 /// A job resumes from its checkpoint when these change.
-pub const OF_RUNNING: &[&str] = &[
+pub const RUNTIME_OPTIONS: &[&str] = &[
     "properties.*",
     "scan.on-data-loss",
     "scan.topic-partition-discovery.interval",
@@ -22,7 +22,7 @@ pub const OF_RUNNING: &[&str] = &[
     "sink.on-too-large",
     "sink.buffer-flush.*",
 ];
-pub const OF_RESULTS: &[&str] = &["properties.isolation.level"];
+pub const RESULT_OPTIONS: &[&str] = &["properties.isolation.level"];
 
 const fn option(key: &'static str, kind: OptionType, default: Option<&'static str>, doc: &'static str) -> OptionSpec {
     OptionSpec { key, kind, default, required: false, doc }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 
 use crate::connection::{Connection, list, literal, parsed};
-use crate::fault::Talk;
+use crate::fault::PgResult;
 
 /// A column in the database. Stored in checkpoints.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Attribute {
     pub number: Option<i16>,
 }
 
-pub fn attributes(connection: &mut Connection, table: u32) -> Talk<Vec<Attribute>> {
+pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attribute>> {
     let rows = connection.rows(&format!(
         "SELECT attname, atttypid, atttypmod, \
            format_type(atttypid, -1) || coalesce(' COLLATE ' || nullif(attcollation, 0)::regcollation::text, ''), attgenerated, \
@@ -46,7 +46,7 @@ pub fn attributes(connection: &mut Connection, table: u32) -> Talk<Vec<Attribute
 }
 
 /// The full name of the table or view that SQL calls `name`, and its attribute for each of `columns`.
-pub fn describe(connection: &mut Connection, name: &str, columns: &Schema) -> Talk<(String, Vec<Attribute>)> {
+pub fn describe(connection: &mut Connection, name: &str, columns: &Schema) -> PgResult<(String, Vec<Attribute>)> {
     let oid = connection.value(&format!("SELECT {}::regclass::oid", literal(name)))?;
     let name: String = connection
         .value(&format!("SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class WHERE oid = {oid}"))?;

@@ -12,7 +12,7 @@ pub use postgres_protocol::escape::{escape_identifier as identifier, escape_lite
 use postgres_protocol::message::frontend;
 use smallvec::SmallVec;
 
-use crate::fault::{Fault, Stop, TICK, Talk};
+use crate::fault::{Fault, PgResult, Stop, TICK};
 use crate::message::{Body, Cell};
 use crate::server::Server;
 use crate::tls::Mode;
@@ -47,7 +47,7 @@ pub struct Connection {
     stop: Stop,
 }
 
-fn dial(server: &Server) -> Talk<Box<dyn Stream>> {
+fn dial(server: &Server) -> PgResult<Box<dyn Stream>> {
     let mut socket = Err(io::Error::other("the name has no address"));
     for address in (server.host.as_str(), server.port).to_socket_addrs()? {
         socket = socket.or_else(|_| TcpStream::connect_timeout(&address, server.connect_timeout));
@@ -74,16 +74,16 @@ fn dial(server: &Server) -> Talk<Box<dyn Stream>> {
 }
 
 impl Connection {
-    pub fn open(server: &Server, stop: &Stop) -> Talk<Self> {
+    pub fn open(server: &Server, stop: &Stop) -> PgResult<Self> {
         Self::start(server, stop, None)
     }
 
     /// Opens a connection that accepts replication commands besides SQL.
-    pub fn open_replication(server: &Server, stop: &Stop) -> Talk<Self> {
+    pub fn open_replication(server: &Server, stop: &Stop) -> PgResult<Self> {
         Self::start(server, stop, Some(("replication", "database")))
     }
 
-    fn start(server: &Server, stop: &Stop, more: Option<(&str, &str)>) -> Talk<Self> {
+    fn start(server: &Server, stop: &Stop, more: Option<(&str, &str)>) -> PgResult<Self> {
         let mut this = Self {
             stream: dial(server)?,
             input: Vec::new(),
@@ -108,7 +108,7 @@ impl Connection {
         Ok(this)
     }
 
-    fn log_in(&mut self, server: &Server) -> Talk<()> {
+    fn log_in(&mut self, server: &Server) -> PgResult<()> {
         let password = server.password.as_bytes();
         let mut scram: Option<ScramSha256> = None;
         loop {
@@ -136,7 +136,7 @@ impl Connection {
     }
 
     /// Handles a socket error; returns `Ok` if it is a timeout and waiting should continue.
-    fn waited(&mut self, error: io::Error) -> Talk<()> {
+    fn waited(&mut self, error: io::Error) -> PgResult<()> {
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) {
             return Err(error.into());
         }
@@ -147,7 +147,7 @@ impl Connection {
         if (self.stop)() { Err(Fault::Stopped) } else { Ok(()) }
     }
 
-    fn send(&mut self) -> Talk<()> {
+    fn send(&mut self) -> PgResult<()> {
         let mut sent = 0;
         while sent < self.output.len() {
             match self.stream.write(&self.output[sent..]) {
@@ -164,7 +164,7 @@ impl Connection {
     }
 
     /// The tag of the next message, if one comes within a [`TICK`].
-    pub fn poll(&mut self) -> Talk<Option<u8>> {
+    pub fn poll(&mut self) -> PgResult<Option<u8>> {
         loop {
             let mut wanted = READ_BYTES;
             if let [tag, a, b, c, d, ..] = self.input[self.unread.clone()] {
@@ -201,19 +201,19 @@ impl Connection {
     }
 
     /// Skips all messages up to one with this tag.
-    pub fn until(&mut self, tag: u8) -> Talk<()> {
+    pub fn until(&mut self, tag: u8) -> PgResult<()> {
         while self.poll()? != Some(tag) {}
         Ok(())
     }
 
     /// Sends statements without waiting for a response.
-    pub fn ask(&mut self, sql: &str) -> Talk<()> {
+    pub fn send_query(&mut self, sql: &str) -> PgResult<()> {
         frontend::query(sql, &mut self.output)?;
         self.send()
     }
 
     /// The next row of the pending [query](Self::ask); `None` after the last.
-    pub fn row(&mut self) -> Talk<Option<Row<'_>>> {
+    pub fn row(&mut self) -> PgResult<Option<Row<'_>>> {
         loop {
             match self.poll()? {
                 Some(b'D') => break,
@@ -225,19 +225,19 @@ impl Connection {
     }
 
     /// The cells of the last `DataRow`.
-    pub fn cells(&self) -> Talk<Row<'_>> {
+    pub fn cells(&self) -> PgResult<Row<'_>> {
         let mut body = self.body();
         (0..body.u16()?).map(|_| body.cell()).collect()
     }
 
-    pub fn execute(&mut self, sql: &str) -> Talk<()> {
-        self.ask(sql)?;
+    pub fn execute(&mut self, sql: &str) -> PgResult<()> {
+        self.send_query(sql)?;
         self.until(b'Z')
     }
 
     /// Runs a query with a small result; NULL becomes an empty string.
-    pub fn rows<const N: usize>(&mut self, sql: &str) -> Talk<Vec<[String; N]>> {
-        self.ask(sql)?;
+    pub fn rows<const N: usize>(&mut self, sql: &str) -> PgResult<Vec<[String; N]>> {
+        self.send_query(sql)?;
         let mut rows = Vec::new();
         while let Some(row) = self.row()? {
             let row = <[Cell<'_>; N]>::try_from(&row[..]).map_err(|_| Fault::garbled())?;
@@ -247,20 +247,20 @@ impl Connection {
     }
 
     /// Runs a query that returns one value.
-    pub fn value<T: std::str::FromStr>(&mut self, sql: &str) -> Talk<T> {
+    pub fn value<T: std::str::FromStr>(&mut self, sql: &str) -> PgResult<T> {
         let [text] = self.rows(sql)?.pop().ok_or_else(Fault::garbled)?;
         parsed(&text)
     }
 
     /// Sends a `CopyData` message.
-    pub fn send_data(&mut self, data: &[u8]) -> Talk<()> {
+    pub fn send_data(&mut self, data: &[u8]) -> PgResult<()> {
         frontend::CopyData::new(data)?.write(&mut self.output);
         self.send()
     }
 
     /// Runs statements, of which one is a `COPY … FROM STDIN` of `data`.
-    pub fn copy(&mut self, sql: &str, data: &[u8]) -> Talk<()> {
-        self.ask(sql)?;
+    pub fn copy(&mut self, sql: &str, data: &[u8]) -> PgResult<()> {
+        self.send_query(sql)?;
         self.until(b'G')?;
         frontend::CopyData::new(data)?.write(&mut self.output);
         frontend::copy_done(&mut self.output);
@@ -280,7 +280,7 @@ impl Drop for Connection {
 }
 
 /// Parses a value whose format the statement guarantees.
-pub fn parsed<T: std::str::FromStr>(text: &str) -> Talk<T> {
+pub fn parsed<T: std::str::FromStr>(text: &str) -> PgResult<T> {
     text.parse().map_err(|_| Fault::garbled())
 }
 

@@ -16,7 +16,7 @@ pub const TICK: Duration = Duration::from_millis(20);
 /// Returns whether the job has ended, which cancels all waits.
 pub type Stop = Arc<dyn Fn() -> bool + Send + Sync>;
 
-pub type Talk<T> = Result<T, Fault>;
+pub type PgResult<T> = Result<T, Fault>;
 
 #[derive(Debug)]
 pub enum Fault {
@@ -77,7 +77,7 @@ impl Fault {
     }
 
     /// Converts to a diagnostic; `away` is the code of a server that can't be reached.
-    pub fn told(self, server: &Server, away: Code) -> Diagnostic {
+    pub fn diagnose(self, server: &Server, away: Code) -> Diagnostic {
         match self {
             Self::Away(why) => Diagnostic::new(away, format!("{server} can't be reached: {why}")),
             Self::Refused { state, message } if state.is_empty() => {
@@ -93,7 +93,7 @@ impl Fault {
 }
 
 /// Waits before attempt number `failures + 1`.
-pub fn pause(failures: u32, stop: &Stop) -> Talk<()> {
+pub fn pause(failures: u32, stop: &Stop) -> PgResult<()> {
     let until = Instant::now() + (PAUSES.0 * (1 << failures.min(8))).min(PAUSES.1);
     while !stop() {
         if Instant::now() >= until {

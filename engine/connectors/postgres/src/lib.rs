@@ -19,8 +19,8 @@ use tiderace_connect::connect::{Connector, Connectors, OptionSpec, OptionType, O
 #[must_use]
 pub fn register(connectors: Connectors) -> Connectors {
     connectors
-        .with_connector(Connector::new(&cdc::SPEC).of_running(cdc::OF_RUNNING).upserts_if(cdc::is_upsert))
-        .with_connector(Connector::new(&jdbc::SPEC).of_running(jdbc::OF_RUNNING))
+        .with_connector(Connector::new(&cdc::SPEC).of_running(cdc::RUNTIME_OPTIONS).upserts_if(cdc::is_upsert))
+        .with_connector(Connector::new(&jdbc::SPEC).of_running(jdbc::RUNTIME_OPTIONS))
 }
 
 const fn optional(key: &'static str, kind: OptionType, default: &'static str, doc: &'static str) -> OptionSpec {

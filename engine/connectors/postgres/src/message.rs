@@ -1,6 +1,6 @@
 //! The fields of a server's message, read in place.
 
-use crate::fault::{Fault, Talk};
+use crate::fault::{Fault, PgResult};
 
 /// The unread part of a message.
 #[derive(Clone, Copy, Debug)]
@@ -10,43 +10,43 @@ pub struct Body<'a>(pub &'a [u8]);
 pub type Cell<'a> = Option<&'a str>;
 
 impl<'a> Body<'a> {
-    pub fn array<const N: usize>(&mut self) -> Talk<[u8; N]> {
+    pub fn array<const N: usize>(&mut self) -> PgResult<[u8; N]> {
         let (first, rest) = self.0.split_first_chunk().ok_or_else(Fault::garbled)?;
         self.0 = rest;
         Ok(*first)
     }
 
-    pub fn u8(&mut self) -> Talk<u8> {
+    pub fn u8(&mut self) -> PgResult<u8> {
         self.array().map(u8::from_be_bytes)
     }
 
-    pub fn u16(&mut self) -> Talk<u16> {
+    pub fn u16(&mut self) -> PgResult<u16> {
         self.array().map(u16::from_be_bytes)
     }
 
-    pub fn u32(&mut self) -> Talk<u32> {
+    pub fn u32(&mut self) -> PgResult<u32> {
         self.array().map(u32::from_be_bytes)
     }
 
-    pub fn u64(&mut self) -> Talk<u64> {
+    pub fn u64(&mut self) -> PgResult<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
-    fn text(&mut self, length: usize) -> Talk<&'a str> {
+    fn text(&mut self, length: usize) -> PgResult<&'a str> {
         let (first, rest) = self.0.split_at_checked(length).ok_or_else(Fault::garbled)?;
         self.0 = rest;
         std::str::from_utf8(first).map_err(|_| Fault::garbled())
     }
 
     /// A NUL-terminated string.
-    pub fn name(&mut self) -> Talk<&'a str> {
+    pub fn name(&mut self) -> PgResult<&'a str> {
         let name = self.text(self.0.iter().position(|byte| *byte == 0).ok_or_else(Fault::garbled)?)?;
         self.u8()?;
         Ok(name)
     }
 
     /// A length-prefixed string.
-    pub fn cell(&mut self) -> Talk<Cell<'a>> {
+    pub fn cell(&mut self) -> PgResult<Cell<'a>> {
         match self.u32()? {
             u32::MAX => Ok(None),
             length => self.text(length as usize).map(Some),

@@ -13,7 +13,7 @@ use tiderace_connect::format::records::{Decoders, RecordDecoder, RecordTable};
 
 use crate::datum::settle;
 use crate::options::FormatOptions;
-use crate::registry::{Asked, Language, Registered, Registry, SCHEMAS_MAX, SchemaCache, Subject};
+use crate::registry::{Language, Registered, Registry, RequestStatus, SCHEMAS_MAX, SchemaCache, Subject};
 
 /// Reads records of one schema.
 pub trait RowReader: Send {
@@ -159,9 +159,9 @@ impl RecordDecoder for Decoder {
             && !known.contains_key(&id)
         {
             match cache.get(id)? {
-                Asked::Waits(registry) => return Ok(Some(format!("schema {id} from {registry}"))),
-                Asked::Has(None) => {}
-                Asked::Has(Some(schema)) => {
+                RequestStatus::Waits(registry) => return Ok(Some(format!("schema {id} from {registry}"))),
+                RequestStatus::Has(None) => {}
+                RequestStatus::Has(Some(schema)) => {
                     if known.len() == SCHEMAS_MAX {
                         known.pop_first();
                     }

@@ -7,7 +7,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::RowKind;
 use tiderace_connect::format::records::{Encoders, RecordEncoder, Records};
 
-use crate::registry::{Asked, Proposal, Registered, Registry, Request, Subject};
+use crate::registry::{Proposal, Registered, Registry, Request, RequestStatus, Subject};
 
 /// Writes records of one schema.
 pub trait RowWriter: Send + Sync {
@@ -82,8 +82,8 @@ impl RecordEncoder for Framed {
     fn waits_for(&mut self) -> Result<Option<String>> {
         if self.agreed.is_none() {
             match self.request.lock().unwrap_or_else(PoisonError::into_inner).poll()? {
-                Asked::Waits(registry) => return Ok(Some(registry)),
-                Asked::Has(agreed) => self.agreed = Some(agreed),
+                RequestStatus::Waits(registry) => return Ok(Some(registry)),
+                RequestStatus::Has(agreed) => self.agreed = Some(agreed),
             }
         }
         Ok(None)

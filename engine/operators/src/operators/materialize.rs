@@ -40,7 +40,7 @@ const SNAPSHOT_ROWS_MAX: usize = 100_000_000;
 /// epoch.
 const MARGIN_MAX: u64 = 4096;
 /// How long a reader waits before it checks whether the job has ended.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A reader's side of a materialized view; cheap to clone, usable from any thread but a pinned core's (it blocks).
 #[derive(Clone, Debug)]
@@ -110,15 +110,15 @@ impl ViewHandle {
         let mut margin = 1;
         loop {
             if let Some((epoch, parts)) = self.ended() {
-                return Ok((epoch, self.show(parts)?));
+                return Ok((epoch, self.merge_parts(parts)?));
             }
-            match self.ask(epoch, deadline)? {
-                Asked::Answered(parts) => return Ok((epoch, self.show(parts)?)),
-                Asked::Missed(latest) => {
+            match self.request_rows(epoch, deadline)? {
+                ReadOutcome::Answered(parts) => return Ok((epoch, self.merge_parts(parts)?)),
+                ReadOutcome::Missed(latest) => {
                     epoch = Epoch(latest.0 + margin);
                     margin = (margin * 2).min(MARGIN_MAX);
                 }
-                Asked::Waiting => std::thread::sleep(LOOK_AGAIN.min(deadline.saturating_duration_since(Instant::now()))),
+                ReadOutcome::Waiting => std::thread::sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))),
             }
             if Instant::now() >= deadline {
                 let message = format!("materialized view `{}` gave no answer within {} ms", self.name(), patience.as_millis());
@@ -150,7 +150,7 @@ impl ViewHandle {
     }
 
     /// The rows of all cores' parts, each repeated by its weight.
-    fn show(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
+    fn merge_parts(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
         let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let is_negative = |part: &DeltaBatch| matches!(&part.weights, Weights::Signed(w) if w.iter().any(|w| *w < 0));
         let parts = if parts.iter().any(is_negative) { vec![self.net(&parts)?] } else { parts };
@@ -200,11 +200,11 @@ impl ViewHandle {
         Ok(DeltaBatch::new(batch, Weights::from_vec(rows.iter().map(|(_, weight)| *weight).collect())))
     }
 
-    fn ask(&self, epoch: Epoch, deadline: Instant) -> Result<Asked> {
+    fn request_rows(&self, epoch: Epoch, deadline: Instant) -> Result<ReadOutcome> {
         let (cores, answers) = {
             let parts = self.parts();
             if self.shared.cores.get() != Some(&parts.len()) {
-                return Ok(Asked::Waiting);
+                return Ok(ReadOutcome::Waiting);
             }
             // One slot per core, so sending never blocks.
             let (answer, answers) = sync_channel(parts.len());
@@ -216,7 +216,7 @@ impl ViewHandle {
                         return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("try again"));
                     }
                     // This core has ended: its final content is available, or soon will be.
-                    Err(TrySendError::Disconnected(_)) => return Ok(Asked::Waiting),
+                    Err(TrySendError::Disconnected(_)) => return Ok(ReadOutcome::Waiting),
                 }
             }
             (parts.len(), answers)
@@ -225,7 +225,7 @@ impl ViewHandle {
         let mut missed = None;
         for _ in 0..cores {
             loop {
-                match answers.recv_timeout(LOOK_AGAIN) {
+                match answers.recv_timeout(POLL_INTERVAL) {
                     Ok(Answer::Rows(rows)) => {
                         batches.extend(rows);
                         break;
@@ -235,15 +235,15 @@ impl ViewHandle {
                         break;
                     }
                     Err(RecvTimeoutError::Timeout) if Instant::now() < deadline && self.ended().is_none() => {}
-                    Err(_) => return Ok(Asked::Waiting),
+                    Err(_) => return Ok(ReadOutcome::Waiting),
                 }
             }
         }
-        Ok(missed.map_or(Asked::Answered(batches), Asked::Missed))
+        Ok(missed.map_or(ReadOutcome::Answered(batches), ReadOutcome::Missed))
     }
 }
 
-enum Asked {
+enum ReadOutcome {
     Answered(Vec<DeltaBatch>),
     /// Some core had ended this epoch already.
     Missed(Epoch),
@@ -465,7 +465,7 @@ mod tests {
     use super::*;
     use crate::operators::{RowPolicy, Watermark};
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn schema() -> SchemaRef {
         Arc::new(Schema::new(vec![Field::new("k", DataType::Int64, false), Field::new("v", DataType::Int64, true)]))
@@ -558,13 +558,13 @@ mod tests {
             })
             .collect();
         for _ in 0..20 {
-            let (epoch, batches) = handle.snapshot(PATIENCE).unwrap();
+            let (epoch, batches) = handle.snapshot(TIMEOUT).unwrap();
             let expected: Vec<_> = (1..=epoch.0 as i64).flat_map(|e| [(e, 0), (e, 1)]).collect();
             assert_eq!(content(&batches), expected, "epoch {epoch}");
         }
         stop.store(true, std::sync::atomic::Ordering::SeqCst);
         let ends: Vec<i64> = cores.into_iter().map(|core| core.join().unwrap()).collect();
-        let (_, batches) = handle.snapshot(PATIENCE).unwrap();
+        let (_, batches) = handle.snapshot(TIMEOUT).unwrap();
         assert_eq!(content(&batches).len() as i64, ends[0] + ends[1], "readable after the end");
     }
 
@@ -575,7 +575,7 @@ mod tests {
         let mut core = Core::new(&handle, 0, &[]);
         core.epoch(&[(1, 1, 3), (2, 2, 1)], false);
         core.epoch(&[(1, 1, -1), (2, 2, -1), (3, 3, 1)], true);
-        let (epoch, batches) = handle.snapshot(PATIENCE).unwrap();
+        let (epoch, batches) = handle.snapshot(TIMEOUT).unwrap();
         assert_eq!((epoch, content(&batches)), (Epoch(2), vec![(1, 1), (1, 1), (3, 3)]));
     }
 
@@ -584,7 +584,7 @@ mod tests {
         let handle = ViewHandle::new("v", schema());
         handle.start(1);
         Core::new(&handle, 0, &[]).epoch(&[(1, 1, -1)], true);
-        assert_eq!(handle.snapshot(PATIENCE).unwrap_err().code, Code::NegativeWeight);
+        assert_eq!(handle.snapshot(TIMEOUT).unwrap_err().code, Code::NegativeWeight);
     }
 
     #[test]
@@ -593,7 +593,7 @@ mod tests {
         handle.start(2);
         Core::new(&handle, 0, &[]).epoch(&[(1, 1, 1), (2, 2, 1)], true);
         Core::new(&handle, 1, &[]).epoch(&[(1, 1, -1), (3, 3, 2)], true);
-        assert_eq!(content(&handle.snapshot(PATIENCE).unwrap().1), [(2, 2), (3, 3), (3, 3)]);
+        assert_eq!(content(&handle.snapshot(TIMEOUT).unwrap().1), [(2, 2), (3, 3), (3, 3)]);
     }
 
     #[test]
@@ -605,7 +605,7 @@ mod tests {
         // the new image comes before the old one is retracted
         core.epoch(&[(1, 11, 1), (1, 10, -1), (2, 20, -1)], false);
         core.epoch(&[(1, 12, 1), (9, 90, -1)], true);
-        assert_eq!(content(&handle.snapshot(PATIENCE).unwrap().1), [(1, 11)]);
+        assert_eq!(content(&handle.snapshot(TIMEOUT).unwrap().1), [(1, 11)]);
         let mut rejected = core.accounts.rejected.clone();
         rejected.sort_unstable();
         assert_eq!(rejected, [(Code::NegativeWeight, 1), (Code::DuplicateKey, 1)]);
@@ -619,7 +619,7 @@ mod tests {
         for key in [&[][..], &[0]] {
             let mut core = Core::new(&handle, 0, key);
             core.epoch(&rows, true);
-            assert_eq!(content(&handle.snapshot(PATIENCE).unwrap().1).len(), rows.len());
+            assert_eq!(content(&handle.snapshot(TIMEOUT).unwrap().1).len(), rows.len());
             assert!(core.slice_rows <= SLICE_ROWS, "{}", core.slice_rows);
         }
     }

@@ -13,7 +13,7 @@ use crate::runtime::graph::{Graph, Role};
 use crate::runtime::{HotKey, Job, JobOptions, NodeProfile, NodeProgress};
 
 /// How often to check whether the input has ended.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An `EXPLAIN ANALYZE` that is planned. Nothing is read before [`run`](Self::run).
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Analysis {
             let (job, profile) = Job::start_profiled(self.without_sinks()?, JobOptions { checkpoints: None, ..options });
             let began = Instant::now();
             while !job.is_finished() && began.elapsed() < self.duration {
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
             job.stop();
             let report = job.wait().map_err(|error| self.secrets.redact_diagnostic(error))?;

@@ -30,7 +30,7 @@ use crate::functions::{DECIMAL_PRODUCT, DecimalMath, cast_constant, casts_number
 /// Functions that return or combine their arguments, which therefore need a common type.
 const CHOOSE: &[&str] = &["coalesce", "nvl", "ifnull", "nvl2", "nullif", "greatest", "least", "make_array", "array_concat"];
 /// Name prefixes of functions that search for an argument in a list or insert it.
-const OF_LISTS: &[&str] = &["array_", "list_"];
+const LIST_PREFIXES: &[&str] = &["array_", "list_"];
 
 /// DataFusion's analyzer rules, with our type coercion.
 pub(super) fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
@@ -303,7 +303,7 @@ impl Types<'_> {
             Expr::ScalarFunction(ScalarFunction { func, args }) => {
                 let name = func.name();
                 let mut args = args;
-                if CHOOSE.contains(&name) || OF_LISTS.iter().any(|start| name.starts_with(start)) {
+                if CHOOSE.contains(&name) || LIST_PREFIXES.iter().any(|start| name.starts_with(start)) {
                     // nvl2 only tests its first argument for NULL and never returns it.
                     let values = args.split_off(usize::from(name == "nvl2").min(args.len()));
                     args.extend(self.of_one_kind(values)?);

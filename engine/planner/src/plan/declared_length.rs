@@ -130,7 +130,7 @@ impl ScalarUDFImpl for Fit {
                     self.text(value, &mut filled)?;
                 }
                 // All values fit, so return the column unchanged.
-                return as_it_came(array, is_scalar);
+                return to_columnar(array, is_scalar);
             }
             let mut out = StringViewBuilder::with_capacity(rows);
             for value in values.as_string_view() {
@@ -141,11 +141,11 @@ impl ScalarUDFImpl for Fit {
             }
             Arc::new(out.finish())
         };
-        as_it_came(cast(&fitted, &wanted)?, is_scalar)
+        to_columnar(cast(&fitted, &wanted)?, is_scalar)
     }
 }
 
-fn as_it_came(array: ArrayRef, is_scalar: bool) -> Result<ColumnarValue> {
+fn to_columnar(array: ArrayRef, is_scalar: bool) -> Result<ColumnarValue> {
     if is_scalar {
         return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?));
     }

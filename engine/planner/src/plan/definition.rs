@@ -9,7 +9,8 @@ use crate::connect::Connectors;
 use crate::sql::TideraceDialect;
 
 /// Settings that change how a job runs, not its results.
-const OF_RUNNING: &[&str] = &["engine.mode", "engine.tick", "engine.memory", "join.cross.max-rows", "state.", "checkpoint."];
+const RUNTIME_SETTINGS: &[&str] =
+    &["engine.mode", "engine.tick", "engine.memory", "join.cross.max-rows", "state.", "checkpoint."];
 
 /// The statements without comments, white space and settings of how the job runs, with the values of variables and all other settings.
 ///
@@ -55,7 +56,7 @@ pub fn definition_with(
 
 fn is_of_running(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    OF_RUNNING.iter().any(|of| key == *of || of.ends_with('.') && key.starts_with(of))
+    RUNTIME_SETTINGS.iter().any(|of| key == *of || of.ends_with('.') && key.starts_with(of))
 }
 
 fn statements(sql: &str, connectors: &Connectors, left_out: &mut String) -> String {

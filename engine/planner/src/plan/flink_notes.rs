@@ -26,13 +26,13 @@ impl FlinkNotes {
         let _nothing_fails = plan.apply_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
             node.apply_expressions(|expr| {
-                self.look_at(expr, &schema, ast);
+                self.scan_expr(expr, &schema, ast);
                 Ok(TreeNodeRecursion::Continue)
             })
         });
     }
 
-    fn look_at(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit) {
+    fn scan_expr(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit) {
         let _nothing_fails = expr.apply(|part| {
             // No other expression can differ, and typing is expensive.
             if matches!(part, Expr::ScalarFunction(_) | Expr::AggregateFunction(_) | Expr::Cast(_) | Expr::TryCast(_)) {
@@ -47,7 +47,7 @@ impl FlinkNotes {
     }
 
     /// The notes, in the order of the table.
-    pub(super) fn told(self) -> Vec<Diagnostic> {
+    pub(super) fn into_diagnostics(self) -> Vec<Diagnostic> {
         let found = self.0.into_inner().into_iter();
         found
             .map(|(at, place)| {

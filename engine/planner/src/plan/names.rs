@@ -17,7 +17,7 @@ use crate::sql;
 use crate::sql::walk;
 
 /// The maximum number of times that a query is replanned.
-const MENDED_MAX: usize = 500;
+const REPLANS_MAX: usize = 500;
 /// This many names are corrected one by one.
 const SINGLE_MAX: usize = 4;
 
@@ -26,7 +26,7 @@ pub(super) fn with_spelling<A: Visit + VisitMut, T>(
     ast: &mut A,
     mut attempt: impl FnMut(&A) -> Result<T, DataFusionError>,
 ) -> Result<T, DataFusionError> {
-    for count in 0..MENDED_MAX {
+    for count in 0..REPLANS_MAX {
         let error = match attempt(ast) {
             Ok(done) => return Ok(done),
             Err(error) => error,
@@ -148,7 +148,7 @@ fn respell_all<A: VisitMut>(ast: &mut A, valid: &[Column]) {
         // Names that differ only in case are ambiguous.
         spellings.entry(name.to_ascii_lowercase()).and_modify(|one| *one = one.filter(|one| *one == name)).or_insert(Some(name));
     }
-    let mut given = Given(HashSet::new());
+    let mut given = ColumnAliases(HashSet::new());
     let _: ControlFlow<()> = walk::tree_mut(ast, &mut given);
     let _: ControlFlow<()> = walk::expressions_mut(ast, |expr: &mut Expr| {
         let name = match expr {
@@ -171,9 +171,9 @@ fn respell_all<A: VisitMut>(ast: &mut A, valid: &[Column]) {
 }
 
 /// The names that a query gives to columns.
-struct Given(HashSet<String>);
+struct ColumnAliases(HashSet<String>);
 
-impl VisitorMut for Given {
+impl VisitorMut for ColumnAliases {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {

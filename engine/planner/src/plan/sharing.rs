@@ -110,7 +110,7 @@ fn is_transparent(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) => true,
         Expr::Alias(alias) if matches!(*alias.expr, Expr::Column(_)) => true,
-        Expr::Alias(alias) => alias.name.starts_with("__common_expr") && is_dear(&alias.expr) && is_infallible(&alias.expr),
+        Expr::Alias(alias) => alias.name.starts_with("__common_expr") && is_expensive(&alias.expr) && is_infallible(&alias.expr),
         _ => false,
     }
 }
@@ -138,7 +138,7 @@ fn shared_of(group: &[LogicalStep]) -> Vec<Expr> {
     let mut order = Vec::new();
     for expr in group.iter().flat_map(exprs_of) {
         let _ = expr.apply(|e| {
-            if is_dear(e) {
+            if is_expensive(e) {
                 let count = counts.entry(e.clone()).or_default();
                 *count += 1;
                 if *count == 1 {
@@ -176,7 +176,7 @@ fn occurrences(whole: &Expr, part: &Expr) -> usize {
 }
 
 /// Whether `expr` is worth sharing: a function, or arithmetic with a column in it.
-fn is_dear(expr: &Expr) -> bool {
+fn is_expensive(expr: &Expr) -> bool {
     let reads = || !expr.column_refs().is_empty();
     match expr {
         Expr::ScalarFunction(call) => {
@@ -208,7 +208,7 @@ fn is_infallible(expr: &Expr) -> bool {
 
 /// Adds the parts of `expr` that are evaluated for every row.
 fn collect_unconditional(expr: &Expr, out: &mut HashSet<Expr>) {
-    if is_dear(expr) {
+    if is_expensive(expr) {
         out.insert(expr.clone());
     }
     match expr {

@@ -37,7 +37,7 @@ use crate::sql::types::{PRECISION_METADATA, TIME_DIGITS_MAX, UTC, time_digits, t
 use crate::time::Zone;
 
 /// Functions that read the fields of a time and return another type.
-const LOOK_AT_PARTS: &[&str] = &[
+const FIELD_EXTRACTORS: &[&str] = &[
     "year",
     "quarter",
     "month",
@@ -253,8 +253,8 @@ impl TimeRules {
             let args = justified(call.args, schema)?;
             return Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))));
         }
-        if LOOK_AT_PARTS.contains(&name) {
-            return self.look(call, schema);
+        if FIELD_EXTRACTORS.contains(&name) {
+            return self.localize_arguments(call, schema);
         }
         if self.zone.is_utc() {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
@@ -355,7 +355,7 @@ impl TimeRules {
     }
 
     /// Converts instants to local time for a function that reads a time's fields.
-    fn look(self, call: ScalarFunction, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    fn localize_arguments(self, call: ScalarFunction, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let unit = call.args.first().and_then(literal).and_then(|unit| unit.try_as_str().flatten());
         // Seconds since 1970 are the same in every zone.
         if call.func.name() == "date_part" && unit.is_some_and(|unit| unit.eq_ignore_ascii_case("epoch")) {

@@ -50,7 +50,8 @@ impl ViewQuery {
         let runtime = runtime()?;
         let context = query.context(|view| Ok(vec![RecordBatch::new_empty(view.schema().clone())]))?;
         let mut statement = query.statement.clone();
-        with_spelling(&mut statement, |statement| logical(&runtime, &context, statement)).map_err(|error| tell(&error, sql))?;
+        with_spelling(&mut statement, |statement| logical(&runtime, &context, statement))
+            .map_err(|error| to_diagnostic(&error, sql))?;
         query.statement = statement;
         Ok(query)
     }
@@ -72,7 +73,7 @@ impl ViewQuery {
             let schema = batches.first().map_or(schema, RecordBatch::schema);
             Ok(concat_batches(&schema, &batches)?)
         });
-        answer.map_err(|error| tell(&error, &text))
+        answer.map_err(|error| to_diagnostic(&error, &text))
     }
 
     fn context(&self, rows: impl Fn(&ViewHandle) -> Result<Vec<RecordBatch>>) -> Result<SessionContext> {
@@ -108,7 +109,7 @@ fn parse(sql: &str) -> Result<Box<Query>> {
     Ok(query)
 }
 
-fn tell(error: &DataFusionError, sql: &str) -> Diagnostic {
+fn to_diagnostic(error: &DataFusionError, sql: &str) -> Diagnostic {
     let told = diagnose(error, Span { start: 0, end: 0 });
     Diagnostic { span: None, message: format!("the query '{sql}': {}", told.message), ..told }
 }

@@ -222,7 +222,7 @@ impl Total {
         self.count += 1;
     }
 
-    fn take_back(&mut self, value: i256) {
+    fn retract(&mut self, value: i256) {
         if let Some(distinct) = &mut self.distinct {
             match distinct.get_mut(&value) {
                 Some(times) if *times > 1 => {
@@ -246,7 +246,7 @@ impl Accumulator for Total {
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let values = self.values(&values[0])?;
-        values.as_primitive::<Decimal256Type>().iter().flatten().for_each(|value| self.take_back(value));
+        values.as_primitive::<Decimal256Type>().iter().flatten().for_each(|value| self.retract(value));
         Ok(())
     }
 

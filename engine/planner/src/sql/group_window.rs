@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArgumentList, FunctionArguments, GroupByExpr,
     Ident, ObjectName, ObjectNamePart, OrderByKind, Query, Select, SelectItem, SetExpr, TableAlias, TableFactor,
-    TableFunctionArgs, TableWithJoins, Value, VisitorMut,
+    TableFunctionArgs, TableWithJoins, Value,
 };
 
 use super::tokens::{span_of, span_of_node};
@@ -242,16 +242,15 @@ fn keys(exprs: Vec<Expr>, projection: &[SelectItem], found: &mut Option<GroupWin
 
 /// Replaces TUMBLE_START, TUMBLE and so on in `expr` with the window's columns. Returns whether the window's time is used.
 fn replace(expr: &mut Expr, window: Option<&GroupWindow>) -> Result<bool> {
-    let mut replacer = Replacer { window, error: None, depth: 0, takes_time: false };
-    let _ = walk::tree_mut(expr, &mut replacer);
-    replacer.error.map_or(Ok(replacer.takes_time), Err)
+    let mut replacer = Replacer { window, takes_time: false };
+    // Subqueries have their own windows.
+    let flow =
+        walk::outer_expressions_mut(expr, |expr| replacer.expr(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue));
+    flow.break_value().map_or(Ok(replacer.takes_time), Err)
 }
 
 struct Replacer<'w> {
     window: Option<&'w GroupWindow>,
-    error: Option<Diagnostic>,
-    /// The subquery depth. Subqueries have their own windows.
-    depth: usize,
     /// Whether TUMBLE_ROWTIME was seen.
     takes_time: bool,
 }
@@ -287,30 +286,6 @@ impl Replacer<'_> {
 
 fn join(args: &[Expr]) -> String {
     args.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
-impl VisitorMut for Replacer<'_> {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if self.depth == 0
-            && let Err(error) = self.expr(expr)
-        {
-            self.error = Some(error);
-            return ControlFlow::Break(());
-        }
-        ControlFlow::Continue(())
-    }
 }
 
 /// Puts the window around the SELECT's FROM.

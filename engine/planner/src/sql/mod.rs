@@ -67,7 +67,7 @@ pub const SCRIPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Like [`parse`], but also returns the valid statements, so that the caller can check them for further errors.
 pub fn parse_partial(text: &str, variables: &BTreeMap<String, String>) -> Partial {
-    parser::parse_what_can_be(text, variables)
+    parser::parse_recovering(text, variables)
 }
 
 /// As [`parse_partial`], for a thread with a deep stack: functions, CASE and subqueries may be nested more deeply.

@@ -46,7 +46,7 @@ const SHALLOW_MAX: usize = 50;
 
 /// See [`super::parse`].
 pub(super) fn parse_script(source: &str, variables: &BTreeMap<String, String>) -> Result<Script, Diagnostics> {
-    let parsed = parse_what_can_be(source, variables);
+    let parsed = parse_recovering(source, variables);
     if parsed.errors.is_empty() { Ok(parsed.script) } else { Err(Diagnostics(parsed.errors)) }
 }
 
@@ -64,7 +64,7 @@ pub struct Partial {
 }
 
 /// See [`super::parse_partial`].
-pub(super) fn parse_what_can_be(source: &str, variables: &BTreeMap<String, String>) -> Partial {
+pub(super) fn parse_recovering(source: &str, variables: &BTreeMap<String, String>) -> Partial {
     parse_up_to(source, variables, SHALLOW_MAX, |tokens| tokens)
 }
 

@@ -29,7 +29,7 @@ fn errors(text: &str) -> Diagnostics {
 }
 
 /// The code, spanned text and message of each error.
-fn told(text: &str) -> Vec<(Code, &str, String)> {
+fn diagnostics(text: &str) -> Vec<(Code, &str, String)> {
     errors(text)
         .0
         .into_iter()
@@ -261,7 +261,7 @@ fn windows_that_do_not_fit_are_refused() {
         assert!(error.to_string().contains(part), "{text}: {error}");
     }
     assert_eq!(
-        told("SELECT TUMBLE_START(ts, INTERVAL '5' SECOND) FROM t GROUP BY TUMBLE(ts, INTERVAL '10' SECOND)"),
+        diagnostics("SELECT TUMBLE_START(ts, INTERVAL '5' SECOND) FROM t GROUP BY TUMBLE(ts, INTERVAL '10' SECOND)"),
         [(
             Code::InvalidWindow,
             "TUMBLE_START",
@@ -273,8 +273,8 @@ fn windows_that_do_not_fit_are_refused() {
 #[test]
 fn all_errors_of_a_script_are_told_each_at_its_place() {
     let text = "CREAT TABLE t (a INT);\nSELECT a FORM t WHERE;\nINSERT INTO o SELECT 1;\nSELECT (a FROM t;\nSELECT '${x}';\nDROP TABEL t";
-    let told = told(text);
-    let places: Vec<(Code, &str)> = told.iter().map(|(code, place, _)| (*code, *place)).collect();
+    let diagnostics = diagnostics(text);
+    let places: Vec<(Code, &str)> = diagnostics.iter().map(|(code, place, _)| (*code, *place)).collect();
     assert_eq!(
         places,
         [
@@ -284,10 +284,10 @@ fn all_errors_of_a_script_are_told_each_at_its_place() {
             (Code::UnboundVariable, "${x}"),
             (Code::Syntax, "TABEL")
         ],
-        "{told:#?}"
+        "{diagnostics:#?}"
     );
-    assert!(told[0].2.contains("did you mean CREATE?"), "{}", told[0].2);
-    assert!(told[1].2.contains("did you mean FROM"), "{}", told[1].2);
+    assert!(diagnostics[0].2.contains("did you mean CREATE?"), "{}", diagnostics[0].2);
+    assert!(diagnostics[1].2.contains("did you mean FROM"), "{}", diagnostics[1].2);
 }
 
 #[test]
@@ -320,10 +320,10 @@ fn what_can_not_be_run_is_refused_with_its_code() {
         ("INSERT INTO t", Code::Syntax, ""),
         ("SELECT 'open", Code::Syntax, "'"),
     ] {
-        let told = told(text);
-        assert_eq!(told[0].0, code, "{text}: {told:?}");
+        let diagnostics = diagnostics(text);
+        assert_eq!(diagnostics[0].0, code, "{text}: {diagnostics:?}");
         if !place.is_empty() && !text.ends_with("'open") {
-            assert_eq!(told[0].1, place, "{text}: {told:?}");
+            assert_eq!(diagnostics[0].1, place, "{text}: {diagnostics:?}");
         }
     }
 }

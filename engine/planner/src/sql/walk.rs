@@ -32,6 +32,14 @@ pub(crate) fn expressions_mut<B>(node: &mut impl VisitMut, each: impl FnMut(&mut
     tree_mut(node, &mut Expressions(each))
 }
 
+/// As [`expressions_mut`], but skips subqueries. `node` must be a part of a query, not a whole one.
+pub(crate) fn outer_expressions_mut<B>(
+    node: &mut impl VisitMut,
+    each: impl FnMut(&mut Expr) -> ControlFlow<B>,
+) -> ControlFlow<B> {
+    tree_mut(node, &mut OuterExpressions { each, depth: 0 })
+}
+
 /// Visits each table name.
 pub(crate) fn relations<B>(node: &impl Visit, each: impl FnMut(&ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
     tree(node, &mut Relations(each))
@@ -60,6 +68,29 @@ closure_as_visitor!(Visitor for Expressions: pre_visit_expr(&Expr));
 closure_as_visitor!(VisitorMut for Expressions: post_visit_expr(&mut Expr));
 closure_as_visitor!(Visitor for Relations: pre_visit_relation(&ObjectName));
 closure_as_visitor!(VisitorMut for Relations: post_visit_relation(&mut ObjectName));
+
+struct OuterExpressions<F> {
+    each: F,
+    depth: usize,
+}
+
+impl<B, F: FnMut(&mut Expr) -> ControlFlow<B>> VisitorMut for OuterExpressions<F> {
+    type Break = B;
+
+    fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<B> {
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<B> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<B> {
+        if self.depth == 0 { (self.each)(expr) } else { ControlFlow::Continue(()) }
+    }
+}
 
 /// A type-erased visitor.
 struct Erased<'a, V: ?Sized>(&'a mut V);

@@ -15,7 +15,7 @@ use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::ids::CoreId;
 
 /// How long an aborted job waits for I/O threads in a blocking call before it abandons them.
-const ABORT_PATIENCE: Duration = Duration::from_secs(5);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node that an I/O thread works for.
 #[derive(Clone, Debug)]
@@ -238,7 +238,7 @@ impl Control {
             while !thread.is_finished() {
                 if self.is_aborted() {
                     thread.thread().unpark();
-                    if Instant::now() > *patience.get_or_insert_with(|| Instant::now() + ABORT_PATIENCE) {
+                    if Instant::now() > *patience.get_or_insert_with(|| Instant::now() + ABORT_TIMEOUT) {
                         break;
                     }
                 }

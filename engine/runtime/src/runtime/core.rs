@@ -42,7 +42,7 @@ const STEPS_MAX: usize = 32;
 const EPOCHS_MAX: u64 = 32;
 /// How long a node waits for its state before it runs anyway and blocks on the device; needed if memory is too small for the
 /// requested state.
-const PATIENCE_US: i64 = 200_000;
+const WAIT_MAX_US: i64 = 200_000;
 /// The longest sleep, µs.
 const SLEEP_US_MAX: i64 = 100_000;
 /// Progress is published at marks, and after this long without one, so that a stalled job shows where it is stuck.
@@ -312,7 +312,7 @@ impl Core {
                 self.control.clone().publish(self.id, |snapshot| self.fill(snapshot));
             }
             if self.nodes.iter().any(|node| node.waits_since_us.is_some() && !node.stage.is_woken()) {
-                self.state.bring(!worked);
+                self.state.poll_loads(!worked);
             } else if !worked {
                 if self.is_done() && self.checkpoints.as_ref().is_none_or(CoreCheckpoints::is_over) {
                     break;
@@ -428,7 +428,7 @@ impl Core {
                 return Ok(Stepped::Nothing);
             }
             let held = self.nodes[at].held.take();
-            return held.map_or(Ok(Stepped::Nothing), |held| self.take_in(at, held));
+            return held.map_or(Ok(Stepped::Nothing), |held| self.feed_node(at, held));
         }
         let mut stepped = Stepped::Nothing;
         if node.firing.is_none() {
@@ -458,11 +458,11 @@ impl Core {
         node.rows_in += batch.num_rows() as u64;
         node.bytes_in += bytes as u64;
         node.fan_out.begin(batch.num_rows(), node.rows_out, &self.control.multiplying);
-        self.take_in(at, Held { port, rest: batch, is_prepared: false })
+        self.feed_node(at, Held { port, rest: batch, is_prepared: false })
     }
 
     /// Feeds rows to a node. The rest of the batch is kept until the next turn, and the whole batch until its state is loaded.
-    fn take_in(&mut self, at: usize, mut held: Held) -> Result<Stepped> {
+    fn feed_node(&mut self, at: usize, mut held: Held) -> Result<Stepped> {
         if !held.is_prepared && self.state.shard.has_device() && matches!(self.nodes[at].stage, Stage::Operator(_)) {
             let prepared = self.call(at, |stage, cx, _| {
                 let Stage::Operator(operator) = stage else { return Ok(Progress::Done) };
@@ -539,7 +539,7 @@ impl Core {
         self.current = at;
         let (node, inbox) = (&mut self.nodes[at], &self.inboxes[at]);
         let used = self.state.shard.used_bytes() + node.stage.netted_bytes();
-        let may_wait = node.waits_since_us.is_none_or(|since_us| self.env.now_us() - since_us < PATIENCE_US);
+        let may_wait = node.waits_since_us.is_none_or(|since_us| self.env.now_us() - since_us < WAIT_MAX_US);
         let mut cx = OpCx {
             shard: &mut self.state.shard,
             core: self.id,

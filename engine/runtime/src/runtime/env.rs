@@ -61,21 +61,21 @@ impl Env for SystemEnv {
 
 /// An environment whose clock starts ahead of another's and runs at half its speed until the other catches up. This keeps a job's
 /// time from falling before its last checkpoint, even if the machine's clock was set back.
-pub(super) struct Ahead {
+pub(super) struct OffsetClock {
     env: Box<dyn Env>,
     begun_us: i64,
     ahead_us: i64,
     is_ahead: bool,
 }
 
-impl Ahead {
+impl OffsetClock {
     /// Ahead by `ahead_us` when the clock of `env` shows `begun_us`.
     pub(super) fn new(env: Box<dyn Env>, begun_us: i64, ahead_us: i64) -> Self {
         Self { env, begun_us, ahead_us, is_ahead: true }
     }
 }
 
-impl Env for Ahead {
+impl Env for OffsetClock {
     fn now_us(&mut self) -> i64 {
         let now_us = self.env.now_us();
         let caught_up_us = now_us.saturating_sub(self.begun_us).max(0) / 2;
@@ -161,11 +161,11 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_ahead_is_caught_up_with_and_never_goes_back() {
-        let mut env = Ahead::new(Box::new(Told(1_000)), 1_000, 50);
+        let mut env = OffsetClock::new(Box::new(Told(1_000)), 1_000, 50);
         let shown: Vec<i64> = (0..14).map(|_| env.now_us()).collect();
         assert_eq!(shown[..3], [1_055, 1_060, 1_065], "half as fast");
         assert_eq!(shown[9..], [1_100, 1_110, 1_120, 1_130, 1_140], "as fast as the machine's");
-        let mut env = Ahead::new(Box::new(Told(0)), 0, 1_000);
+        let mut env = OffsetClock::new(Box::new(Told(0)), 0, 1_000);
         let before = env.now_us();
         env.park(&Wake::default(), 100, &mut || false);
         assert_eq!(env.now_us() - before, 105, "a sleep takes as long as was asked for, by this clock");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::checkpoint::{Coordinator, Directory};
 use super::control::{Control, at_node, panicked, panicked_over_rows};
 use super::core::{Core, CorePlan};
-use super::env::{Ahead, Env, SystemEnv};
+use super::env::{Env, OffsetClock, SystemEnv};
 use super::exchange::Links;
 use super::graph::{Graph, Role};
 use super::options::JobOptions;
@@ -113,7 +113,7 @@ impl Job {
         }
         let env = |core| match ahead_us {
             0 => machine(core),
-            _ => Box::new(Ahead::new(machine(core), now_us, ahead_us)),
+            _ => Box::new(OffsetClock::new(machine(core), now_us, ahead_us)),
         };
         let interval_us = i64::try_from(options.interval_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
         let cpus = if options.pin { cpus_for(options.cores) } else { None };

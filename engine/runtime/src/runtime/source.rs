@@ -69,7 +69,7 @@ pub struct SourceStage {
     splits: SplitWatermarks,
     drift: Option<DriftSlot>,
     /// Whether the reader must still be told which splits are held.
-    untold_holds: bool,
+    holds_changed: bool,
     schedule: TickSchedule,
     /// The current epoch, and the last mark's time and watermark.
     epoch: Epoch,
@@ -79,7 +79,7 @@ pub struct SourceStage {
     is_idle: bool,
     /// Whether the reader ends epochs instead of the schedule, and the current epoch's end once it is reported.
     keeps_time: bool,
-    told_end_us: Option<i64>,
+    reported_end_us: Option<i64>,
     /// Whether the reader ran out of input during this epoch.
     starved: bool,
     /// Whether it wasn't polled at some time in this epoch although it may have had rows.
@@ -92,7 +92,7 @@ pub struct SourceStage {
     not_before_us: i64,
     events: Vec<SourceEvent>,
     /// Event time reported by the reader in addition to these events.
-    told: Vec<(SplitId, EventTime)>,
+    reported_times: Vec<(SplitId, EventTime)>,
     rows_in: u64,
     bytes_in: u64,
     /// The reader's position after the last rows that were taken; kept if the job has checkpoints.
@@ -162,14 +162,14 @@ impl SourceStage {
             watermark_spec: spec.watermark.clone(),
             splits,
             drift,
-            untold_holds: false,
+            holds_changed: false,
             epoch: Epoch(1),
             time_us: schedule.time_us(Epoch(0)),
             schedule,
             watermark,
             keeps_time,
             is_idle: false,
-            told_end_us: None,
+            reported_end_us: None,
             starved: false,
             held_back: false,
             ending: None,
@@ -178,7 +178,7 @@ impl SourceStage {
             retry_us: 0,
             not_before_us: i64::MIN,
             events: Vec::new(),
-            told: Vec::new(),
+            reported_times: Vec::new(),
             rows_in: 0,
             bytes_in: 0,
             position,
@@ -295,14 +295,14 @@ impl SourceStage {
 
     /// Takes about `rows_max` rows.
     pub fn poll(&mut self, now_us: i64, rows_max: usize, rows: &mut RowAccounts, out: &mut Output) -> Result<Polled> {
-        if self.ending.is_some() || self.told_end_us.is_some() || now_us < self.not_before_us {
+        if self.ending.is_some() || self.reported_end_us.is_some() || now_us < self.not_before_us {
             return Ok(Polled::Nothing);
         }
         if let Some(drift) = &self.drift {
-            self.untold_holds |= self.splits.hold_beyond(drift.limit_us());
-            if self.untold_holds {
+            self.holds_changed |= self.splits.hold_beyond(drift.limit_us());
+            if self.holds_changed {
                 let held = self.splits.held();
-                self.untold_holds = match &mut self.input {
+                self.holds_changed = match &mut self.input {
                     Input::Core(reader) => {
                         reader.hold(&held);
                         false
@@ -320,13 +320,13 @@ impl SourceStage {
         let mut events = std::mem::take(&mut self.events);
         let polled = self.read_events(now_us, rows_max, &mut events)?;
         if let (true, Input::Core(reader)) = (self.keeps_time, &self.input) {
-            self.told_end_us = reader.epoch_end_us();
+            self.reported_end_us = reader.epoch_end_us();
         }
         for event in events.drain(..) {
             self.take(event, rows, out)?;
         }
         self.events = events;
-        for (split, time) in self.told.drain(..) {
+        for (split, time) in self.reported_times.drain(..) {
             match time {
                 EventTime::Reached(us) => self.splits.advance(split, Some(us)),
                 EventTime::Idle => self.splits.rest(split),
@@ -346,7 +346,7 @@ impl SourceStage {
         match &mut self.input {
             Input::Core(reader) => {
                 let polled = reader.poll(rows_max, events)?;
-                reader.event_time(&mut self.told);
+                reader.event_time(&mut self.reported_times);
                 if let Some(control) = self.unanswered.take() {
                     control.has_opened();
                 }
@@ -368,7 +368,7 @@ impl SourceStage {
                     SourcePoll::Finished => self.ending = Some(Ending::Finished),
                 }
             }
-            Input::Io(io) => match io.take(rows_max, events, &mut self.told, &mut self.position) {
+            Input::Io(io) => match io.take(rows_max, events, &mut self.reported_times, &mut self.position) {
                 IoTaken::Some => {}
                 IoTaken::Nothing => {
                     self.starved |= io.shared.idle.load(Ordering::Relaxed);
@@ -416,7 +416,7 @@ impl SourceStage {
 
     /// Whether the current epoch must end: immediately once reading has ended, otherwise on schedule.
     pub fn is_due(&self, now_us: i64) -> bool {
-        !self.closed && (self.ending.is_some() || self.told_end_us.is_some() || now_us >= self.due_us())
+        !self.closed && (self.ending.is_some() || self.reported_end_us.is_some() || now_us >= self.due_us())
     }
 
     /// When the schedule ends the current epoch, µs since 1970; never if the reader ends epochs.
@@ -431,7 +431,7 @@ impl SourceStage {
         let starved = std::mem::take(&mut self.starved) & !held_back;
         let time_us = if self.keeps_time {
             self.not_before_us = i64::MIN;
-            self.told_end_us.take().unwrap_or(self.time_us)
+            self.reported_end_us.take().unwrap_or(self.time_us)
         } else {
             self.schedule.time_us(self.epoch)
         };
@@ -526,14 +526,14 @@ impl PartialEq for Resume<'_> {
 /// The result of a poll.
 struct Polls {
     events: Vec<SourceEvent>,
-    told: Vec<(SplitId, EventTime)>,
+    reported_times: Vec<(SplitId, EventTime)>,
     rows: usize,
     bytes: usize,
     /// The change of the reader's position.
     changed: Vec<(u64, Value)>,
 }
 
-enum Handed {
+enum IoMessage {
     Events(Polls),
     End(Ending),
 }
@@ -572,7 +572,7 @@ impl IoShared {
     }
 
     /// Answers a pending request for a split's name.
-    fn tell_name(&self, reader: &dyn SourceReader) {
+    fn report_split_name(&self, reader: &dyn SourceReader) {
         let asked = self.nameless.swap(0, Ordering::Relaxed);
         if let Some(split) = asked.checked_sub(1).and_then(|number| u32::try_from(number).ok()).map(SplitId) {
             *self.named.lock().unwrap_or_else(PoisonError::into_inner) = Some((split, reader.split_name(split)));
@@ -582,7 +582,7 @@ impl IoShared {
 
 /// The core's end of the ring from a reader's thread.
 struct IoReader {
-    ring: Consumer<Handed>,
+    ring: Consumer<IoMessage>,
     holds: Producer<Vec<SplitId>>,
     shared: Arc<IoShared>,
     was_empty: bool,
@@ -600,11 +600,11 @@ impl IoReader {
         positions: Option<bool>,
     ) -> Result<Self> {
         let (producer, ring) = RingBuffer::new(polls_max);
-        let (holds, told) = RingBuffer::new(HOLDS_MAX);
+        let (holds, reader_holds) = RingBuffer::new(HOLDS_MAX);
         let shared = Arc::new(IoShared::default());
         let io = shared.clone();
         let thread = IoThread { node: node.name.clone(), kind: "source", core };
-        let ends = ReaderEnds { ring: producer, holds: told };
+        let ends = ReaderEnds { ring: producer, holds: reader_holds };
         let polls = PollOptions {
             core,
             rows: poll_rows,
@@ -626,19 +626,19 @@ impl IoReader {
         &mut self,
         rows_max: usize,
         events: &mut Vec<SourceEvent>,
-        told: &mut Vec<(SplitId, EventTime)>,
+        reported_times: &mut Vec<(SplitId, EventTime)>,
         position: &mut Option<SharedPosition>,
     ) -> IoTaken {
         let (mut rows, mut bytes, mut any) = (0, 0, false);
         let mut ending = None;
         while rows < rows_max && ending.is_none() {
             match self.ring.pop() {
-                Ok(Handed::Events(handed)) => {
+                Ok(IoMessage::Events(handed)) => {
                     if handed.rows > 0 {
                         // Rows have arrived since, so the idle report is stale.
-                        told.retain(|(_, time)| *time != EventTime::Idle);
+                        reported_times.retain(|(_, time)| *time != EventTime::Idle);
                     }
-                    told.extend(handed.told);
+                    reported_times.extend(handed.reported_times);
                     events.extend(handed.events);
                     rows += handed.rows;
                     bytes += handed.bytes;
@@ -647,7 +647,7 @@ impl IoReader {
                     }
                     any = true;
                 }
-                Ok(Handed::End(why)) => ending = Some(why),
+                Ok(IoMessage::End(why)) => ending = Some(why),
                 Err(_) => break,
             }
         }
@@ -683,7 +683,7 @@ struct PollOptions {
 
 /// The thread's ends of the rings to and from its core.
 struct ReaderEnds {
-    ring: Producer<Handed>,
+    ring: Producer<IoMessage>,
     holds: Consumer<Vec<SplitId>>,
 }
 
@@ -716,9 +716,9 @@ fn read_on(
                 reader.hold(&held);
             }
             let asked = Instant::now();
-            let (mut events, mut told) = (Vec::new(), Vec::new());
+            let (mut events, mut reported_times) = (Vec::new(), Vec::new());
             let answer = reader.poll(polls.rows, &mut events)?;
-            reader.event_time(&mut told);
+            reader.event_time(&mut reported_times);
             if std::mem::take(&mut is_first) {
                 control.has_opened();
             }
@@ -728,8 +728,8 @@ fn read_on(
             io.idle.store(answer == SourcePoll::Idle, Ordering::Relaxed);
             io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
             io.bytes_read.store(reader.bytes_read(), Ordering::Relaxed);
-            io.tell_name(&*reader);
-            let is_empty = events.is_empty() && told.is_empty() && (changed.is_empty() || !polls.follows_checkpoints);
+            io.report_split_name(&*reader);
+            let is_empty = events.is_empty() && reported_times.is_empty() && (changed.is_empty() || !polls.follows_checkpoints);
             if !is_empty {
                 let sizes = events.iter().map(|event| match event {
                     SourceEvent::Rows(batch) => {
@@ -742,7 +742,7 @@ fn read_on(
                 io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
                 // A change of position without events goes with the next ones, as nothing was delivered in between.
                 let changed = std::mem::take(&mut changed);
-                hand_over(&mut ring, Handed::Events(Polls { events, told, rows, bytes, changed }), io, control);
+                hand_over(&mut ring, IoMessage::Events(Polls { events, reported_times, rows, bytes, changed }), io, control);
                 control.wake_core(core);
             }
             match answer {
@@ -755,7 +755,7 @@ fn read_on(
             }
         }
         if let Some(why) = ending {
-            hand_over(&mut ring, Handed::End(why), io, control);
+            hand_over(&mut ring, IoMessage::End(why), io, control);
             control.wake_core(core);
             return Ok(());
         }
@@ -763,7 +763,7 @@ fn read_on(
 }
 
 /// Pushes an item into the ring, waiting for space; gives up when the job is over.
-fn hand_over(ring: &mut Producer<Handed>, mut handed: Handed, io: &IoShared, control: &Control) {
+fn hand_over(ring: &mut Producer<IoMessage>, mut handed: IoMessage, io: &IoShared, control: &Control) {
     while let Err(rtrb::PushError::Full(back)) = ring.push(handed) {
         if control.is_aborted() || io.closed.load(Ordering::Acquire) {
             return;

@@ -78,7 +78,7 @@ impl CoreState {
     }
 
     /// Lets the device load what operators have requested; waits a little when the core has nothing else to do.
-    pub(super) fn bring(&mut self, is_idle: bool) -> usize {
+    pub(super) fn poll_loads(&mut self, is_idle: bool) -> usize {
         self.shard.complete_pending(if is_idle { WAIT } else { Duration::ZERO })
     }
 

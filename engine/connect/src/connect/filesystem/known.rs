@@ -55,7 +55,7 @@ pub struct KnownFiles {
     horizon_us: i64,
     /// The horizon for the next scan, so that files found in one scan don't exclude each other.
     next_horizon_us: i64,
-    told: Option<Rest>,
+    reported: Option<Rest>,
 }
 
 /// The part of a position that isn't stored in pieces.
@@ -90,7 +90,7 @@ impl KnownFiles {
             rename_pieces: Pieces::new(RENAMES, RENAMES_MAX),
             horizon_us: i64::MIN,
             next_horizon_us: i64::MIN,
-            told: None,
+            reported: None,
         }
     }
 
@@ -156,12 +156,12 @@ impl KnownFiles {
     }
 
     /// The changes since the last call. `next_id`: the number of the next split.
-    pub fn tell(&mut self, next_id: usize, changed: &mut Vec<(u64, Value)>) {
-        self.name_pieces.tell(changed);
-        self.rename_pieces.tell(changed);
+    pub fn drain_changes(&mut self, next_id: usize, changed: &mut Vec<(u64, Value)>) {
+        self.name_pieces.drain_changes(changed);
+        self.rename_pieces.drain_changes(changed);
         let rest = Rest { next_id, horizon_us: self.horizon_us };
-        if self.told != Some(rest) {
-            self.told = Some(rest);
+        if self.reported != Some(rest) {
+            self.reported = Some(rest);
             changed.push((REST, serde_json::to_value(rest).unwrap_or(Value::Null)));
         }
     }
@@ -192,7 +192,7 @@ impl KnownFiles {
         known.rename_pieces.resume(position).ok_or_else(strange)?;
         known.names = known.name_pieces.items().map(|[name]| *name).collect();
         known.renames = known.rename_pieces.items().map(|[identity, name]| (*identity, *name)).collect();
-        (known.horizon_us, known.next_horizon_us, known.told) = (rest.horizon_us, rest.horizon_us, Some(rest));
+        (known.horizon_us, known.next_horizon_us, known.reported) = (rest.horizon_us, rest.horizon_us, Some(rest));
         Ok((known, rest.next_id))
     }
 }
@@ -253,7 +253,7 @@ impl<const N: usize> Pieces<N> {
         self.pieces.pop_front()
     }
 
-    fn tell(&mut self, changed: &mut Vec<(u64, Value)>) {
+    fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
         for number in std::mem::take(&mut self.changed) {
             let piece = number.checked_sub(self.first).and_then(|at| self.pieces.get(usize::try_from(at).ok()?));
             let stored = piece.map(|piece| {
@@ -307,7 +307,7 @@ mod tests {
     /// Applies the reported changes to `position`; returns their count.
     fn keep(known: &mut KnownFiles, position: &mut Position) -> usize {
         let mut changed = Vec::new();
-        known.tell(7, &mut changed);
+        known.drain_changes(7, &mut changed);
         let count = changed.len();
         for (number, value) in changed {
             if value.is_null() {
@@ -377,9 +377,9 @@ mod tests {
         assert_eq!(next_id, 12);
         assert!(known.has(Path::new("/in/a")) && known.has(&StoredPath::Bytes(b"/in/\xff".to_vec()).path()));
         assert!(known.see(&file("/in/c", 1, 0), false));
-        let mut told = position;
-        keep(&mut known, &mut told);
-        let (again, _) = KnownFiles::resume(&told, ALONE).unwrap();
+        let mut reported = position;
+        keep(&mut known, &mut reported);
+        let (again, _) = KnownFiles::resume(&reported, ALONE).unwrap();
         assert!(again.has(Path::new("/in/b")) && again.has(Path::new("/in/c")));
         assert!(KnownFiles::resume(&BTreeMap::from([(REST, Value::from(3))]), ALONE).is_err());
     }

@@ -223,7 +223,7 @@ impl Pattern {
 }
 
 /// A file's current metadata; `None` if it doesn't exist.
-pub fn look_at(path: &Path) -> io::Result<Option<FileInfo>> {
+pub fn stat_file(path: &Path) -> io::Result<Option<FileInfo>> {
     match fs::metadata(path) {
         Ok(metadata) => Ok(Some(info(path.to_owned(), &metadata))),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -185,7 +185,7 @@ impl PartFile {
         self.try_finish(root).map_err(|e| poisoned(&name, &e))
     }
 
-    /// Syncs the content under the hidden name and returns the final name. [`show`] renames it, possibly in another process.
+    /// Syncs the content under the hidden name and returns the final name. [`publish`] renames it, possibly in another process.
     pub fn close(mut self, root: &Path) -> Result<PathBuf> {
         let name = self.name.clone();
         let closed = self.end().and_then(|()| {
@@ -234,7 +234,7 @@ fn hidden_name(folder: &Path, name: &str) -> PathBuf {
 
 /// Durably renames [closed](PartFile::close) parts to their final names. `parts`: paths below `root`. If the hidden name is gone
 /// the part was already published: it was durable when the checkpoint named it. A reader may have removed it since.
-pub fn show(parts: &[String], root: &Path) -> Result<()> {
+pub fn publish(parts: &[String], root: &Path) -> Result<()> {
     let mut folders = BTreeSet::new();
     for part in parts {
         let name = root.join(part);

@@ -216,7 +216,7 @@ impl Places {
     }
 
     /// The changes since the last call.
-    pub fn tell(&mut self, changed: &mut Vec<(u64, Value)>) {
+    pub fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
         for id in std::mem::take(&mut self.changed) {
             let place = self.of.get(&id).map_or(Value::Null, |place| serde_json::to_value(place).unwrap_or(Value::Null));
             changed.push((u64::from(id.0), place));

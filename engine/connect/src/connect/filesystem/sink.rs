@@ -182,7 +182,7 @@ impl Sink for FileSink {
     }
 
     fn commit(&self, pieces: &[String]) -> Result<()> {
-        part::show(pieces, &self.shared.folder)
+        part::publish(pieces, &self.shared.folder)
     }
 
     fn remove_uncommitted(&self) -> Result<()> {

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::compression::{self, Compression};
 use super::known::{KnownFiles, name_of};
-use super::listing::{FileInfo, Pattern, look_at};
+use super::listing::{FileInfo, Pattern, stat_file};
 use super::parquet;
 use super::partition;
 use super::place::{LeftOut, Places, Traits};
@@ -287,13 +287,13 @@ impl Source for FileSource {
         if let Some(watch) = &mut reader.watch {
             (watch.known, watch.next_id) = KnownFiles::resume(position, init)?;
             // The next scan of the folder finds all other files, however many there are.
-            reader.go_on(position, &self.shared.splits_left(position)?)?;
+            reader.resume_at(position, &self.shared.splits_left(position)?)?;
         } else {
             let splits = match self.shared.splits() {
                 Err(_) if Places::are_done(position) => &[],
                 splits => splits?,
             };
-            reader.go_on(position, splits)?;
+            reader.resume_at(position, splits)?;
         }
         Ok(Box::new(reader))
     }
@@ -311,7 +311,7 @@ impl FileSource {
             interval,
             known: KnownFiles::new(init),
             next_id: splits.len() + core,
-            looked_at: None,
+            listed_at: None,
         });
         Reader {
             spare: Vec::new(),
@@ -338,7 +338,7 @@ struct Watch {
     known: KnownFiles,
     /// The number of the next split that this core finds; it grows by the number of cores, so that ids are unique across cores.
     next_id: usize,
-    looked_at: Option<Instant>,
+    listed_at: Option<Instant>,
 }
 
 /// A file that is being read.
@@ -415,9 +415,9 @@ impl SourceReader for Reader {
     }
 
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
-        self.places.tell(changed);
+        self.places.drain_changes(changed);
         if let Some(watch) = &mut self.watch {
-            watch.known.tell(watch.next_id, changed);
+            watch.known.drain_changes(watch.next_id, changed);
         }
     }
 
@@ -443,7 +443,7 @@ fn rows_in(events: &[SourceEvent]) -> usize {
 
 impl Reader {
     /// Resumes at a previous run's position. `splits`: those that exist now.
-    fn go_on(&mut self, position: &Position, splits: &[Split]) -> Result<()> {
+    fn resume_at(&mut self, position: &Position, splits: &[Split]) -> Result<()> {
         let (places, queue) = Places::resume(position, splits, self.shared.traits())?;
         self.announce = queue.iter().map(|(id, _)| *id).collect();
         (self.places, self.queue) = (places, queue);
@@ -458,7 +458,7 @@ impl Reader {
             let Some(current) = self.current.take().or_else(|| self.free_aside().map(|at| self.aside.swap_remove(at))) else {
                 let Some((id, split)) = self.queue.pop_front() else {
                     return match (&self.watch, self.aside.is_empty()) {
-                        (Some(_), _) => self.look_for_files(out),
+                        (Some(_), _) => self.discover_files(out),
                         (None, true) => Ok(SourcePoll::Finished),
                         (None, false) => Ok(SourcePoll::Idle),
                     };
@@ -494,7 +494,7 @@ impl Reader {
                             continue;
                         }
                         Err(Failure::Damaged(damage)) => {
-                            self.give_up(id, &split, damage, Some(reader.row()), out);
+                            self.abandon_split(id, &split, damage, Some(reader.row()), out);
                             return Ok(SourcePoll::More);
                         }
                         Err(Failure::Other(error)) => return Err(error),
@@ -543,14 +543,14 @@ impl Reader {
 
     fn open_split(&mut self, id: SplitId, split: Split, out: &mut Vec<SourceEvent>) -> Result<()> {
         if let Some(damage) = split.damage.clone() {
-            self.give_up(id, &split, damage, None, out);
+            self.abandon_split(id, &split, damage, None, out);
             return Ok(());
         }
         let path = &split.file.path;
         if let Some(group) = split.group {
             match parquet::GroupReader::open(path, group, &self.shared.data) {
                 Ok(reader) => self.current = Some(Current::Group { id, split, reader: Box::new(reader) }),
-                Err(Failure::Damaged(damage)) => self.give_up(id, &split, damage, None, out),
+                Err(Failure::Damaged(damage)) => self.abandon_split(id, &split, damage, None, out),
                 Err(Failure::Other(error)) => return Err(error),
             }
             return Ok(());
@@ -560,7 +560,7 @@ impl Reader {
         let content = match content.map_err(|e| read_error(path, compression, &e)) {
             Ok(content) => content,
             Err(Failure::Damaged(damage)) => {
-                self.give_up(id, &split, damage, None, out);
+                self.abandon_split(id, &split, damage, None, out);
                 return Ok(());
             }
             Err(Failure::Other(error)) => return Err(error),
@@ -577,7 +577,7 @@ impl Reader {
     }
 
     /// The rest of a split can't be read: that counts as one bad record, under the table's policy, and ends the split.
-    fn give_up(&self, id: SplitId, split: &Split, damage: Damage, row: Option<u64>, out: &mut Vec<SourceEvent>) {
+    fn abandon_split(&self, id: SplitId, split: &Split, damage: Damage, row: Option<u64>, out: &mut Vec<SourceEvent>) {
         self.read_bytes.fetch_add(split.bytes, Ordering::Relaxed);
         let rejected = Rejected {
             code: Code::CorruptFile,
@@ -634,12 +634,12 @@ impl Reader {
         Ok(())
     }
 
-    fn look_for_files(&mut self, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+    fn discover_files(&mut self, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
         let Some(watch) = &mut self.watch else { return Ok(SourcePoll::Finished) };
-        if watch.looked_at.is_some_and(|at| at.elapsed() < watch.interval) {
+        if watch.listed_at.is_some_and(|at| at.elapsed() < watch.interval) {
             return Ok(SourcePoll::Idle);
         }
-        watch.looked_at = Some(Instant::now());
+        watch.listed_at = Some(Instant::now());
         let files = self.shared.pattern.list_unless(&mut |path| watch.known.has(path))?;
         let left = self.shared.names_left(files.iter().filter_map(|file| watch.known.name_before(file)).collect())?;
         for file in files {
@@ -671,7 +671,7 @@ impl Shared {
     fn splits_left(&self, position: &Position) -> Result<Vec<Split>> {
         let mut splits = Vec::new();
         for (path, identity) in Places::files(position)? {
-            let file = look_at(&path)
+            let file = stat_file(&path)
                 .map_err(|e| Diagnostic::new(Code::SourceUnavailable, format!("file '{}' can't be read: {e}", path.display())))?;
             let file = if file.is_none() { self.renamed(identity)? } else { file };
             splits.extend(file.map_or(Ok(Vec::new()), |file| self.splits_of(file))?);

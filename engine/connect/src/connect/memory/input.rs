@@ -202,7 +202,7 @@ impl Source for InputSource {
             polls: 0,
             open: own.map(|split| (split, 0)).collect(),
             announced: false,
-            told: Vec::new(),
+            reported: Vec::new(),
             held: Vec::new(),
         }))
     }
@@ -217,7 +217,7 @@ struct InputReader {
     open: Vec<(usize, usize)>,
     announced: bool,
     /// Splits whose position was reported.
-    told: Vec<usize>,
+    reported: Vec<usize>,
     /// Splits that are not to be read now, in ascending order.
     held: Vec<SplitId>,
 }
@@ -225,13 +225,13 @@ struct InputReader {
 impl SourceReader for InputReader {
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
         changed.extend(
-            self.told
+            self.reported
                 .iter()
                 .filter(|split| !self.open.iter().any(|(open, _)| open == *split))
                 .map(|split| (*split as u64, Value::Null)),
         );
         changed.extend(self.open.iter().map(|(split, next)| (*split as u64, Value::from(*next))));
-        self.told = self.open.iter().map(|(split, _)| *split).collect();
+        self.reported = self.open.iter().map(|(split, _)| *split).collect();
     }
 
     fn resume(&mut self, position: &Position) -> Result<()> {

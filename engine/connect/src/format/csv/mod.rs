@@ -186,7 +186,7 @@ impl CsvDecoder {
                     let record = trim_end(&buffer[at..next]);
                     let newlines = memchr::memchr_iter(b'\n', record).count() as u64;
                     if record.len() > self.record_bytes_max {
-                        at = self.give_up_line(&buffer, at, first_line.unwrap_or(buffer.len()));
+                        at = self.reject_line(&buffer, at, first_line.unwrap_or(buffer.len()));
                         continue;
                     } else if self.is_bare(record) && self.bare.len() < BARE_ROWS_MAX {
                         self.bare.push(self.line);
@@ -214,7 +214,7 @@ impl CsvDecoder {
                         self.long_line = buffer[at..at + Rejected::RAW_BYTES_MAX.min(buffer.len() - at)].to_vec();
                         continue;
                     };
-                    at = self.give_up_line(&buffer, at, end);
+                    at = self.reject_line(&buffer, at, end);
                 }
             }
         }
@@ -247,7 +247,7 @@ impl CsvDecoder {
     }
 
     /// Rejects the line from `at` to `end`; returns the start of the next line.
-    fn give_up_line(&mut self, buffer: &[u8], at: usize, end: usize) -> usize {
+    fn reject_line(&mut self, buffer: &[u8], at: usize, end: usize) -> usize {
         let line = trim_end(&buffer[at..end]);
         if line.len() > self.record_bytes_max {
             self.reject(Code::RecordTooLong, format!("the record is longer than {} bytes", self.record_bytes_max), line);

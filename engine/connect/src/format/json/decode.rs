@@ -326,7 +326,7 @@ impl JsonLines {
             return Err(flaw);
         }
         if text.trim_start().starts_with('[') {
-            self.give_up(weights);
+            self.discard_row(weights);
             return self.elements(text, weights);
         }
         let advised = |mut flaw: Box<Flaw>| {
@@ -336,7 +336,7 @@ impl JsonLines {
             Err(flaw)
         };
         let Some(relaxed) = relaxed(text, &mut self.reader.names) else { return advised(flaw) };
-        self.give_up(weights);
+        self.discard_row(weights);
         match self.reader.record(&relaxed) {
             Err(again) if again.code == Code::BadRecord => advised(flaw),
             answer => answer.map(|()| weights.push(1)),
@@ -357,7 +357,7 @@ impl JsonLines {
     }
 
     /// Discards the partial row.
-    fn give_up(&mut self, weights: &mut Vec<i64>) {
+    fn discard_row(&mut self, weights: &mut Vec<i64>) {
         let fields = self.reader.fields();
         fields.kill_from(weights.len());
         weights.resize(fields.rows(), 0);
@@ -369,7 +369,7 @@ impl crate::format::lines::LineDecoder for JsonLines {
         let is_first = std::mem::take(&mut self.is_start);
         match self.reader.record(text) {
             Ok(()) if is_first && lenient::around_rows(text, &mut self.reader.names).is_some() => {
-                self.give_up(weights);
+                self.discard_row(weights);
                 self.kept_back = Some(text.to_owned());
                 Ok(())
             }

@@ -35,7 +35,7 @@ impl ValueReader {
                 Some(self.variable_decimal(scanner, column, depth))
             }
             (Wire::Untold(shown), _) if is_text && has_fraction.is_some() => {
-                Some(self.untold_number(scanner, column, shown, has_fraction == Some(true)))
+                Some(self.number_without_schema(scanner, column, shown, has_fraction == Some(true)))
             }
             (Wire::Days | Wire::Untold(_), Kind::Date(_))
             | (Wire::TimeOfDay(_), Kind::Time(_))
@@ -44,7 +44,7 @@ impl ValueReader {
             {
                 Some(counted(scanner, column))
             }
-            (Wire::Untold(_), Kind::Time(_) | Kind::Timestamp(..)) if is_number => Some(untold_unit(scanner, column)),
+            (Wire::Untold(_), Kind::Time(_) | Kind::Timestamp(..)) if is_number => Some(unknown_unit(scanner, column)),
             (Wire::Days | Wire::TimeOfDay(_) | Wire::ClockTime(_), Kind::Date(_) | Kind::Time(_) | Kind::Timestamp(..))
                 if is_number =>
             {
@@ -80,7 +80,7 @@ impl ValueReader {
         }
     }
 
-    fn untold_number(
+    fn number_without_schema(
         &mut self,
         scanner: &mut Scanner<'_>,
         column: &mut Column,
@@ -128,7 +128,7 @@ fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
     })
 }
 
-fn untold_unit(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
+fn unknown_unit(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
     let (text, name) = (value(scanner.number()?), column.field.name());
     flaw(
         Code::UntoldEncoding,

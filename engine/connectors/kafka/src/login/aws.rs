@@ -8,7 +8,7 @@ use chrono::{DateTime, Utc};
 use ring::{digest, hmac};
 
 use super::token::{post, read_file};
-use super::{Given, missing};
+use super::{RawProperties, missing};
 use crate::error::Result;
 
 const SERVICE: &str = "kafka-cluster";
@@ -32,7 +32,7 @@ pub struct Signer {
 impl Signer {
     pub const LIFETIME_S: i64 = 900;
 
-    pub(super) fn read(given: &mut Given<'_>) -> Result<Self> {
+    pub(super) fn read(given: &mut RawProperties<'_>) -> Result<Self> {
         let of_broker = given
             .rest
             .get("bootstrap.servers")

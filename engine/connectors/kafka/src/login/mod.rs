@@ -19,7 +19,7 @@ use token::Tokens;
 const PREFIX: &str = "properties.";
 
 /// Settings that mean the same in both clients, and some that only librdkafka has.
-const OF_ALL: &[&str] = &[
+const COMMON_PROPERTIES: &[&str] = &[
     "bootstrap.servers",
     "client.id",
     "client.rack",
@@ -43,9 +43,9 @@ const OF_ALL: &[&str] = &[
     "ssl.key.pem",
     "allow.auto.create.topics",
 ];
-const OF_CONSUMERS: &[&str] =
+const CONSUMER_PROPERTIES: &[&str] =
     &["fetch.min.bytes", "fetch.max.bytes", "max.partition.fetch.bytes", "check.crcs", "isolation.level"];
-const OF_PRODUCERS: &[&str] =
+const PRODUCER_PROPERTIES: &[&str] =
     &["linger.ms", "batch.size", "compression.type", "transaction.timeout.ms", "max.in.flight.requests.per.connection"];
 /// Java's name, and librdkafka's.
 const RENAMED: &[(&str, &str)] = &[
@@ -67,7 +67,7 @@ const FIXED: &[(&str, &[&str], &str)] = &[
     ("delivery.timeout.ms", &[], "a sink tries until the broker is back"),
 ];
 /// The source reads these itself.
-const OF_SOURCE: &[&str] = &["group.id", "auto.offset.reset"];
+const SOURCE_PROPERTIES: &[&str] = &["group.id", "auto.offset.reset"];
 
 type Settings = BTreeMap<String, String>;
 
@@ -97,13 +97,13 @@ pub struct Login {
 }
 
 /// The properties that are not translated yet.
-struct Given<'a> {
+struct RawProperties<'a> {
     options: &'a Options,
     rest: BTreeMap<&'a str, &'a str>,
     knows_secrets: bool,
 }
 
-impl<'a> Given<'a> {
+impl<'a> RawProperties<'a> {
     fn take(&mut self, name: &str) -> Option<&'a str> {
         self.rest.remove(name)
     }
@@ -165,7 +165,7 @@ impl Login {
 
     fn translate(options: &Options, knows_secrets: bool) -> Result<Self> {
         let rest = options.iter().filter_map(|(key, _)| Some((key.strip_prefix(PREFIX)?, options.text(key)?))).collect();
-        let (mut given, mut login) = (Given { options, rest, knows_secrets }, Self::default());
+        let (mut given, mut login) = (RawProperties { options, rest, knows_secrets }, Self::default());
         let protocol = options
             .choice("properties.security.protocol", &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"])?
             .unwrap_or("PLAINTEXT");
@@ -184,7 +184,7 @@ impl Login {
         Ok(login)
     }
 
-    fn other(&mut self, given: &Given<'_>, name: &str, value: &str) -> Result<()> {
+    fn other(&mut self, given: &RawProperties<'_>, name: &str, value: &str) -> Result<()> {
         if let Some((_, same, because)) = FIXED.iter().find(|(fixed, ..)| *fixed == name) {
             return if same.contains(&value) {
                 Ok(())
@@ -196,10 +196,10 @@ impl Login {
             (_, Some((_, own))) => (&mut self.all, *own),
             ("fetch.max.wait.ms", _) => (&mut self.consumers, "fetch.wait.max.ms"),
             ("max.request.size", _) => (&mut self.producers, "message.max.bytes"),
-            _ if OF_ALL.contains(&name) => (&mut self.all, name),
-            _ if OF_CONSUMERS.contains(&name) => (&mut self.consumers, name),
-            _ if OF_PRODUCERS.contains(&name) => (&mut self.producers, name),
-            _ if OF_SOURCE.contains(&name) => return Ok(()),
+            _ if COMMON_PROPERTIES.contains(&name) => (&mut self.all, name),
+            _ if CONSUMER_PROPERTIES.contains(&name) => (&mut self.consumers, name),
+            _ if PRODUCER_PROPERTIES.contains(&name) => (&mut self.producers, name),
+            _ if SOURCE_PROPERTIES.contains(&name) => return Ok(()),
             _ => {
                 let error = given
                     .invalid(name, "would have no effect: the client has no such setting, or doesn't use it with the others");
@@ -217,7 +217,7 @@ impl Login {
         }
     }
 
-    fn tls(&mut self, given: &mut Given<'_>) -> Result<()> {
+    fn tls(&mut self, given: &mut RawProperties<'_>) -> Result<()> {
         if let Some(algorithm) = given.take("ssl.endpoint.identification.algorithm") {
             self.set("ssl.endpoint.identification.algorithm", if algorithm.is_empty() { "none" } else { algorithm });
         }
@@ -250,7 +250,7 @@ impl Login {
         Ok(())
     }
 
-    fn sasl(&mut self, given: &mut Given<'_>) -> Result<()> {
+    fn sasl(&mut self, given: &mut RawProperties<'_>) -> Result<()> {
         const JAAS: &str = "sasl.jaas.config";
         let mechanism = given.take("sasl.mechanism").ok_or_else(|| missing("sasl.mechanism", "SASL"))?.to_ascii_uppercase();
         let is_known = given.is_known(JAAS);
@@ -300,7 +300,7 @@ enum Store {
 }
 
 /// The file of a key store or trust store. The type defaults to what the file name suggests.
-fn store<'a>(given: &mut Given<'a>, name: &str) -> Option<(&'a str, Store)> {
+fn store<'a>(given: &mut RawProperties<'a>, name: &str) -> Option<(&'a str, Store)> {
     let kind = given.take(&format!("{name}.type"));
     let path = given.take(&format!("{name}.location"))?;
     let kind = match kind.or(path.rsplit('.').next()).unwrap_or_default().to_ascii_lowercase().as_str() {

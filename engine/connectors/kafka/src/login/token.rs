@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::aws::Signer;
 use super::jaas::Jaas;
-use super::{Given, missing};
+use super::{RawProperties, missing};
 use crate::error::Result;
 
 /// The maximum size of a token file or response.
@@ -34,7 +34,7 @@ pub enum Tokens {
 }
 
 impl Tokens {
-    pub(super) fn read(given: &mut Given<'_>, jaas: &mut Jaas, knows_jaas: bool) -> Result<Self> {
+    pub(super) fn read(given: &mut RawProperties<'_>, jaas: &mut Jaas, knows_jaas: bool) -> Result<Self> {
         const URL: &str = "sasl.oauthbearer.token.endpoint.url";
         let url = given.take(URL).ok_or_else(|| missing(URL, "OAUTHBEARER"))?;
         if let Some(path) = url.strip_prefix("file:") {

@@ -25,12 +25,12 @@ use twox_hash::XxHash3_64;
 
 use super::Session;
 use super::intent::{Intent, Spans};
-use super::letter::Letter;
 use super::limits::Limits;
 use super::marker::Marker;
-use super::sender::{Purpose, Receipts, Sender, TOLD_AFTER, TOO_LARGE_HINT, transaction_timeout};
+use super::output_record::OutputRecord;
+use super::sender::{Purpose, REPORT_AFTER, Receipts, Sender, TOO_LARGE_HINT, transaction_timeout};
 use super::witness::{Ends, Fate, Isolation, Witness};
-use crate::client::{Context, REQUEST, RETRY, START_PATIENCE, at_start};
+use crate::client::{Context, REQUEST, RETRY, START_TIMEOUT, at_start};
 use crate::connect::outbox::Outbox;
 use crate::error::{Code, Diagnostic, Result};
 use crate::internal;
@@ -38,9 +38,9 @@ use crate::internal;
 /// How often the marker is written without output, as offsets expire.
 const RENEWAL: Duration = Duration::from_secs(3600);
 /// How long an attempt waits for other producers' transactions: the brokers' default of `transaction.max.timeout.ms`.
-const OTHERS_PATIENCE: Duration = Duration::from_secs(900);
+const OTHER_PRODUCERS_TIMEOUT: Duration = Duration::from_secs(900);
 /// After this many bytes a transaction waits for the broker and checks the clock.
-const LOOK_BYTES: usize = 8 << 20;
+const CHECK_INTERVAL_BYTES: usize = 8 << 20;
 /// This many consecutive keyless records go to one partition, to fill batches.
 const STICKY_RECORDS: u64 = 512;
 
@@ -180,14 +180,14 @@ impl Committer {
         };
         let (start, half) = (self.start(found, load)?, transaction_timeout(&self.session.login) / 2);
         let (mut open, mut skipped, mut bytes) = (self.begin(&sender, found, start)?, 0..start.records, 0);
-        self.outbox.read(load.files, &mut |letter| {
+        self.outbox.read(load.files, &mut |output_record| {
             if skipped.next().is_some() {
                 return Ok(());
             }
             step("manifest");
-            self.send(&sender, &mut open, letter, |_| true)?;
-            bytes += letter.len();
-            if bytes >= LOOK_BYTES || is_step("part") {
+            self.send(&sender, &mut open, output_record, |_| true)?;
+            bytes += output_record.len();
+            if bytes >= CHECK_INTERVAL_BYTES || is_step("part") {
                 bytes = 0;
                 sender.flush(&open.receipts)?;
                 if open.begun.elapsed() >= half || is_step("part") {
@@ -288,7 +288,7 @@ impl Committer {
         self.call(&sender, Producer::begin_transaction)?;
         // The client adds a partition to the transaction when it gets a record for it; the abort drops the record unsent.
         for at in partitions.keys() {
-            sender.send(Letter { slot: Some(*at), time_ms: None, key: Some(&[]), value: None, headers: &[] }, &receipts)?;
+            sender.send(OutputRecord { slot: Some(*at), time_ms: None, key: Some(&[]), value: None, headers: &[] }, &receipts)?;
         }
         self.mark(&sender, Marker::default())?;
         std::thread::sleep(RETRY);
@@ -297,9 +297,9 @@ impl Committer {
 
     /// Pauses before rechecking partitions with open transactions.
     fn wait_for(&self, open: &Ends, since: Instant) -> Result<()> {
-        if let Some((at, offset)) = open.first_key_value().filter(|_| since.elapsed() >= TOLD_AFTER) {
+        if let Some((at, offset)) = open.first_key_value().filter(|_| since.elapsed() >= REPORT_AFTER) {
             let what = format!("a transaction that is open on partition {}/{at} from offset {offset}", self.address.topic);
-            if since.elapsed() >= OTHERS_PATIENCE {
+            if since.elapsed() >= OTHER_PRODUCERS_TIMEOUT {
                 return Err(Diagnostic::new(Code::SinkUnavailable, format!("{what} doesn't end"))
                     .hint("`kafka-transactions.sh describe-producers` names its producer"));
             }
@@ -335,11 +335,11 @@ impl Committer {
         let mut open = self.begin(sender, found, Marker { records: torn.first, ..load.fresh })?;
         (open.is_repair, open.intent.partitions) = (true, torn.partitions);
         let mut skipped = 0..torn.first;
-        self.outbox.read(load.files, &mut |letter| {
+        self.outbox.read(load.files, &mut |output_record| {
             if skipped.next().is_some() || open.intent.after.records == torn.after.records {
                 return Ok(());
             }
-            self.send(sender, &mut open, letter, |at| lacking.contains(&at))
+            self.send(sender, &mut open, output_record, |at| lacking.contains(&at))
         })?;
         self.end(sender, &mut open).map(Some)
     }
@@ -354,8 +354,8 @@ impl Committer {
 
     /// Sends the next record of the outbox, if its partition is wanted. It gets the same partition each time.
     fn send(&self, sender: &Sender, open: &mut Transaction, bytes: &[u8], is_wanted: impl Fn(i32) -> bool) -> Result<()> {
-        let (letter, Intent { after, partitions, .. }) = (Letter::read(bytes)?, &mut open.intent);
-        let at = match (letter.slot, letter.key) {
+        let (output_record, Intent { after, partitions, .. }) = (OutputRecord::read(bytes)?, &mut open.intent);
+        let at = match (output_record.slot, output_record.key) {
             (Some(slot), _) => slot % *partitions,
             (None, Some(key)) => crate::ffi::partition_of_key(key, *partitions),
             (None, None) => (after.pieces.wrapping_add(after.records / STICKY_RECORDS) % *partitions as u64) as i32,
@@ -365,7 +365,7 @@ impl Committer {
         match self.limits.excess(bytes) {
             Some(_) if self.session.skips_too_large => open.too_large += 1,
             Some(excess) => return Err(Diagnostic::new(Code::RecordTooLong, excess).hint(TOO_LARGE_HINT)),
-            None if is_wanted(at) => sender.send(Letter { slot: Some(at), ..letter }, &open.receipts)?,
+            None if is_wanted(at) => sender.send(OutputRecord { slot: Some(at), ..output_record }, &open.receipts)?,
             None => {}
         }
         Ok(())
@@ -436,7 +436,7 @@ impl Committer {
         let calls = move || loop {
             match call(&producer) {
                 Err(KafkaError::Transaction(error))
-                    if error.is_retriable() && since.elapsed() < START_PATIENCE && !run.is_aborted() =>
+                    if error.is_retriable() && since.elapsed() < START_TIMEOUT && !run.is_aborted() =>
                 {
                     std::thread::sleep(RETRY)
                 }
@@ -445,9 +445,9 @@ impl Committer {
         };
         std::thread::Builder::new().name("kafka-commit".to_owned()).spawn(calls).map_err(internal)?;
         let done = loop {
-            match answers.recv_timeout(TOLD_AFTER) {
+            match answers.recv_timeout(REPORT_AFTER) {
                 Ok(done) => break done,
-                Err(_) if since.elapsed() >= START_PATIENCE => {
+                Err(_) if since.elapsed() >= START_TIMEOUT => {
                     break Err(KafkaError::Global(RDKafkaErrorCode::OperationTimedOut));
                 }
                 Err(_) => self.session.note_wait(Some(sender.context().brokers())),

@@ -27,7 +27,7 @@ pub struct Limits {
 
 impl Limits {
     /// Without permission to read the topic's settings, only the client's limits apply.
-    pub fn ask(login: &Arc<Login>, topic: &str) -> Result<Self> {
+    pub fn fetch(login: &Arc<Login>, topic: &str) -> Result<Self> {
         let client = Client::without_group(login)?;
         let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
         // Distinguishes an unreachable broker from one that withholds its settings.
@@ -42,9 +42,9 @@ impl Limits {
         })
     }
 
-    /// Why a record is too large, in the encoding of [`super::letter::Letter::write`].
-    pub fn excess(&self, letter: &[u8]) -> Option<String> {
-        let needed = letter.len() + BATCH_OVERHEAD_BYTES;
+    /// Why a record is too large, in the encoding of [`super::output_record::OutputRecord::write`].
+    pub fn excess(&self, output_record: &[u8]) -> Option<String> {
+        let needed = output_record.len() + BATCH_OVERHEAD_BYTES;
         let limits = [(self.request_bytes, "'properties.max.request.size'"), (self.topic_bytes, "the topic's max.message.bytes")];
         let (most, name) = limits.into_iter().find(|(most, _)| needed > *most)?;
         Some(format!("a record needs {needed} bytes, and {name} is {most}"))

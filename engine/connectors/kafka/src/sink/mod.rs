@@ -2,9 +2,9 @@
 
 mod committer;
 mod intent;
-mod letter;
 mod limits;
 mod marker;
+mod output_record;
 mod sender;
 mod witness;
 mod writer;
@@ -169,7 +169,7 @@ impl Sink for KafkaSink {
             return Err(error.hint("name a directory for them: SET 'checkpoint.directory' = '…'"));
         }
         let login = self.properties.login()?;
-        let limits = at_start(|| Limits::ask(&login, &self.topic))?;
+        let limits = at_start(|| Limits::fetch(&login, &self.topic))?;
         let session = Arc::new(Session {
             run: run.clone(),
             login,
@@ -221,7 +221,7 @@ impl Sink for KafkaSink {
         let address = pieces.iter().find_map(|piece| Address::of_piece(piece));
         let Some(address) = address.filter(|_| Outbox::records_in(&earlier.folder, pieces) > 0) else { return Ok(()) };
         let session = self.running()?.0;
-        let limits = at_start(|| Limits::ask(&session.login, &address.topic))?;
+        let limits = at_start(|| Limits::fetch(&session.login, &address.topic))?;
         Committer::new(&session, address, &earlier.folder, limits, self.on_unknown)?.commit(earlier.version, pieces)
     }
 

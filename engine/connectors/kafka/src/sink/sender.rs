@@ -10,8 +10,8 @@ use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, T
 
 use super::Session;
 use super::intent::Spans;
-use super::letter::Letter;
 use super::limits::Limits;
+use super::output_record::OutputRecord;
 use crate::client::{Context, RECORD_OVERHEAD_BYTES, REQUEST, not_created, unknown_topic};
 use crate::error::{Code, Diagnostic, Result};
 use crate::frame;
@@ -24,7 +24,7 @@ const QUEUE_BYTES: (usize, usize) = (4 << 20, 64 << 20);
 const TRANSACTION_TIMEOUT_MS: u64 = 60_000;
 pub const TOO_LARGE_HINT: &str = "raise the topic's max.message.bytes and 'properties.max.request.size', and start the job again; `tiderace error TR-3102` has other ways";
 /// Longer waits are reported in the status.
-pub const TOLD_AFTER: Duration = Duration::from_secs(2);
+pub const REPORT_AFTER: Duration = Duration::from_secs(2);
 
 pub fn transaction_timeout(login: &Login) -> Duration {
     Duration::from_millis(login.of_producers("transaction.timeout.ms").unwrap_or(TRANSACTION_TIMEOUT_MS))
@@ -143,19 +143,19 @@ impl Sender {
     }
 
     /// Queues a record; blocks while the queue is full.
-    pub fn send(&self, letter: Letter<'_>, receipts: &Arc<Receipts>) -> Result<()> {
+    pub fn send(&self, output_record: OutputRecord<'_>, receipts: &Arc<Receipts>) -> Result<()> {
         let headers = || {
-            frame::headers(letter.headers)
+            frame::headers(output_record.headers)
                 .fold(OwnedHeaders::new(), |all, (name, value)| all.insert(Header { key: &name, value }))
         };
         self.until(receipts, || {
             let record = BaseRecord {
                 topic: &self.topic,
-                partition: letter.slot.map(|slot| slot % self.partitions),
-                payload: letter.value,
-                key: letter.key,
-                timestamp: letter.time_ms,
-                headers: (!letter.headers.is_empty()).then(headers),
+                partition: output_record.slot.map(|slot| slot % self.partitions),
+                payload: output_record.value,
+                key: output_record.key,
+                timestamp: output_record.time_ms,
+                headers: (!output_record.headers.is_empty()).then(headers),
                 delivery_opaque: receipts.clone(),
             };
             match self.producer.send(record) {
@@ -187,7 +187,7 @@ impl Sender {
         while !is_done()? {
             self.check(receipts)?;
             self.session.check_abort()?;
-            is_told = since.get_or_insert_with(Instant::now).elapsed() >= TOLD_AFTER;
+            is_told = since.get_or_insert_with(Instant::now).elapsed() >= REPORT_AFTER;
             if is_told {
                 self.session.note_wait(Some(self.context().brokers()));
             }

@@ -12,7 +12,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use super::Session;
 use super::committer::Address;
 use super::marker::Marker;
-use crate::client::{Client, REQUEST, RETRY, START_PATIENCE, list};
+use crate::client::{Client, REQUEST, RETRY, START_TIMEOUT, list};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::Queue;
 use crate::internal;
@@ -126,7 +126,7 @@ impl Witness {
         let mut heard = Instant::now();
         while !left.is_empty() {
             self.session.check_abort()?;
-            if heard.elapsed() >= START_PATIENCE {
+            if heard.elapsed() >= START_TIMEOUT {
                 return Err(self.failed(&client, &KafkaError::Global(E::OperationTimedOut)));
             }
             let Some(message) = queue.take(1, RETRY).pop() else { continue };

@@ -13,8 +13,8 @@ use tiderace_base::ids::Epoch;
 
 use super::Session;
 use super::committer::{Address, step};
-use super::letter::Letter;
 use super::limits::Limits;
+use super::output_record::OutputRecord;
 use super::sender::{Receipts, Sender};
 use crate::client::RETRY;
 use crate::connect::outbox::OutboxWriter;
@@ -182,10 +182,10 @@ pub enum Target {
 }
 
 impl Target {
-    fn put(&mut self, letter: &[u8]) -> Result<()> {
+    fn put(&mut self, output_record: &[u8]) -> Result<()> {
         match self {
-            Self::Broker { sender, receipts, .. } => sender.send(Letter::read(letter)?, receipts),
-            Self::Outbox(outbox, _) => outbox.append(&[letter]),
+            Self::Broker { sender, receipts, .. } => sender.send(OutputRecord::read(output_record)?, receipts),
+            Self::Outbox(outbox, _) => outbox.append(&[output_record]),
         }
     }
 
@@ -200,23 +200,23 @@ impl Target {
 /// The last record of each key, for `sink.buffer-flush.*`.
 #[derive(Default)]
 struct Buffer {
-    letters: HashMap<Vec<u8>, Vec<u8>>,
+    output_records: HashMap<Vec<u8>, Vec<u8>>,
     bytes: usize,
     since: Option<Instant>,
 }
 
 impl Buffer {
     /// Whether the record replaces another.
-    fn put(&mut self, key: &[u8], letter: &[u8]) -> bool {
+    fn put(&mut self, key: &[u8], output_record: &[u8]) -> bool {
         self.since.get_or_insert_with(Instant::now);
-        self.bytes += key.len() + letter.len();
-        let old = self.letters.insert(key.to_vec(), letter.to_vec());
+        self.bytes += key.len() + output_record.len();
+        let old = self.output_records.insert(key.to_vec(), output_record.to_vec());
         self.bytes -= old.as_ref().map_or(0, |old| key.len() + old.len());
         old.is_some()
     }
 
     fn flush(&mut self, target: &mut Target) -> Result<()> {
-        std::mem::take(self).letters.values().try_for_each(|letter| target.put(letter))
+        std::mem::take(self).output_records.values().try_for_each(|output_record| target.put(output_record))
     }
 }
 
@@ -229,15 +229,26 @@ pub struct Writer {
     headers: Records,
     buffer: Buffer,
     slot: i32,
-    letter: Vec<u8>,
+    output_record: Vec<u8>,
     rejected: Vec<Rejected>,
 }
 
 impl Writer {
     pub fn new(plan: &Arc<WritePlan>, session: Arc<Session>, target: Target, core: u16) -> Result<Self> {
         let (keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
-        let (headers, buffer, letter, rejected) = Default::default();
-        Ok(Self { plan: plan.clone(), session, target, keys, values, headers, buffer, slot: core.into(), letter, rejected })
+        let (headers, buffer, output_record, rejected) = Default::default();
+        Ok(Self {
+            plan: plan.clone(),
+            session,
+            target,
+            keys,
+            values,
+            headers,
+            buffer,
+            slot: core.into(),
+            output_record,
+            rejected,
+        })
     }
 
     fn write_rows(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
@@ -267,7 +278,7 @@ impl Writer {
         self.session.unsent.fetch_add(self.values.records.iter().count() as u64, Relaxed);
         for (row, value) in self.values.records.iter() {
             let deletes = is_upsert && kinds.is_some_and(|kinds| kinds[row] == RowKind::Delete);
-            let letter = Letter {
+            let output_record = OutputRecord {
                 slot: match self.plan.partitioner {
                     Partitioner::ByKey => None,
                     Partitioner::Fixed => Some(self.slot),
@@ -281,9 +292,9 @@ impl Writer {
                 value: value.filter(|_| !deletes),
                 headers: self.headers.get(row).unwrap_or_default(),
             };
-            letter.write(&mut self.letter);
+            output_record.write(&mut self.output_record);
             // Reject here, before a checkpoint depends on the record.
-            if let Some((code, message)) = flaw(&letter, &self.letter, &self.session.limits) {
+            if let Some((code, message)) = rejection(&output_record, &self.output_record, &self.session.limits) {
                 if code == Code::RecordTooLong && self.session.skips_too_large {
                     self.session.count_too_large(&self.plan.topic, 1);
                 } else {
@@ -293,11 +304,11 @@ impl Writer {
                 continue;
             }
             let Some((keys_max, _)) = self.plan.buffer else {
-                self.target.put(&self.letter)?;
+                self.target.put(&self.output_record)?;
                 continue;
             };
-            left_out += u64::from(self.buffer.put(letter.key.unwrap_or_default(), &self.letter));
-            if self.buffer.letters.len() >= keys_max || self.buffer.bytes >= BUFFER_BYTES_MAX {
+            left_out += u64::from(self.buffer.put(output_record.key.unwrap_or_default(), &self.output_record));
+            if self.buffer.output_records.len() >= keys_max || self.buffer.bytes >= BUFFER_BYTES_MAX {
                 self.buffer.flush(&mut self.target)?;
             }
         }
@@ -307,10 +318,10 @@ impl Writer {
 }
 
 /// Why the topic would reject a record.
-fn flaw(letter: &Letter<'_>, bytes: &[u8], limits: &Limits) -> Option<(Code, String)> {
-    if letter.time_ms.is_some_and(|time| time < 0) {
+fn rejection(output_record: &OutputRecord<'_>, bytes: &[u8], limits: &Limits) -> Option<(Code, String)> {
+    if output_record.time_ms.is_some_and(|time| time < 0) {
         Some((Code::FieldRange, "a record's timestamp is before 1970, which Kafka can't store".to_owned()))
-    } else if limits.needs_key && letter.key.is_none() {
+    } else if limits.needs_key && output_record.key.is_none() {
         Some((Code::MissingField, "a record has no key, which a compacted topic needs".to_owned()))
     } else {
         limits.excess(bytes).map(|excess| (Code::RecordTooLong, excess))

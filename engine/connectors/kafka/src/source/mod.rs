@@ -1,6 +1,6 @@
-//! The source: one client and one [`Dealer`] per table, one [`Reader`] per core.
+//! The source: one client and one [`Assigner`] per table, one [`Reader`] per core.
 
-mod dealer;
+mod assigner;
 mod fetched;
 mod metadata;
 mod place;
@@ -19,7 +19,7 @@ use crate::layout::Layout;
 use crate::login::Properties;
 use crate::options::{self, Kind};
 use crate::{internal, lock};
-use dealer::{Board, Dealer};
+use assigner::{Assigner, SharedState};
 use reader::Reader;
 use rows::RowPlan;
 use scan::Scan;
@@ -33,7 +33,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
         scan: Arc::new(scan),
         properties,
         notes: layout.notes(),
-        board: Mutex::default(),
+        shared: Mutex::default(),
     }))
 }
 
@@ -44,7 +44,7 @@ struct KafkaSource {
     is_append_only: bool,
     notes: Vec<String>,
     /// The shared state of the latest run.
-    board: Mutex<Option<Arc<Board>>>,
+    shared: Mutex<Option<Arc<SharedState>>>,
 }
 
 impl fmt::Debug for KafkaSource {
@@ -54,8 +54,8 @@ impl fmt::Debug for KafkaSource {
 }
 
 impl KafkaSource {
-    fn board(&self) -> Result<Arc<Board>> {
-        lock(&self.board).clone().ok_or_else(|| internal("a Kafka source is used outside of a job"))
+    fn shared(&self) -> Result<Arc<SharedState>> {
+        lock(&self.shared).clone().ok_or_else(|| internal("a Kafka source is used outside of a job"))
     }
 }
 
@@ -85,14 +85,14 @@ impl Source for KafkaSource {
     }
 
     fn begin(&self, run: &JobRun) -> Result<()> {
-        let board = Dealer::start(&self.scan, self.properties.login()?, run)?;
-        *lock(&self.board) = Some(board);
+        let shared = Assigner::start(&self.scan, self.properties.login()?, run)?;
+        *lock(&self.shared) = Some(shared);
         Ok(())
     }
 
     fn end(&self) {
-        if let Ok(board) = self.board() {
-            board.close();
+        if let Ok(shared) = self.shared() {
+            shared.close();
         }
     }
 
@@ -101,20 +101,20 @@ impl Source for KafkaSource {
     }
 
     fn checkpointed(&self, positions: &[Position]) -> Result<()> {
-        self.board()?.publish(&place::all(positions)?);
+        self.shared()?.publish(&place::all(positions)?);
         Ok(())
     }
 
     fn status(&self) -> ConnectorStatus {
-        self.board().map(|board| board.status()).unwrap_or_default()
+        self.shared().map(|shared| shared.status()).unwrap_or_default()
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(Reader::new(self.board()?, &self.rows, usize::from(init.core.0), self.is_bounded())?))
+        Ok(Box::new(Reader::new(self.shared()?, &self.rows, usize::from(init.core.0), self.is_bounded())?))
     }
 
     fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {
-        // The dealer already received the positions of all cores.
+        // The assigner already received the positions of all cores.
         self.open(init)
     }
 }

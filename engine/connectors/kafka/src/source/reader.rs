@@ -11,7 +11,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use serde_json::Value;
 use tiderace_base::ids::SplitId;
 
-use super::dealer::{Board, Split};
+use super::assigner::{SharedState, Split};
 use super::fetched::{Fetched, Wanted};
 use super::place::{self, DELETED, Place};
 use super::rows::{RowMaker, RowPlan, Run};
@@ -41,7 +41,7 @@ struct Partition {
     is_paused: bool,
     is_at_end: bool,
     is_out_of_range: bool,
-    heard: Option<Instant>,
+    last_received: Option<Instant>,
 }
 
 impl Partition {
@@ -57,7 +57,7 @@ impl Partition {
             is_paused: false,
             is_at_end: false,
             is_out_of_range: false,
-            heard: None,
+            last_received: None,
         }
     }
 
@@ -97,13 +97,13 @@ impl Partition {
 }
 
 pub struct Reader {
-    board: Arc<Board>,
+    shared: Arc<SharedState>,
     core: usize,
     is_bounded: bool,
     maker: RowMaker,
     wanted: Wanted,
     queue: Option<Queue>,
-    deals: u64,
+    generation: u64,
     /// By [`place::number`], like the two sets.
     partitions: BTreeMap<u64, Partition>,
     /// Partitions with new records or events.
@@ -113,7 +113,7 @@ pub struct Reader {
     held: Vec<SplitId>,
     announced: usize,
     has_no_partition: bool,
-    told: Vec<(SplitId, EventTime)>,
+    reported_times: Vec<(SplitId, EventTime)>,
     /// An empty buffer for the next partition that gets records, so that idle partitions don't keep one each.
     spare: Fetched,
     /// The last fetch error and its partition.
@@ -123,46 +123,46 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(board: Arc<Board>, rows: &Arc<RowPlan>, core: usize, is_bounded: bool) -> Result<Self> {
+    pub fn new(shared: Arc<SharedState>, rows: &Arc<RowPlan>, core: usize, is_bounded: bool) -> Result<Self> {
         let mut reader = Self {
-            board,
+            shared,
             core,
             is_bounded,
             maker: RowMaker::new(rows)?,
             wanted: rows.wanted,
             queue: None,
-            deals: 0,
+            generation: 0,
             partitions: BTreeMap::new(),
             touched: BTreeSet::new(),
             moved: BTreeSet::new(),
             held: Vec::new(),
             announced: 0,
             has_no_partition: false,
-            told: Vec::new(),
+            reported_times: Vec::new(),
             spare: Fetched::default(),
             trouble: None,
             has_delivered: false,
             bytes: 0,
         };
-        reader.follow_dealer()?;
+        reader.sync_assignment()?;
         Ok(reader)
     }
 
-    fn follow_dealer(&mut self) -> Result<()> {
-        let deals = self.board.deals.load(Relaxed);
-        if std::mem::replace(&mut self.deals, deals) == deals {
+    fn sync_assignment(&mut self) -> Result<()> {
+        let generation = self.shared.generation.load(Relaxed);
+        if std::mem::replace(&mut self.generation, generation) == generation {
             return Ok(());
         }
-        let deal = lock(&self.board.deal).clone();
-        deal.failure.map_or(Ok(()), Err)?;
-        let Some(client) = deal.client else { return Ok(()) };
+        let assignment = lock(&self.shared.assignment).clone();
+        assignment.failure.map_or(Ok(()), Err)?;
+        let Some(client) = assignment.client else { return Ok(()) };
         let is_new = self.queue.take_if(|queue| !Arc::ptr_eq(queue.client(), &client)).is_some();
         let queue = self.queue.get_or_insert_with(|| Queue::new(&client));
         let mut assigned = Vec::new();
-        for (at, split) in deal.splits.iter().enumerate() {
+        for (at, split) in assignment.splits.iter().enumerate() {
             let (place, number) = (&split.start, split.start.number());
             let old = self.partitions.get(&number);
-            if number % self.board.cores as u64 != self.core as u64 || old.is_some() && !is_new {
+            if number % self.shared.cores as u64 != self.core as u64 || old.is_some() && !is_new {
                 continue;
             }
             let mut partition =
@@ -218,7 +218,7 @@ impl Reader {
                         self.bytes += length as u64;
                     }
                 }
-                partition.heard = Some(now);
+                partition.last_received = Some(now);
                 self.touched.insert(number);
             }
         }
@@ -244,7 +244,7 @@ impl Reader {
         let runs: Vec<Run<'_>> = ready.map(|one| Run { split: one.id, place: &one.split.start, records: &one.records }).collect();
         let numbers: Vec<u64> = runs.iter().map(|run| run.place.number()).collect();
         let made = self.maker.make(&runs, out)?;
-        self.board.tombstones.fetch_add(made.tombstones, Relaxed);
+        self.shared.tombstones.fetch_add(made.tombstones, Relaxed);
         self.has_delivered = made.taken.iter().any(|taken| *taken > 0);
         for (number, taken) in numbers.into_iter().zip(made.taken) {
             self.partitions.entry(number).and_modify(|partition| partition.records.skip(taken));
@@ -259,7 +259,7 @@ impl Reader {
     /// Records partition progress, finishes completed partitions, and pauses those that aren't being consumed.
     fn settle(&mut self, out: &mut Vec<SourceEvent>) -> Result<()> {
         let is_full = self.touched.iter().map(|number| self.partitions[number].records.bytes()).sum::<usize>()
-            > self.board.parked_bytes_max;
+            > self.shared.parked_bytes_max;
         for number in std::mem::take(&mut self.touched) {
             let (Some(partition), Some(queue)) = (self.partitions.get_mut(&number), &self.queue) else { continue };
             if partition.split.offset.swap(partition.offset(), Relaxed) != partition.offset() {
@@ -289,15 +289,16 @@ impl Reader {
     /// Whether all available records have been read.
     fn has_caught_up(&self) -> bool {
         let now = Instant::now();
-        let is_current = |one: &Partition| one.is_at_end || one.heard.is_some_and(|heard| now - heard < BEHIND_AFTER);
-        lock(&self.board.outage).is_none()
+        let is_current =
+            |one: &Partition| one.is_at_end || one.last_received.is_some_and(|last_received| now - last_received < BEHIND_AFTER);
+        lock(&self.shared.outage).is_none()
             && self.partitions.values().all(|one| is_current(one) || one.is_over() || self.is_held(one))
     }
 }
 
 impl SourceReader for Reader {
     fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
-        self.follow_dealer()?;
+        self.sync_assignment()?;
         let is_drained = self.fetch(rows_max, !self.has_delivered)?;
         let waits_for = self.deliver(out)?.or_else(|| self.trouble.clone().map(|(_, trouble)| trouble));
         self.settle(out)?;
@@ -307,13 +308,13 @@ impl SourceReader for Reader {
         match (std::mem::replace(&mut self.has_no_partition, self.announced == 0), self.has_no_partition) {
             (false, true) => {
                 out.push(SourceEvent::SplitOpened(NO_PARTITION));
-                self.told.push((NO_PARTITION, EventTime::Idle));
+                self.reported_times.push((NO_PARTITION, EventTime::Idle));
             }
             (true, false) => out.push(SourceEvent::SplitFinished(NO_PARTITION)),
             _ => {}
         }
         let is_idle = is_drained && waits_for.is_none() && self.has_caught_up();
-        lock(&self.board.waits)[self.core] = waits_for;
+        lock(&self.shared.waits)[self.core] = waits_for;
         Ok(if is_idle { SourcePoll::Idle } else { SourcePoll::More })
     }
 
@@ -330,8 +331,8 @@ impl SourceReader for Reader {
         }
     }
 
-    fn event_time(&mut self, told: &mut Vec<(SplitId, EventTime)>) {
-        told.append(&mut self.told);
+    fn event_time(&mut self, reported_times: &mut Vec<(SplitId, EventTime)>) {
+        reported_times.append(&mut self.reported_times);
     }
 
     fn split_name(&self, split: SplitId) -> Option<String> {

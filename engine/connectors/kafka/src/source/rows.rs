@@ -25,7 +25,7 @@ use crate::options::Kind;
 /// Prefixes of format hints that apply to files but not to topics.
 const ADVICE_ON_FILES: [&str; 2] = [": if it is a title", ": if the whole file is so"];
 /// How much of a bad record's key its message includes.
-const TOLD_KEY_BYTES_MAX: usize = 256;
+const REPORTED_KEY_BYTES_MAX: usize = 256;
 
 /// Where a column comes from.
 enum Column {
@@ -161,7 +161,7 @@ impl RowMaker {
             let placed = |bad: Rejected| Rejected {
                 origin: format!("{}{}", Rejected::PARTITION, run.place.name()),
                 position: bad.position.map(|record| records[record as usize].1.head.offset as u64),
-                message: told(&bad, bad.position.map(|record| &records[record as usize].1)),
+                message: rejection_message(&bad, bad.position.map(|record| &records[record as usize].1)),
                 ..bad
             };
             let rejected: Vec<_> =
@@ -227,13 +227,13 @@ fn join(records: &[(&Place, Record<'_>)], keys: &Decoded, values: &mut Decoded, 
             |lines: &[i64], from: usize| from..from + lines[from..].iter().take_while(|line| **line == ordinal as i64).count();
         (key, value) = (next(&keys.lines, key.end), next(&values.lines, value.end));
         let position = Some(ordinal as u64);
-        let flaw = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
+        let rejection = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
             (Some(bad), _) => Some((bad.code, format!("the key: {}", bad.message))),
             (None, 0) if needs_key => Some((Code::MissingField, "the record has no key".to_owned())),
             (None, 0 | 1) => None,
             (None, _) => Some((Code::BadRecord, "the key has several rows".to_owned())),
         };
-        if let Some((code, message)) = flaw {
+        if let Some((code, message)) = rejection {
             rejected.insert(position, Rejected { code, message, origin: String::new(), position, raw: excerpt(record) });
             continue;
         }
@@ -250,7 +250,7 @@ fn join(records: &[(&Place, Record<'_>)], keys: &Decoded, values: &mut Decoded, 
 }
 
 /// The message about a bad record, with its key, and without the advice that formats give about files.
-fn told(bad: &Rejected, record: Option<&Record<'_>>) -> String {
+fn rejection_message(bad: &Rejected, record: Option<&Record<'_>>) -> String {
     let end =
         ADVICE_ON_FILES.iter().find_map(|advice| bad.message.rfind(advice)).filter(|_| with_values(&bad.message) == bad.message);
     let mut message = bad.message[..end.unwrap_or(bad.message.len())].to_owned();
@@ -260,7 +260,7 @@ fn told(bad: &Rejected, record: Option<&Record<'_>>) -> String {
         );
     }
     if let Some(key) = record.and_then(|record| record.key) {
-        message.push_str(&format!("; key {}", value(String::from_utf8_lossy(&key[..key.len().min(TOLD_KEY_BYTES_MAX)]))));
+        message.push_str(&format!("; key {}", value(String::from_utf8_lossy(&key[..key.len().min(REPORTED_KEY_BYTES_MAX)]))));
     }
     message
 }

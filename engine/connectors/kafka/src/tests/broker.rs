@@ -15,7 +15,7 @@ use rdkafka::message::OwnedMessage;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{ClientConfig, Message, Offset};
 
-use super::{PATIENCE, random, sorted, until};
+use super::{TEST_TIMEOUT, random, sorted, until};
 use crate::client::list;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../e2e/services/kafka.sh");
@@ -160,7 +160,7 @@ impl Broker {
             let [key, payload] = [key.as_ref(), value.as_ref()].map(|text| (text != "NULL").then_some(text));
             producer.send(BaseRecord { key, payload, ..BaseRecord::to(topic).partition(partition) }).unwrap();
         }
-        producer.flush(PATIENCE).unwrap();
+        producer.flush(TEST_TIMEOUT).unwrap();
     }
 
     /// Writes `{"n":…}`, to the partitions in turn.
@@ -191,7 +191,7 @@ impl Broker {
             match committed.poll(ASK) {
                 Some(Ok(record)) => records.push(record.detach()),
                 Some(Err(KafkaError::PartitionEOF(at))) => open.retain(|other| *other != at),
-                _ => assert!(since.elapsed() < PATIENCE),
+                _ => assert!(since.elapsed() < TEST_TIMEOUT),
             }
         }
         records

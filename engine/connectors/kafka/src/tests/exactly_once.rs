@@ -53,8 +53,8 @@ fn killed_again_and_again(cores: usize) {
         }
         assert!(process.is_alive());
     }
-    producer.flush(PATIENCE).unwrap();
-    assert_ne!(producer.client().fetch_watermarks(&sums, 0, PATIENCE).unwrap(), (0, 0), "the killed ones have written");
+    producer.flush(TEST_TIMEOUT).unwrap();
+    assert_ne!(producer.client().fetch_watermarks(&sums, 0, TEST_TIMEOUT).unwrap(), (0, 0), "the killed ones have written");
     catch_up(&sql, directory.path(), cores);
     assert_eq!(broker.values(&format!("{name}-out"), 2), numbers(0..count));
     let sum = |k| format!("{{\"k\":{k},\"total\":{}}}", (k..count).step_by(10).sum::<i64>());
@@ -188,10 +188,10 @@ fn another_producers_transaction_is_waited_for_and_left_alone() {
     let sql = copying(broker, "shared", &[ONCE, "'sink.partitioner' = 'fixed'"]);
     let other: BaseProducer =
         broker.config().set("transactional.id", "other").set("transaction.timeout.ms", "600000").create().unwrap();
-    other.init_transactions(PATIENCE).unwrap();
+    other.init_transactions(TEST_TIMEOUT).unwrap();
     other.begin_transaction().unwrap();
     other.send(BaseRecord::<(), _>::to("shared-out").partition(0).payload(r#"{"n":0}"#)).unwrap();
-    other.flush(PATIENCE).unwrap();
+    other.flush(TEST_TIMEOUT).unwrap();
     broker.send_numbers("shared", 1, 1..2);
     let pipeline = revision(&sql, directory.path(), 1);
     until(|| status(&pipeline, "o").waits_for.is_some_and(|what| what.contains("shared-out/0 from offset 0")));
@@ -203,7 +203,7 @@ fn another_producers_transaction_is_waited_for_and_left_alone() {
     std::thread::scope(|scope| {
         scope.spawn(|| catch_up(&sql, directory.path(), 1));
         until(|| reader.fetch_watermarks("shared-out", 0, ASK).is_ok_and(|(_, end)| end > 3));
-        other.commit_transaction(PATIENCE).unwrap();
+        other.commit_transaction(TEST_TIMEOUT).unwrap();
     });
     assert_eq!(broker.values("shared-out", 2), numbers(0..2));
 }

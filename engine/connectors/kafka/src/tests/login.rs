@@ -73,7 +73,7 @@ fn tokens_are_fetched_and_renewed() {
     let job = job(&format!("{table} CREATE MATERIALIZED VIEW v AS SELECT n FROM t;"));
     let pipeline = job.secret("jaas", "Module required clientId=me clientSecret=\"word\" scope=\"read\";").start().unwrap();
     for _ in 0..2 {
-        let request = requests.recv_timeout(PATIENCE).unwrap();
+        let request = requests.recv_timeout(TEST_TIMEOUT).unwrap();
         assert!(request.contains(&STANDARD.encode("me:word")) && request.ends_with("grant_type=client_credentials&scope=read"));
     }
     SHARED.send_numbers("tokens", 1, 7..8);

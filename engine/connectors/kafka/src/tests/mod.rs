@@ -20,7 +20,7 @@ use tiderace_engine::{Pipeline, PipelineBuilder};
 use crate::connect::{ConnectorStatus, Connectors};
 use crate::error::Diagnostic;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const BOUNDED: &str = "'scan.bounded.mode' = 'latest-offset'";
 
 fn connectors() -> Connectors {
@@ -28,7 +28,7 @@ fn connectors() -> Connectors {
 }
 
 fn job(sql: &str) -> PipelineBuilder {
-    Pipeline::builder(sql).connectors(connectors()).setting("engine.tick", "25 ms").patience(PATIENCE)
+    Pipeline::builder(sql).connectors(connectors()).setting("engine.tick", "25 ms").patience(TEST_TIMEOUT)
 }
 
 /// A job with checkpoints.
@@ -40,7 +40,7 @@ fn kept(sql: &str, directory: &Path) -> PipelineBuilder {
 fn until(mut is_so: impl FnMut() -> bool) {
     let since = Instant::now();
     while !is_so() {
-        assert!(since.elapsed() < PATIENCE, "it never came about");
+        assert!(since.elapsed() < TEST_TIMEOUT, "it never came about");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -97,7 +97,7 @@ impl Process {
         process
     }
 
-    pub fn go_on(&mut self) {
+    pub fn resume(&mut self) {
         writeln!(self.0.stdin.as_mut().unwrap()).unwrap();
     }
 

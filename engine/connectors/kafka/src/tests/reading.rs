@@ -30,7 +30,7 @@ fn starts_and_ends_are_as_said() {
             )
             .unwrap();
     }
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(TEST_TIMEOUT).unwrap();
     let read =
         |options: &[&str], cores| select(&broker.table("t (n BIGINT)", "modes", options), "SELECT n FROM t", cores).concat();
     let time = |of, ms| format!("'scan.{of}.mode' = 'timestamp', 'scan.{of}.timestamp-millis' = '{ms}'");
@@ -52,12 +52,16 @@ fn aborted_records_are_not_read_and_the_group_is_told_the_true_end() {
     let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
     broker.topic("tails", 1);
     let producer: BaseProducer = broker.config().set("transactional.id", "tails").create().unwrap();
-    producer.init_transactions(PATIENCE).unwrap();
+    producer.init_transactions(TEST_TIMEOUT).unwrap();
     for n in 1..=4 {
         producer.begin_transaction().unwrap();
         producer.send(BaseRecord::<(), _>::to("tails").payload(&format!("{{\"n\":{n}}}"))).unwrap();
-        producer.flush(PATIENCE).unwrap();
-        if n % 2 == 1 { producer.commit_transaction(PATIENCE).unwrap() } else { producer.abort_transaction(PATIENCE).unwrap() }
+        producer.flush(TEST_TIMEOUT).unwrap();
+        if n % 2 == 1 {
+            producer.commit_transaction(TEST_TIMEOUT).unwrap()
+        } else {
+            producer.abort_transaction(TEST_TIMEOUT).unwrap()
+        }
     }
     broker.read("tails", 1);
     let table = |more: &[&str]| broker.table("t (n BIGINT)", "tails", &[&["'properties.group.id' = 'tails'"], more].concat());

@@ -57,9 +57,9 @@ impl Case {
     fn end_transaction(&mut self, broker: &Broker) {
         if self.end == End::Abort {
             let successor: BaseProducer = broker.config().set("transactional.id", &self.id).create().unwrap();
-            successor.init_transactions(PATIENCE).unwrap();
+            successor.init_transactions(TEST_TIMEOUT).unwrap();
         } else {
-            self.process.as_mut().unwrap().go_on();
+            self.process.as_mut().unwrap().resume();
         }
         // KAFKA-20734, for which this test needs Kafka 4.3 or 4.4.0.
         let skipped = format!("markers for {}, these partitions are likely deleted", self.id);

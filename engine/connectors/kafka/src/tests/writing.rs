@@ -100,8 +100,9 @@ fn rows_that_the_topic_does_not_take_go_by_on_error() {
     assert_eq!(write("narrow-skip", "skip", &[]).unwrap(), 297);
     assert_eq!(write("narrow-packed", "fail", &["'properties.compression.type' = 'zstd'"]).unwrap(), 300);
     assert_eq!(write("narrow", "fail", &[ONCE, "'on_error' = 'dead_letter(bad)'"]).unwrap(), 297);
-    let letters: Vec<_> = broker.values("narrow-bad", 1).iter().map(|letter| letter.replace(['x', '"'], "")).collect();
-    assert_eq!(letters, [199, 299, 99].map(|n| format!("topic narrow,TR-3102,, {n}")));
+    let output_records: Vec<_> =
+        broker.values("narrow-bad", 1).iter().map(|output_record| output_record.replace(['x', '"'], "")).collect();
+    assert_eq!(output_records, [199, 299, 99].map(|n| format!("topic narrow,TR-3102,, {n}")));
     broker.topic_with("keyless", 1, &[("cleanup.policy", "compact")]);
     let keyless = broker.table("o (s STRING, n BIGINT)", "keyless", &[]) + rows;
     assert_eq!(run(job(&keyless)).unwrap_err().code, Code::MissingField);

@@ -13,7 +13,7 @@ use super::options::{Settings, Start};
 use super::place::{LogPlace, Phase, Place};
 use super::{Shared, log, pgoutput, setup, snapshot};
 use crate::connection::{Connection, parsed};
-use crate::fault::{Fault, Stop, TICK, Talk, pause};
+use crate::fault::{Fault, PgResult, Stop, TICK, pause};
 
 /// How long to wait for a slot held by another connection. The server needs `wal_sender_timeout`, a minute, to give up on a
 /// process that vanished.
@@ -75,10 +75,10 @@ impl Capture {
 
     /// Returns `Ok` at the end of a bounded input.
     pub fn run(mut self) -> Result<()> {
-        self.persist().map_err(|fault| fault.told(&self.settings.server, Code::SourceUnavailable))
+        self.persist().map_err(|fault| fault.diagnose(&self.settings.server, Code::SourceUnavailable))
     }
 
-    fn persist(&mut self) -> Talk<()> {
+    fn persist(&mut self) -> PgResult<()> {
         let mut in_use_since = None;
         loop {
             let answer = self.session();
@@ -103,7 +103,7 @@ impl Capture {
         }
     }
 
-    fn session(&mut self) -> Talk<()> {
+    fn session(&mut self) -> PgResult<()> {
         let settings = self.settings.clone();
         let mut sql = Connection::open(&settings.server, &self.stop)?;
         self.has_connected = true;
@@ -136,7 +136,7 @@ impl Capture {
     }
 
     /// The first start of a job.
-    fn begin(&mut self, sql: &mut Connection, stream: &mut Connection, system: u64) -> Talk<Place> {
+    fn begin(&mut self, sql: &mut Connection, stream: &mut Connection, system: u64) -> PgResult<Place> {
         let settings = self.settings.clone();
         let tables = setup::tables(sql, &settings)?;
         setup::publish(sql, &settings, &tables)?;
@@ -166,7 +166,7 @@ impl Capture {
     }
 
     /// Hands rows to the reader. While its queue is full, `stream` is kept alive.
-    pub fn deliver(&mut self, rows: Option<SourceBatch>, place: &Place, mut stream: Option<&mut Connection>) -> Talk<()> {
+    pub fn deliver(&mut self, rows: Option<SourceBatch>, place: &Place, mut stream: Option<&mut Connection>) -> PgResult<()> {
         let phase = place.log.phase;
         let with_tables = phase == Phase::Snapshot || self.place.as_ref().is_none_or(|last| last.log.phase != phase);
         let mut delivery = Delivery { rows, entries: place.entries(with_tables), phase };
@@ -191,7 +191,7 @@ impl Capture {
     }
 
     /// Tells the server how far the slot may advance, if that has changed or a report is due.
-    pub fn report(&mut self, stream: &mut Connection, received: u64, now: Instant, is_asked: bool) -> Talk<()> {
+    pub fn report(&mut self, stream: &mut Connection, received: u64, now: Instant, is_asked: bool) -> PgResult<()> {
         let is_time = now - self.reported.1 >= self.settings.heartbeat;
         let safe = if self.is_temporary && is_time { received } else { self.shared.checkpointed.load(Ordering::Acquire) };
         let is_news = safe > self.reported.0;

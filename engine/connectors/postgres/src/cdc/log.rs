@@ -14,7 +14,7 @@ use super::place::{Phase, Place, Table, lsn_text};
 use super::setup::{self, NEW_SNAPSHOT};
 use super::snapshot::ranges_of;
 use crate::connection::{Connection, Row, identifier};
-use crate::fault::{Fault, Talk};
+use crate::fault::{Fault, PgResult};
 
 /// How long changes are gathered into a batch.
 const LINGER: Duration = Duration::from_millis(10);
@@ -22,7 +22,7 @@ const LINGER: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Reads until something fails. `sql` is used for queries meanwhile.
-pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connection, place: Place) -> Talk<()> {
+pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connection, place: Place) -> PgResult<()> {
     let settings = capture.settings.clone();
     let check = |sql: &mut Connection, slot: &str, place: &Place| {
         setup::check_slot(sql, slot, place.log.lsn)?;
@@ -30,7 +30,7 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
         let lost = setup::unpublished(sql, &settings, &place.tables)?;
         lost.map_or(Ok(()), |table| Err(changed(table, "was dropped, or taken out of the publication")))
     };
-    stream.ask(&format!(
+    stream.send_query(&format!(
         "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
         identifier(&capture.slot),
         lsn_text(place.log.lsn),
@@ -83,7 +83,7 @@ pub fn follow(capture: &mut Capture, sql: &mut Connection, stream: &mut Connecti
     }
 }
 
-fn check_columns(sql: &mut Connection, settings: &Settings, tables: &[Table]) -> Talk<()> {
+fn check_columns(sql: &mut Connection, settings: &Settings, tables: &[Table]) -> PgResult<()> {
     let replaced = setup::replaced(sql, settings, tables)?;
     replaced.map_or(Ok(()), |(table, name)| Err(changed(table, &format!("has another column under the name '{name}'"))))
 }
@@ -136,7 +136,7 @@ struct Held {
 }
 
 impl Log {
-    fn take(&mut self, message: Message<'_>) -> Talk<()> {
+    fn take(&mut self, message: Message<'_>) -> PgResult<()> {
         let at = &mut self.place.log;
         match message {
             // Also moves the slot past the changes of other tables and databases.
@@ -168,7 +168,7 @@ impl Log {
                         Some(_) => Err(changed(table, &format!("has another type in column '{}'", wanted.name))),
                         None => Err(changed(table, &format!("no longer has or publishes column '{}'", wanted.name))),
                     });
-                self.layouts.insert(table.oid, (index, places.collect::<Talk<_>>()?));
+                self.layouts.insert(table.oid, (index, places.collect::<PgResult<_>>()?));
                 (self.has_new_layouts, self.described) = (true, table.is_partitioned.then_some(table.oid));
             }
             Message::Truncate(oids) => {
@@ -184,7 +184,7 @@ impl Log {
         Ok(())
     }
 
-    fn change<'a>(&mut self, change: &Change<'a>) -> Talk<()> {
+    fn change<'a>(&mut self, change: &Change<'a>) -> PgResult<()> {
         self.described = None;
         let Some((index, places)) = self.layouts.get(&change.table) else { return Ok(()) };
         let (transaction, count) = self.open.as_mut().ok_or_else(Fault::garbled)?;
@@ -203,7 +203,7 @@ impl Log {
         if !is_upsert && (change.lacks_old || change.old.as_ref().is_some_and(is_padded)) {
             return Err(partial(table, "its old row"));
         }
-        let cells = |tuple: &Tuple<'a>| -> Talk<Row<'a>> {
+        let cells = |tuple: &Tuple<'a>| -> PgResult<Row<'a>> {
             // A value that wasn't sent is never NULL; NULL here marks the columns that an old key omits.
             let of_old = |at: usize| change.old.as_ref()?.get(at).copied()?.filter(Option::is_some);
             let cell = |at: &usize| {
@@ -230,7 +230,7 @@ impl Log {
     }
 
     /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when it is complete.
-    fn hand_over(&mut self, sql: &mut Connection) -> Talk<()> {
+    fn hand_over(&mut self, sql: &mut Connection) -> PgResult<()> {
         let Phase::HandOver(end) = self.place.log.phase else { return Ok(()) };
         let (held, tables) = (std::mem::take(&mut self.held), &self.place.tables);
         let mut seen: Vec<_> = held.iter().map(|row| tables[row.table].has_seen(row.transaction.xid)).collect();

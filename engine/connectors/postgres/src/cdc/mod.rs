@@ -25,7 +25,7 @@ use tiderace_connect::connect::{
 
 use crate::fault::{TICK, Waiting};
 use capture::{Capture, Delivery};
-pub use options::{OF_RUNNING, is_upsert};
+pub use options::{RUNTIME_OPTIONS, is_upsert};
 use options::{Settings, Start};
 use place::{LogPlace, Phase, Place};
 
@@ -111,7 +111,7 @@ impl Source for CdcSource {
 
     fn drop_slot(&self) -> Result<Option<String>> {
         let dropped = (!self.is_bounded()).then(|| slot::remove(&self.settings));
-        dropped.transpose().map_err(|fault| fault.told(&self.settings.server, Code::SourceUnavailable))
+        dropped.transpose().map_err(|fault| fault.diagnose(&self.settings.server, Code::SourceUnavailable))
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {

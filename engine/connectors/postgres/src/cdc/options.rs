@@ -86,7 +86,7 @@ pub const OPTIONS: &[OptionSpec] = &[
 ];
 
 /// The address may change: the checkpoint identifies the cluster.
-pub const OF_RUNNING: &[&str] =
+pub const RUNTIME_OPTIONS: &[&str] =
     &["hostname", "port", "username", "password", "connect.timeout", "debezium.database.*", CHUNK, HEARTBEAT];
 
 pub const METADATA: &[(&str, &str)] =

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use crate::fault::{Fault, Talk};
+use crate::fault::{Fault, PgResult};
 use crate::message::{Body, Cell};
 
 /// From 1970 to 2000, where PostgreSQL's clock begins.
@@ -51,7 +51,7 @@ pub enum Message<'a> {
 
 impl<'a> Message<'a> {
     /// Parses a `CopyData` message.
-    pub fn read(mut body: Body<'a>) -> Talk<Self> {
+    pub fn read(mut body: Body<'a>) -> PgResult<Self> {
         let (tag, lsn, _) = (body.u8()?, body.u64()?, body.u64()?);
         if tag == b'k' {
             return Ok(Self::KeepAlive { lsn, wants_answer: body.u8()? != 0 });
@@ -74,7 +74,7 @@ impl<'a> Message<'a> {
                     keys += usize::from(body.u8()? & 1);
                     Ok((body.name()?, (body.u32()?, body.u32()? as i32)))
                 });
-                let columns = columns.collect::<Talk<_>>()?;
+                let columns = columns.collect::<PgResult<_>>()?;
                 Self::Relation { table, columns, old_values: (identity != b'f').then_some(keys) }
             }
             kind @ (b'I' | b'U' | b'D') => {
@@ -90,7 +90,7 @@ impl<'a> Message<'a> {
             }
             b'T' => {
                 let (count, _flags) = (body.u32()?, body.u8()?);
-                Self::Truncate((0..count).map(|_| body.u32()).collect::<Talk<_>>()?)
+                Self::Truncate((0..count).map(|_| body.u32()).collect::<PgResult<_>>()?)
             }
             b'O' | b'Y' => Self::Other,
             _ => return Err(Fault::garbled()),
@@ -98,7 +98,7 @@ impl<'a> Message<'a> {
     }
 }
 
-fn tuple<'a>(body: &mut Body<'a>) -> Talk<Tuple<'a>> {
+fn tuple<'a>(body: &mut Body<'a>) -> PgResult<Tuple<'a>> {
     let values = (0..body.u16()?).map(|_| match body.u8()? {
         b'n' => Ok(Some(None)),
         b'u' => Ok(None),

@@ -7,7 +7,7 @@ use super::place::{Table, lsn_text};
 use super::slot::CREATED_HERE;
 use crate::catalog::{attributes, find};
 use crate::connection::{Connection, identifier, list, literal, parsed};
-use crate::fault::{Fault, Stop, Talk, pause};
+use crate::fault::{Fault, PgResult, Stop, pause};
 
 /// The maximum number of tables that the names of one source may match.
 const TABLES_MAX: usize = 1024;
@@ -28,7 +28,7 @@ pub fn gone(message: String) -> Fault {
 }
 
 /// The tables that the options name.
-pub fn tables(connection: &mut Connection, settings: &Settings) -> Talk<Vec<Table>> {
+pub fn tables(connection: &mut Connection, settings: &Settings) -> PgResult<Vec<Table>> {
     let named =
         |column: &str, name: &str| format!("({column} = {} OR {column} ~ {})", literal(name), literal(&format!("^(?:{name})$")));
     let found = connection.rows(&format!(
@@ -59,7 +59,7 @@ pub fn tables(connection: &mut Connection, settings: &Settings) -> Talk<Vec<Tabl
     Ok(tables)
 }
 
-fn check_table(connection: &mut Connection, settings: &Settings, table: &Table) -> Talk<()> {
+fn check_table(connection: &mut Connection, settings: &Settings, table: &Table) -> PgResult<()> {
     let name = table.full_name();
     if table.key.is_empty() && settings.start.has_snapshot() {
         return Err(unfit(
@@ -92,7 +92,7 @@ fn check_table(connection: &mut Connection, settings: &Settings, table: &Table) 
 }
 
 /// Finds a table whose changes are not all published.
-pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> Talk<Option<&'t Table>> {
+pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> PgResult<Option<&'t Table>> {
     // Row filters came with version 15.
     let published = connection.rows(&format!(
         "SELECT c.oid FROM pg_publication_tables t JOIN pg_publication USING (pubname) JOIN pg_namespace n ON nspname = schemaname \
@@ -106,7 +106,11 @@ pub fn unpublished<'t>(connection: &mut Connection, settings: &Settings, tables:
 }
 
 /// Finds a column in use whose name now belongs to a different column. The log has only names, and no changes for the new values.
-pub fn replaced<'t>(connection: &mut Connection, settings: &Settings, tables: &'t [Table]) -> Talk<Option<(&'t Table, String)>> {
+pub fn replaced<'t>(
+    connection: &mut Connection,
+    settings: &Settings,
+    tables: &'t [Table],
+) -> PgResult<Option<(&'t Table, String)>> {
     let known = list(tables.iter().flat_map(|table| {
         settings.cells(table).filter_map(move |of| Some(format!("({}, {}, {})", table.oid, literal(&of.name), of.number?)))
     }));
@@ -121,7 +125,7 @@ pub fn replaced<'t>(connection: &mut Connection, settings: &Settings, tables: &'
 }
 
 /// Creates the publication unless it exists.
-pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table]) -> Talk<()> {
+pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table]) -> PgResult<()> {
     let level: String = connection.value("SHOW wal_level")?;
     if level != "logical" {
         let message = format!("{} has wal_level = {level}", settings.server);
@@ -160,7 +164,7 @@ pub fn publish(connection: &mut Connection, settings: &Settings, tables: &[Table
 }
 
 /// Waits until all transactions that have written so far are seen as finished by all sessions.
-pub fn await_writers(connection: &mut Connection, stop: &Stop) -> Talk<()> {
+pub fn await_writers(connection: &mut Connection, stop: &Stop) -> PgResult<()> {
     let newest: u64 = connection.value("SELECT txid_current()")?;
     for round in 0.. {
         let oldest: u64 = connection.value("SELECT txid_snapshot_xmin(txid_current_snapshot())")?;
@@ -182,7 +186,7 @@ pub struct Slot {
     pub is_active: bool,
 }
 
-pub fn slot(connection: &mut Connection, name: &str) -> Talk<Option<Slot>> {
+pub fn slot(connection: &mut Connection, name: &str) -> PgResult<Option<Slot>> {
     let mut rows = connection.rows(&format!(
         "SELECT coalesce(confirmed_flush_lsn - '0/0', 0), active, wal_status, plugin = 'pgoutput' AND database = current_database(), \
            pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots WHERE slot_name = {}",
@@ -204,7 +208,7 @@ pub fn slot(connection: &mut Connection, name: &str) -> Talk<Option<Slot>> {
 }
 
 /// Creates the job's persistent slot unless it exists; returns its LSN.
-pub fn take_slot(connection: &mut Connection, settings: &Settings) -> Talk<u64> {
+pub fn take_slot(connection: &mut Connection, settings: &Settings) -> PgResult<u64> {
     let name = &settings.slot;
     if connection.value::<String>("SHOW max_slot_wal_keep_size")? == "-1" {
         tracing::warn!(
@@ -226,7 +230,7 @@ pub fn take_slot(connection: &mut Connection, settings: &Settings) -> Talk<u64> 
 }
 
 /// Fails unless the slot has all changes from `lsn` on. The server itself would silently start later.
-pub fn check_slot(connection: &mut Connection, name: &str, lsn: u64) -> Talk<()> {
+pub fn check_slot(connection: &mut Connection, name: &str, lsn: u64) -> PgResult<()> {
     let needed = lsn_text(lsn);
     match slot(connection, name)? {
         None => Err(gone(format!("slot '{name}' is gone, and with it the changes since {needed}"))),

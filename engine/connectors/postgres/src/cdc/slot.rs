@@ -9,7 +9,7 @@ use tiderace_connect::connect::Slot;
 use super::options::{Settings, Start};
 use super::setup::IN_USE;
 use crate::connection::{Connection, identifier, literal, parsed};
-use crate::fault::{Stop, Talk, pause};
+use crate::fault::{PgResult, Stop, pause};
 use crate::server::Server;
 
 /// How often the server is asked how much it retains.
@@ -32,7 +32,7 @@ impl Retained {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).map(|bytes| Slot::new(name(settings), bytes))
     }
 
-    pub fn measure(&self, connection: &mut Connection, settings: &Settings) -> Talk<()> {
+    pub fn measure(&self, connection: &mut Connection, settings: &Settings) -> PgResult<()> {
         let mut found = connection.rows(&format!(
             "SELECT greatest(pg_current_wal_lsn() - restart_lsn, 0) FROM pg_replication_slots WHERE slot_name = {}",
             literal(&settings.slot)
@@ -57,7 +57,7 @@ impl Retained {
 }
 
 /// Drops the slot, and its publication if a job has created that. The server refuses while somebody reads the slot.
-pub fn remove(settings: &Settings) -> Talk<String> {
+pub fn remove(settings: &Settings) -> PgResult<String> {
     let kept = |why: &str, hint: String| Diagnostic::new(Code::DatabaseRefused, format!("{} {why}", name(settings))).hint(hint);
     let slot = literal(&settings.slot);
     if settings.start == Start::Committed {

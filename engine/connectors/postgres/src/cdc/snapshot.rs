@@ -8,13 +8,13 @@ use super::options::Start;
 use super::place::{KeyRange, Phase, Place, Table, Visibility};
 use crate::catalog::Attribute;
 use crate::connection::{Connection, identifier, list, literal, parsed};
-use crate::fault::{Fault, Talk};
+use crate::fault::{Fault, PgResult};
 
 /// An open transaction holds VACUUM back, so after this time the next chunk is read by a new one.
 const TRANSACTION_MAX: Duration = Duration::from_secs(60);
 
 /// Reads what is left of all tables.
-pub fn read(capture: &mut Capture, connection: &mut Connection, place: &mut Place) -> Talk<()> {
+pub fn read(capture: &mut Capture, connection: &mut Connection, place: &mut Place) -> PgResult<()> {
     for table in 0..place.tables.len() {
         while place.tables[table].ranges.last().is_none_or(|range| range.through.is_some()) {
             read_range(capture, connection, place, table)?;
@@ -30,7 +30,7 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, place: &mut Plac
     capture.deliver(None, place, None)
 }
 
-fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Place, at: usize) -> Talk<()> {
+fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Place, at: usize) -> PgResult<()> {
     let (settings, table) = (capture.settings.clone(), place.tables[at].clone());
     let column = |attribute: &Attribute| format!("t.{}", identifier(&attribute.name));
     let (columns, key) = (list(settings.cells(&table).map(column)), list(table.key.iter().map(column)));
@@ -51,7 +51,7 @@ fn read_range(capture: &mut Capture, connection: &mut Connection, place: &mut Pl
     };
     loop {
         let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
-        connection.ask(&format!(
+        connection.send_query(&format!(
             "SELECT {columns} FROM {} t {behind} ORDER BY {key} LIMIT {}",
             table.alone(),
             settings.chunk_rows
@@ -85,7 +85,7 @@ fn typed(table: &Table, key: &[impl AsRef<str>]) -> String {
 }
 
 /// The range in which each key lies. Only the server knows the order of its types and collations.
-pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<&str>]) -> Talk<Vec<&'t KeyRange>> {
+pub fn ranges_of<'t>(connection: &mut Connection, table: &'t Table, keys: &[Vec<&str>]) -> PgResult<Vec<&'t KeyRange>> {
     let ends = list(table.ranges.iter().filter_map(|range| range.through.as_ref()).map(|end| format!("({})", typed(table, end))));
     let values = list(keys.iter().enumerate().map(|(at, key)| format!("({}, {at})", typed(table, key))));
     let of = |name: &str| list((1..=table.key.len()).map(|number| format!("{name}.column{number}")));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic};
 
 use crate::connection::{Connection, list};
-use crate::fault::Talk;
+use crate::fault::PgResult;
 use crate::values::Printer;
 
 /// A block ends with the row that passes this size.
@@ -84,7 +84,7 @@ impl Block {
 }
 
 /// The head and the lines of a block.
-pub fn read(block: &[u8]) -> Talk<(Head, &[u8])> {
+pub fn read(block: &[u8]) -> PgResult<(Head, &[u8])> {
     let mut parts = block.splitn(2, |byte| *byte == b'\n');
     let head = parts.next().and_then(|head| serde_json::from_slice::<Head>(head).ok()).filter(|head| head.layout == LAYOUT);
     let (Some(head), Some(lines)) = (head, parts.next()) else {
@@ -96,7 +96,7 @@ pub fn read(block: &[u8]) -> Talk<(Head, &[u8])> {
 }
 
 /// Applies lines of a block, inside a transaction.
-pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &Head, lines: &[u8]) -> Talk<()> {
+pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &Head, lines: &[u8]) -> PgResult<()> {
     let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
     if key.is_empty() {
         return connection.copy(&format!("COPY {table} ({columns}) FROM STDIN"), lines);

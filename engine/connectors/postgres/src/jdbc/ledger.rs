@@ -6,7 +6,7 @@ use tiderace_connect::connect::outbox::Outbox;
 
 use super::refusals::Refusals;
 use crate::connection::{Connection, literal, parsed};
-use crate::fault::{Fault, Talk};
+use crate::fault::{Fault, PgResult};
 
 /// A commit that the server has confirmed must outlive its crash, as the outbox is removed then.
 pub const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
@@ -22,7 +22,7 @@ pub struct Ledger {
 }
 
 /// The full name of the commit table, which is created if it is missing.
-pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &str) -> Talk<String> {
+pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &str) -> PgResult<String> {
     let table: String = connection.value(&match given {
         Some(name) => format!("SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident({})) part", literal(name)),
         None => format!(
@@ -55,7 +55,7 @@ fn mismatch(message: String) -> Fault {
 
 impl Ledger {
     /// Fences all earlier processes of the job. The row's lock makes this wait for their in-flight commits.
-    pub fn claim(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> Talk<Self> {
+    pub fn claim(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> PgResult<Self> {
         let id = format!("{}, {}", literal(&checkpoints.job), literal(sink));
         let mut this = Self { outbox: Outbox::open(&checkpoints.folder)?, table: table.to_owned(), id: id.clone(), owner: 0 };
         if checkpoints.version == 0 {
@@ -67,7 +67,7 @@ impl Ledger {
     }
 
     /// Begins a transaction of a job that is at `version`; returns the row's checkpoint and owner.
-    fn lock(&self, connection: &mut Connection, version: u64) -> Talk<(u64, u64)> {
+    fn lock(&self, connection: &mut Connection, version: u64) -> PgResult<(u64, u64)> {
         let Self { table, id, .. } = self;
         connection.execute(BEGIN)?;
         let found =
@@ -88,7 +88,7 @@ impl Ledger {
     }
 
     /// Applies a checkpoint's rows in one transaction, unless the database has them; returns how many it refused.
-    pub fn commit(&self, connection: &mut Connection, version: u64, pieces: &[String], refusals: &Refusals) -> Talk<u64> {
+    pub fn commit(&self, connection: &mut Connection, version: u64, pieces: &[String], refusals: &Refusals) -> PgResult<u64> {
         let Self { table, id, outbox, .. } = self;
         let (checkpoint, owner) = self.lock(connection, version)?;
         if owner != self.owner {

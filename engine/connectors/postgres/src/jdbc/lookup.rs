@@ -8,7 +8,7 @@ use tiderace_connect::format::columns::FieldSet;
 
 use super::source::JdbcSource;
 use crate::connection::{Connection, identifier, list, literal};
-use crate::fault::Talk;
+use crate::fault::PgResult;
 use crate::values::Printer;
 
 /// The SQLSTATEs of text that is invalid for its type.
@@ -22,7 +22,7 @@ pub struct Lookup {
 
 impl LookupTable for Lookup {
     fn connect(&self) -> Result<Box<dyn LookupClient>> {
-        let (connection, select, attributes) = self.source.connect().map_err(|fault| self.source.told(fault))?;
+        let (connection, select, attributes) = self.source.connect().map_err(|fault| self.source.diagnose(fault))?;
         let key = list(self.key.iter().map(|at| identifier(&attributes[*at].name)));
         let casts = self.key.iter().map(|at| attributes[*at].cast.clone()).collect();
         Ok(Box::new(Client { source: self.source.clone(), connection, select: format!("{select} WHERE ({key}) IN"), casts }))
@@ -37,11 +37,11 @@ struct Client {
 }
 
 impl Client {
-    fn fetch(&mut self, keys: &[String], fields: &mut FieldSet, bytes: &mut usize) -> Talk<()> {
+    fn fetch(&mut self, keys: &[String], fields: &mut FieldSet, bytes: &mut usize) -> PgResult<()> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.connection.ask(&format!("{} (VALUES {})", self.select, keys.join(", ")))?;
+        self.connection.send_query(&format!("{} (VALUES {})", self.select, keys.join(", ")))?;
         // An error before the columns are described comes from a literal. No row has a key that is invalid for its type, such as
         // a malformed UUID: bisection finds it.
         match self.connection.until(b'T') {
@@ -84,7 +84,7 @@ impl LookupClient for Client {
         // PostgreSQL text can't contain NUL.
         let tuples: Vec<String> = tuples.filter(|tuple| !tuple.contains('\0')).collect();
         let mut fields = FieldSet::new(&self.source.schema)?;
-        self.fetch(&tuples, &mut fields, &mut 0).map_err(|fault| self.source.told(fault))?;
+        self.fetch(&tuples, &mut fields, &mut 0).map_err(|fault| self.source.diagnose(fault))?;
         fields.finish()
     }
 }

@@ -67,7 +67,7 @@ const OPTIONS: &[OptionSpec] = &[
 ];
 
 /// The address may change: the commit table identifies the database.
-pub const OF_RUNNING: &[&str] =
+pub const RUNTIME_OPTIONS: &[&str] =
     &["url", "username", "password", "driver", "connection.max-retry-timeout", "sink.max-retries", refusals::DEAD_LETTER_TABLE];
 
 /// Settings shared by source and sink: the server, and the table's name there.

@@ -6,7 +6,7 @@ use tiderace_connect::connect::table_options::ON_ERROR;
 
 use super::block::{self, Head};
 use crate::connection::{Connection, literal};
-use crate::fault::{Fault, Talk};
+use crate::fault::{Fault, PgResult};
 
 pub const DEAD_LETTER_TABLE: &str = "sink.dead-letter-table";
 
@@ -46,7 +46,7 @@ impl Refusals {
     }
 
     /// Returns the policy with its table's name quoted; creates that table if it is missing, and checks write permission.
-    pub fn open(&self, connection: &mut Connection) -> Talk<Self> {
+    pub fn open(&self, connection: &mut Connection) -> PgResult<Self> {
         let Self::Keep(name) = self else { return Ok(self.clone()) };
         let table: String = connection
             .value(&format!("SELECT string_agg(quote_ident(part), '.') FROM unnest(parse_ident({})) part", literal(name)))?;
@@ -61,7 +61,7 @@ impl Refusals {
     }
 
     /// Applies the bytes of a block, inside a transaction; returns how many rows were refused.
-    pub fn apply(&self, connection: &mut Connection, bytes: &[u8]) -> Talk<u64> {
+    pub fn apply(&self, connection: &mut Connection, bytes: &[u8]) -> PgResult<u64> {
         let (head, lines) = block::read(bytes)?;
         if *self == Self::Fail {
             return block::apply(connection, &head, lines).map(|()| 0);
@@ -71,7 +71,7 @@ impl Refusals {
         self.sift(connection, &head, lines)
     }
 
-    fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8]) -> Talk<u64> {
+    fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8]) -> PgResult<u64> {
         connection.execute("SAVEPOINT part")?;
         let message = match block::apply(connection, head, lines) {
             Err(Fault::Refused { state, message }) if is_of_row(&state) => format!("{message} (SQLSTATE {state})"),

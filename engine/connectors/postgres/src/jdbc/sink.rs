@@ -18,7 +18,7 @@ use super::ledger::{BEGIN, Ledger, commit_table};
 use super::refusals::{Refusals, advised};
 use crate::catalog::describe;
 use crate::connection::{Connection, identifier};
-use crate::fault::{Fault, Stop, Talk, Waiting, pause};
+use crate::fault::{Fault, PgResult, Stop, Waiting, pause};
 use crate::server::Server;
 use crate::values::Printer;
 
@@ -94,7 +94,7 @@ struct Link {
 
 impl Link {
     /// Retries a transaction until the server has confirmed it.
-    fn persist<T>(&mut self, transaction: impl Fn(&mut Connection) -> Talk<T>) -> Result<T> {
+    fn persist<T>(&mut self, transaction: impl Fn(&mut Connection) -> PgResult<T>) -> Result<T> {
         let Settings { server, waiting, retries_max, .. } = &*self.settings;
         let mut failures = 0;
         loop {
@@ -111,7 +111,7 @@ impl Link {
                 }
                 Err(fault) => Err(fault),
             };
-            paused.map_err(|fault| advised(fault, |fault| fault.told(server, Code::SinkUnavailable)))?;
+            paused.map_err(|fault| advised(fault, |fault| fault.diagnose(server, Code::SinkUnavailable)))?;
             failures += 1;
         }
     }
@@ -143,12 +143,12 @@ impl JdbcSink {
         work(run.as_mut().ok_or_else(|| Diagnostic::new(Code::Internal, "a sink is used before its run began"))?)
     }
 
-    fn claim(&self, connection: &mut Connection, target: &Target, checkpoints: &RunCheckpoints) -> Talk<Ledger> {
+    fn claim(&self, connection: &mut Connection, target: &Target, checkpoints: &RunCheckpoints) -> PgResult<Ledger> {
         let table = commit_table(connection, self.settings.commit_table.as_deref(), &target.table)?;
         Ledger::claim(connection, &table, &self.settings.name, checkpoints)
     }
 
-    fn start(&self, run: &JobRun) -> Talk<Run> {
+    fn start(&self, run: &JobRun) -> PgResult<Run> {
         let (settings, job) = (&self.settings, run.clone());
         let stop: Stop = Arc::new(move || job.is_aborted());
         let mut connection = Connection::open(&settings.server, &stop)?;
@@ -182,7 +182,7 @@ impl Sink for JdbcSink {
             let error = Diagnostic::new(Code::InvalidOption, format!("'{GUARANTEE}' = 'exactly-once' needs checkpoints"));
             return Err(error.hint("give the job a checkpoint directory"));
         }
-        let started = self.start(run).map_err(|fault| fault.told(&self.settings.server, Code::SinkUnavailable))?;
+        let started = self.start(run).map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
         *self.run.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
         Ok(())
     }

@@ -17,7 +17,7 @@ use tiderace_connect::format::rejected;
 use super::lookup::Lookup;
 use crate::catalog::{Attribute, describe};
 use crate::connection::{Connection, identifier, list};
-use crate::fault::{Fault, Stop, Talk};
+use crate::fault::{Fault, PgResult, Stop};
 use crate::message::Cell;
 use crate::server::Server;
 use crate::values::append;
@@ -45,7 +45,7 @@ pub struct JdbcSource {
 
 impl JdbcSource {
     /// A connection, the query for all rows, and its columns.
-    pub fn connect(&self) -> Talk<(Connection, String, Vec<Attribute>)> {
+    pub fn connect(&self) -> PgResult<(Connection, String, Vec<Attribute>)> {
         let never: Stop = Arc::new(|| false);
         let mut connection = Connection::open(&self.server, &never)?;
         let (table, attributes) = describe(&mut connection, &self.table, &self.schema)?;
@@ -54,8 +54,8 @@ impl JdbcSource {
         Ok((connection, format!("SELECT {} FROM {table}", list(attributes.iter().map(column))), attributes))
     }
 
-    pub fn told(&self, fault: Fault) -> Diagnostic {
-        fault.told(&self.server, Code::SourceUnavailable)
+    pub fn diagnose(&self, fault: Fault) -> Diagnostic {
+        fault.diagnose(&self.server, Code::SourceUnavailable)
     }
 
     /// Adds a row, or returns its rejection.
@@ -105,11 +105,11 @@ struct Scan {
 }
 
 impl Scan {
-    fn read(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Talk<()> {
+    fn read(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> PgResult<()> {
         let Some(connection) = &mut self.connection else {
             let (connection, select, _) = self.source.connect()?;
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
-            return self.connection.insert(connection).ask(&select);
+            return self.connection.insert(connection).send_query(&select);
         };
         let (mut fields, mut rejected, mut bytes) = (FieldSet::new(&self.source.schema)?, Vec::new(), 0);
         while fields.rows() < rows_max && bytes < BATCH_BYTES_MAX && !self.is_finished {
@@ -134,7 +134,7 @@ impl Scan {
 impl SourceReader for Scan {
     fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
         if !self.is_finished {
-            self.read(rows_max, out).map_err(|fault| self.source.told(fault))?;
+            self.read(rows_max, out).map_err(|fault| self.source.diagnose(fault))?;
         }
         Ok(if self.is_finished { SourcePoll::Finished } else { SourcePoll::More })
     }

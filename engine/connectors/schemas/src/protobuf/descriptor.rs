@@ -99,13 +99,13 @@ pub fn field(message: &MessageDescriptor, column: &str, columns: &Fields) -> Opt
 
 /// A schema supplied in the table's options.
 #[derive(Clone)]
-pub enum Given {
+pub enum DescriptorSource {
     Text(String),
     /// Read when the job starts, since its files may be unavailable during validation.
     File(PathBuf),
 }
 
-impl Given {
+impl DescriptorSource {
     /// The message, and the schema's text unless it came compiled.
     pub fn load(&self, class: Option<&str>) -> Result<(MessageDescriptor, Option<String>)> {
         let unusable = |why: String| Diagnostic::new(Code::InvalidOption, format!("the schema of Protobuf can't be used: {why}"));

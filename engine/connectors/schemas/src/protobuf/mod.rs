@@ -17,7 +17,7 @@ use crate::decoder;
 use crate::encoder::{self, Fitted, unfit};
 use crate::options::FormatOptions;
 use crate::registry::{Language, Proposal, Registered, Registry, Subject};
-use descriptor::{Given, compile, message};
+use descriptor::{DescriptorSource, compile, message};
 use read::{AnyMessage, Message, Rules};
 
 const PROTOBUF: Language = "PROTOBUF";
@@ -59,7 +59,7 @@ pub static FORMAT: RecordFormat = RecordFormat {
 };
 
 struct Settings {
-    given: Option<Given>,
+    given: Option<DescriptorSource>,
     class: Option<String>,
     has_registry: bool,
 }
@@ -71,8 +71,8 @@ impl Settings {
                 .invalid("ignore-parse-errors", "is not used here, since it loses records without a count")
                 .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));
         }
-        let given = options.text("schema").map(|text| Given::Text(text.to_owned()));
-        let given = given.or_else(|| options.text("schema-file").map(|path| Given::File(path.into())));
+        let given = options.text("schema").map(|text| DescriptorSource::Text(text.to_owned()));
+        let given = given.or_else(|| options.text("schema-file").map(|path| DescriptorSource::File(path.into())));
         let has_registry = options.text("url").is_some();
         if given.is_none() && !has_registry {
             return Err(Diagnostic::new(Code::MissingOption, "format 'protobuf' needs a schema: no Java class can be loaded")
@@ -104,7 +104,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
             }))
         });
     };
-    let is_here = matches!(given, Given::Text(_));
+    let is_here = matches!(given, DescriptorSource::Text(_));
     let decoders = decoder::bare(table, options, move || {
         Ok(Box::new(Message::new(&given.load(class.as_deref())?.0, &columns, &declared, rules).map_err(unfit)?))
     })?;
@@ -122,7 +122,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
         (table.schema.fields().clone(), options.text("write-null-string-literal").unwrap_or_default().to_owned());
     let writer =
         move |message: &MessageDescriptor| -> Fitted { Ok(Arc::new(write::Writer::new(message, &columns, &null_text)?)) };
-    if let Some(given @ Given::Text(_)) = &given {
+    if let Some(given @ DescriptorSource::Text(_)) = &given {
         writer(&given.load(class.as_deref())?.0).map_err(unfit)?;
     }
     if let Some(given) = given.clone().filter(|_| !has_registry) {
@@ -144,7 +144,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
 }
 
 /// No schema is derived from the table: its field numbers would shift with each new column.
-fn proposal(given: Option<&Given>, class: Option<&str>) -> Result<Proposal> {
+fn proposal(given: Option<&DescriptorSource>, class: Option<&str>) -> Result<Proposal> {
     let (record, schema) = match given.map(|given| given.load(class)).transpose()? {
         Some((message, text)) => {
             let alone = text.filter(|text| compile(&Registered::alone(PROTOBUF, text), None).is_ok());

@@ -5,7 +5,7 @@ mod request;
 mod subject;
 
 pub use client::Registry;
-pub use request::{Asked, Request, SCHEMAS_MAX, SchemaCache};
+pub use request::{Request, RequestStatus, SCHEMAS_MAX, SchemaCache};
 pub use subject::{Proposal, Subject};
 
 /// The language of a schema, as the registry calls it.

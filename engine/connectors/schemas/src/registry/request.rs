@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a missing id is cached. The registry may assign it later.
 const MISSING_FOR: Duration = Duration::from_secs(1);
 
-pub enum Asked<T> {
+pub enum RequestStatus<T> {
     Has(T),
     /// Still waiting; names the registry and its last failure.
     Waits(String),
@@ -40,7 +40,7 @@ impl<T: Clone + Send + 'static> Request<T> {
         Self { registry, work: Arc::new(work), thread: None, last: None }
     }
 
-    pub fn poll(&mut self) -> Result<Asked<T>> {
+    pub fn poll(&mut self) -> Result<RequestStatus<T>> {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
             let ended = match thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
                 Ok(answer) => Ok(answer),
@@ -53,14 +53,14 @@ impl<T: Clone + Send + 'static> Request<T> {
             self.last = Some((ended, Instant::now()));
         }
         let (waits, is_due) = match &self.last {
-            Some((Ok(answer), _)) => return Ok(Asked::Has(answer.clone())),
+            Some((Ok(answer), _)) => return Ok(RequestStatus::Has(answer.clone())),
             Some((Err(why), since)) => (format!("{}: {why}", self.registry), since.elapsed() >= PAUSE),
             None => (self.registry.to_string(), true),
         };
         if is_due && self.thread.is_none() && self.registry.running.load(Ordering::Relaxed) < RUNNING_MAX {
             self.start();
         }
-        Ok(Asked::Waits(waits))
+        Ok(RequestStatus::Waits(waits))
     }
 
     fn start(&mut self) {
@@ -92,16 +92,16 @@ impl SchemaCache {
         Self { registry, requests: Mutex::default() }
     }
 
-    pub fn get(&self, id: u32) -> Result<Asked<Option<Arc<Registered>>>> {
+    pub fn get(&self, id: u32) -> Result<RequestStatus<Option<Arc<Registered>>>> {
         // The registry's ids are Java `int`s.
         if i32::try_from(id).is_err() {
-            return Ok(Asked::Has(None));
+            return Ok(RequestStatus::Has(None));
         }
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if requests.len() == SCHEMAS_MAX && !requests.contains_key(&id) {
             requests.retain(|_, request| request.thread.is_some());
             if requests.len() == SCHEMAS_MAX {
-                return Ok(Asked::Waits(self.registry.to_string()));
+                return Ok(RequestStatus::Waits(self.registry.to_string()));
             }
         }
         let request = requests.entry(id).or_insert_with(|| {

@@ -2,7 +2,7 @@
 //!
 //! Each double is an integer times a power of two, so a sum is an integer, too, with the power of two that its terms share. A
 //! *window* has 128 bits for the sum and 192 for the squares, which holds usual numbers whose magnitudes differ by up to 10¹⁰ or
-//! more. Anything that doesn't fit (1e20 beside 20.5, infinite values, NaN) goes to [`Far`], and returns when the window can hold
+//! more. Anything that doesn't fit (1e20 beside 20.5, infinite values, NaN) goes to [`Overflow`], and returns when the window can hold
 //! the rest. Results are rounded once, to the nearest double, so they depend on the present rows alone.
 //!
 //! ```text
@@ -60,12 +60,12 @@ pub struct Exact<const SQUARES: bool> {
     /// The power of two that the sum is multiplied by; the squares, by its square.
     exponent: i32,
     form: u8,
-    far: Option<Box<Far>>,
+    far: Option<Box<Overflow>>,
 }
 
 /// Overflow storage for terms that don't fit in the window.
 #[derive(Clone, Debug, Default)]
-struct Far {
+struct Overflow {
     sum: Digits,
     squares: Digits,
     nan: i64,
@@ -424,7 +424,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     pub(crate) fn settle(slot: &mut [u8], of: Numeric, values: &mut Values, table: &mut PointTable) {
         let sum = Self::read(slot, of, table);
         if sum.count == 0 {
-            let far = sum.far.map(|far| Box::new(Far { sum: Digits::default(), squares: Digits::default(), ..*far }));
+            let far = sum.far.map(|far| Box::new(Overflow { sum: Digits::default(), squares: Digits::default(), ..*far }));
             Self { far, ..Self::default() }.write(slot, values, table);
         }
     }
@@ -462,7 +462,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
 
     /// Resumes from the rounded value of a sum stored as two doubles.
     fn of_sum(from: &DoubledSum) -> Self {
-        let mut far = Far { nan: from.nan, positive: from.positive, negative: from.negative, ..Far::default() };
+        let mut far = Overflow { nan: from.nan, positive: from.positive, negative: from.negative, ..Overflow::default() };
         let is_known = from.high.is_finite();
         if is_known {
             far.sum.add_double(from.high);
@@ -475,7 +475,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     /// are huge.
     fn of_moments(from: &DoubledMoments, of: Numeric) -> Self {
         // Which kind of infinite value it was does not matter to a deviation.
-        let mut far = Far { nan: from.infinite, ..Far::default() };
+        let mut far = Overflow { nan: from.infinite, ..Overflow::default() };
         let is_known = from.sum.0.is_finite() && from.squares.0.is_finite();
         let mut form = if is_known { ROUNDED } else { LOST };
         if is_known {
@@ -521,7 +521,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         let long = |at: usize| i64::from_le_bytes(array(head, at));
         let (sum, rest) = Digits::read(digits);
         let (squares, _) = Digits::read(rest);
-        let far = Far { sum, squares, nan: long(9), positive: long(17), negative: long(25) };
+        let far = Overflow { sum, squares, nan: long(9), positive: long(17), negative: long(25) };
         Self { count: long(1), form: head[0], far: Some(Box::new(far)), ..Self::default() }
     }
 

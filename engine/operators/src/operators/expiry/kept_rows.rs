@@ -8,7 +8,7 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::key::Keys;
 use crate::operators::rank::counted::CountedRows;
-use crate::operators::rank::owed::Owed;
+use crate::operators::rank::pending_retractions::PendingRetractions;
 use crate::operators::rank::take_rows;
 use crate::operators::{RowAccounts, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Consistency, RowFormat, Rows, Tables};
@@ -17,7 +17,7 @@ pub(super) struct KeptRows {
     table: TableId,
     format: RowFormat,
     counted: CountedRows,
-    owed: Owed,
+    pending_retractions: PendingRetractions,
     encoded: Rows,
 }
 
@@ -27,7 +27,7 @@ impl KeptRows {
             table: tables.ordered("rows of keys", 1),
             format: RowFormat::new(input)?,
             counted: CountedRows::default(),
-            owed: Owed::default(),
+            pending_retractions: PendingRetractions::default(),
             encoded: Rows::default(),
         })
     }
@@ -39,7 +39,7 @@ impl KeptRows {
         for (at, row) in self.encoded.iter().enumerate() {
             self.counted.turn_to(keys.hashes[at], keys.key(at));
             let before = self.counted.count(table, &[], row)?;
-            let after = self.owed.change(row, before, batch.weights.get(at));
+            let after = self.pending_retractions.change(row, before, batch.weights.get(at));
             if after != before {
                 self.counted.set(table, &[], row, after);
                 passed.push(at as u32);
@@ -52,7 +52,7 @@ impl KeptRows {
 
     /// Counts the deletes that have found no row.
     pub(super) fn end_epoch(&mut self, accounts: &mut RowAccounts) -> Result<()> {
-        self.owed.settle(Consistency::Lenient, accounts)
+        self.pending_retractions.settle(Consistency::Lenient, accounts)
     }
 
     /// Removes about a slice of the rows of `keys[*next..]`, and returns their deletes. `next` advances past the keys that have

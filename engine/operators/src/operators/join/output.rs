@@ -13,12 +13,12 @@ use crate::error::Result;
 use crate::operators::{Output, PORT_MAIN};
 
 /// Columns, and which of their rows are wanted.
-pub(super) type Picked<'a> = (&'a [ArrayRef], &'a UInt32Array);
+pub(super) type SelectedRows<'a> = (&'a [ArrayRef], &'a UInt32Array);
 
 /// The inputs from which result rows are built.
 pub(super) struct Parts<'a> {
-    pub keys: Picked<'a>,
-    pub values: [Option<Picked<'a>>; 2],
+    pub keys: SelectedRows<'a>,
+    pub values: [Option<SelectedRows<'a>>; 2],
     pub marks: &'a [bool],
 }
 

@@ -13,12 +13,12 @@ use std::time::Duration;
 use tiderace_storage::Shard;
 
 use super::alarm::Alarm;
-use super::asker::{Asker, BATCHES_MAX};
 use super::backlog::{Backlog, Waiting};
 use super::cache::SharedCache;
 use super::index::Index;
 use super::join::{Access, LookupCounts, LookupPlan, Probe, WAITING_ROWS_MAX};
 use super::loader::Loader;
+use super::lookup_thread::{BATCHES_MAX, LookupThread};
 use crate::batch::DeltaBatch;
 use crate::connect::lookup::{Caching, KEYS_MAX};
 use crate::error::{Code, Diagnostic, Result};
@@ -32,7 +32,7 @@ use crate::state::Tables;
 /// Connections per core for asynchronous lookups.
 const CONNECTIONS: usize = 4;
 /// How often within the timeout the connections are checked.
-const LOOKS: u32 = 8;
+const CHECKS_PER_TIMEOUT: u32 = 8;
 
 /// How a [`DeferredLookup`] waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,11 +66,11 @@ impl Default for Deferral {
 }
 
 struct Connection {
-    asker: Asker,
+    lookup_thread: LookupThread,
     /// The batches that it has to answer, the oldest first.
     asked: VecDeque<u64>,
     /// How many checks have found its next answer still outstanding.
-    silent_looks: u32,
+    unanswered_checks: u32,
 }
 
 /// A lookup join whose pending rows don't block marks. Its input is append-only.
@@ -108,12 +108,12 @@ impl DeferredLookup {
             Access::ByKey { table, found, .. } => {
                 let cache = SharedCache::of(options);
                 for _ in 0..if deferral.is_async { CONNECTIONS } else { 1 } {
-                    let asker = Asker::start(table, found, &plan.right, options, cache.clone())?;
-                    connections.push(Connection { asker, asked: VecDeque::new(), silent_looks: 0 });
+                    let lookup_thread = LookupThread::start(table, found, &plan.right, options, cache.clone())?;
+                    connections.push(Connection { lookup_thread, asked: VecDeque::new(), unanswered_checks: 0 });
                 }
             }
         }
-        let watch = Alarm::start(deferral.timeout / LOOKS)?;
+        let watch = Alarm::start(deferral.timeout / CHECKS_PER_TIMEOUT)?;
         watch.set(0);
         Ok(Self {
             plan: plan.clone(),
@@ -151,14 +151,14 @@ impl DeferredLookup {
         let Access::ByKey { asked: columns, .. } = &plan.access else { return Ok(()) };
         let looks = self.watch.rung().inspect(|number| self.watch.set(*number)).is_some();
         for connection in &mut self.connections {
-            connection.silent_looks += u32::from(looks && !connection.asked.is_empty());
-            while let Some(answer) = connection.asker.answer().map_err(|e| plan.of_table(e))? {
+            connection.unanswered_checks += u32::from(looks && !connection.asked.is_empty());
+            while let Some(answer) = connection.lookup_thread.answer().map_err(|e| plan.of_table(e))? {
                 self.answered.extend(connection.asked.drain(..answer.batches).map(|number| (number, answer.index.clone())));
                 self.counts += answer.counts;
-                connection.silent_looks = 0;
+                connection.unanswered_checks = 0;
                 plan.reject(answer.rejected, cx)?;
             }
-            if connection.silent_looks > LOOKS {
+            if connection.unanswered_checks > CHECKS_PER_TIMEOUT {
                 let error = Diagnostic::new(Code::SourceUnavailable, format!("no answer within {:?}", self.deferral.timeout));
                 return Err(plan.of_table(error.hint("look at the database, or raise 'timeout' in the hint LOOKUP")));
             }
@@ -168,7 +168,7 @@ impl DeferredLookup {
             && let Some(number) = self.unasked.pop_front()
         {
             let rows = &self.backlog.batches()[&number].batch.rows;
-            free.asker.ask(columns.iter().map(|at| rows.column(*at).clone()).collect(), cx.shard);
+            free.lookup_thread.submit(columns.iter().map(|at| rows.column(*at).clone()).collect(), cx.shard);
             free.asked.push_back(number);
         }
         Ok(())

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use arrow::array::UInt32Builder;
 use arrow::datatypes::SchemaRef;
 
-use super::asker::{Asker, BATCHES_MAX};
 use super::cache::SharedCache;
 use super::index::{Index, TableRows};
 use super::loader::{Loader, WholeTable};
+use super::lookup_thread::{BATCHES_MAX, LookupThread};
 use super::pinned::{Answered, Pinned};
 use crate::batch::DeltaBatch;
 use crate::connect::Rejected;
@@ -90,10 +90,10 @@ impl std::ops::AddAssign for LookupCounts {
     }
 }
 
-enum Supplier {
+enum Backend {
     Loader(Arc<Loader>),
     /// The query thread and the lookup key columns.
-    Asker(Asker, Vec<usize>),
+    LookupThread(LookupThread, Vec<usize>),
 }
 
 /// Rows that are being joined.
@@ -116,7 +116,7 @@ struct Cursor {
 /// The lookup join; see the [module](super). Rows keep their order and their weights.
 pub struct LookupJoin {
     plan: LookupPlan,
-    supplier: Supplier,
+    supplier: Backend,
     codec: KeyCodec,
     waiting: VecDeque<DeltaBatch>,
     /// The current index, and how many of the oldest batches it answers.
@@ -139,9 +139,9 @@ impl LookupJoin {
             Retractions::None | Retractions::SameTable => None,
         };
         let supplier = match &plan.access {
-            Access::Whole(table) => Supplier::Loader(table.loader(&plan.right, plan.options)?),
-            Access::ByKey { table, found, asked } => Supplier::Asker(
-                Asker::start(table, found, &plan.right, plan.options, SharedCache::of(plan.options))?,
+            Access::Whole(table) => Backend::Loader(table.loader(&plan.right, plan.options)?),
+            Access::ByKey { table, found, asked } => Backend::LookupThread(
+                LookupThread::start(table, found, &plan.right, plan.options, SharedCache::of(plan.options))?,
                 asked.clone(),
             ),
         };
@@ -164,7 +164,7 @@ impl LookupJoin {
     fn receive(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
         let of_table = |error| self.plan.of_table(error);
         let rejected: Vec<Rejected> = match &self.supplier {
-            Supplier::Loader(loader) => {
+            Backend::Loader(loader) => {
                 let Some((loaded, rejected)) = loader.newest().map_err(of_table)? else { return Ok(()) };
                 if self.plan.retractions == Retractions::SameTable && *self.digest.get_or_insert(loaded.digest) != loaded.digest {
                     let message = "it has changed since the checkpoint, so rows that were joined with it can't be retracted";
@@ -175,8 +175,8 @@ impl LookupJoin {
                 self.index = Some((loaded.index, usize::MAX));
                 rejected
             }
-            Supplier::Asker(asker, _) => {
-                let Some(answer) = asker.answer().map_err(of_table)? else { return Ok(()) };
+            Backend::LookupThread(lookup_thread, _) => {
+                let Some(answer) = lookup_thread.answer().map_err(of_table)? else { return Ok(()) };
                 self.index = Some((answer.index, answer.batches));
                 self.counts += answer.counts;
                 answer.rejected
@@ -324,10 +324,10 @@ impl Operator for LookupJoin {
         if has_room && rest.num_rows() > 0 {
             let batch = rest.take_front(rest.num_rows().min(SLICE_ROWS));
             match &self.supplier {
-                Supplier::Asker(asker, columns) => {
-                    asker.ask(columns.iter().map(|at| batch.rows.column(*at).clone()).collect(), cx.shard)
+                Backend::LookupThread(lookup_thread, columns) => {
+                    lookup_thread.submit(columns.iter().map(|at| batch.rows.column(*at).clone()).collect(), cx.shard)
                 }
-                Supplier::Loader(_) => self.counts.hits += batch.num_rows() as u64,
+                Backend::Loader(_) => self.counts.hits += batch.num_rows() as u64,
             }
             self.waiting.push_back(batch);
         }
@@ -342,7 +342,7 @@ impl Operator for LookupJoin {
 
     fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let progress = self.advance(cx, out)?;
-        if progress == Progress::Done && matches!(self.supplier, Supplier::Loader(_)) {
+        if progress == Progress::Done && matches!(self.supplier, Backend::Loader(_)) {
             self.receive(cx)?;
         }
         Ok(progress)

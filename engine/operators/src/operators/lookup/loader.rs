@@ -16,7 +16,7 @@ use crate::operators::SLICE_ROWS;
 use crate::state::{RowFormat, Rows};
 
 /// The default polling interval for a table that can report changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a poll without rows.
 const IDLE_PAUSE: Duration = Duration::from_millis(1);
 
@@ -112,7 +112,7 @@ impl Reader {
     fn follow(&self, retry: &Retry) -> Result<()> {
         let mut loaded = retry.run(|| self.load(retry))?;
         let interval = match self.options.cache {
-            Caching::Full(interval) if !self.table.is_fixed => interval.or(loaded.map(|_| LOOK_INTERVAL)),
+            Caching::Full(interval) if !self.table.is_fixed => interval.or(loaded.map(|_| POLL_INTERVAL)),
             _ => None,
         };
         // A file that is being replaced may be gone for a moment.

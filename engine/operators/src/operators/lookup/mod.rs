@@ -2,18 +2,18 @@
 //!
 //! ```text
 //! whole table:  loader (one per join) ─ loads it, reloads on change ─▶ Index ─▶ all cores, at their next mark
-//! by key:       core ─ keys of a batch ─▶ asker (one per core) ─ cache, then the table ─▶ Index of the answers ─▶ core
+//! by key:       core ─ keys of a batch ─▶ thread (one per core) ─ cache, then the table ─▶ Index of the answers ─▶ core
 //! ```
 //! A mark waits until all rows before it are answered, so a checkpoint has nothing in flight to save; but see [`DeferredLookup`].
 
 mod alarm;
-mod asker;
 mod backlog;
 mod cache;
 mod deferred;
 mod index;
 mod join;
 mod loader;
+mod lookup_thread;
 mod pinned;
 mod retry;
 

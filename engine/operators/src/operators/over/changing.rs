@@ -20,8 +20,8 @@ use crate::ids::{CoreId, NodeId};
 use crate::key::Keys;
 use crate::operators::rank::counted::{CountedRow, CountedRows};
 use crate::operators::rank::gathered::Gathered;
-use crate::operators::rank::owed::Owed;
 use crate::operators::rank::partitions::Partitions;
+use crate::operators::rank::pending_retractions::PendingRetractions;
 use crate::operators::rank::slots::{overflow, push_part};
 use crate::operators::rank::{Clock, batch_of, internal, take_rows};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
@@ -47,7 +47,7 @@ pub struct ChangingOver {
     closing: Timers,
     evaluator: Evaluator,
     gathered: Gathered,
-    owed: Owed,
+    pending_retractions: PendingRetractions,
     /// The weights of the changes in progress, and their next partition.
     work: Option<(Weights, usize)>,
     // Scratch.
@@ -55,7 +55,7 @@ pub struct ChangingOver {
     encoded: Rows,
     counted: CountedRows,
     changes: Vec<Change>,
-    stretches: Stretches,
+    stretches: RowRanges,
 }
 
 /// A row of the batch, with its old and new count in the partition.
@@ -67,7 +67,7 @@ struct Change {
 
 /// Stretches that wait to be computed.
 #[derive(Default)]
-struct Stretches {
+struct RowRanges {
     rows: Rows,
     /// For each row: its old and new count, and whether it begins a group of peers.
     counts: Vec<([u64; 2], bool)>,
@@ -78,7 +78,7 @@ struct Stretches {
     last_order: Vec<u8>,
 }
 
-impl Stretches {
+impl RowRanges {
     fn begin(&mut self, hash: u64) {
         self.spans.push((hash, self.counts.len()..self.counts.len()));
         self.copies = 0;
@@ -142,13 +142,13 @@ impl ChangingOver {
             evaluator: Evaluator::new(plan, &mut tables, core)?,
             tables,
             gathered: Gathered::default(),
-            owed: Owed::default(),
+            pending_retractions: PendingRetractions::default(),
             work: None,
             partitions: Partitions::new(&plan.by)?,
             encoded: Rows::default(),
             counted: CountedRows::default(),
             changes: Vec::new(),
-            stretches: Stretches::default(),
+            stretches: RowRanges::default(),
         })
     }
 
@@ -192,7 +192,7 @@ impl ChangingOver {
             let weight = same.iter().fold(0_i64, |sum, row| sum.saturating_add(weights.get(*row as usize)));
             let (order, row) = bytes(same[0]);
             let before = counted.count(table, order, row)?;
-            let now = self.owed.change(row, before, weight);
+            let now = self.pending_retractions.change(row, before, weight);
             if now != before {
                 changes.push(Change { row: same[0], counts: [before, now] });
             }
@@ -250,7 +250,7 @@ impl ChangingOver {
 
     /// Computes the stretches before and after the changes, and emits the difference.
     fn emit(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let Stretches { rows, counts, spans, .. } = std::mem::take(&mut self.stretches);
+        let RowRanges { rows, counts, spans, .. } = std::mem::take(&mut self.stretches);
         if rows.is_empty() {
             return Ok(());
         }
@@ -376,7 +376,7 @@ impl Operator for ChangingOver {
         if self.advance(0, cx, out)? == Progress::More {
             return Ok(Progress::More);
         }
-        self.owed.settle(self.consistency, cx.rows)?;
+        self.pending_retractions.settle(self.consistency, cx.rows)?;
         match self.window {
             Some(window) => self.close(window.complete_at(mark), cx, out),
             None => Ok(Progress::Done),

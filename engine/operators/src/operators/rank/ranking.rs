@@ -61,7 +61,7 @@ pub enum Ties {
 
 /// How a row appears in the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Shown {
+pub(super) struct Placement {
     /// The rank of its first copy; 0 if ranks aren't shown.
     pub(super) rank: u64,
     pub(super) copies: u64,
@@ -75,8 +75,8 @@ pub(super) struct Entry {
     pub(super) count: u64,
     /// Its index in the batch, if it has just arrived.
     pub(super) arrived: Option<u32>,
-    pub(super) before: Shown,
-    pub(super) now: Shown,
+    pub(super) before: Placement,
+    pub(super) now: Placement,
 }
 
 /// Assigns ranks to sorted rows.
@@ -149,7 +149,7 @@ impl Ranking {
         self.bytes.extend_from_slice(order);
         self.bytes.extend_from_slice(row);
         let at = [start, start + order.len(), self.bytes.len()];
-        Entry { at, count, arrived: None, before: Shown::default(), now: Shown::default() }
+        Entry { at, count, arrived: None, before: Placement::default(), now: Placement::default() }
     }
 
     #[inline]
@@ -196,7 +196,7 @@ impl Ranking {
         let first = rank.max(from);
         let copies =
             if has_peers { entry.count * u64::from(rank >= from) } else { (counter.rows.min(to) + 1).saturating_sub(first) };
-        self.entries[at].now = Shown { rank: if are_shown && copies > 0 { first } else { 0 }, copies };
+        self.entries[at].now = Placement { rank: if are_shown && copies > 0 { first } else { 0 }, copies };
         true
     }
 
@@ -237,5 +237,5 @@ fn entry_at(record: &[u8], at: usize) -> Result<Entry> {
     }
     let start = record.len() - rest.len();
     let at = [start, start + order, start + order + row];
-    Ok(Entry { at, count, arrived: None, before: Shown::default(), now: Shown::default() })
+    Ok(Entry { at, count, arrived: None, before: Placement::default(), now: Placement::default() })
 }

@@ -10,9 +10,9 @@ use tiderace_storage::{RecordRef, Shard, TableId, key_order};
 
 use super::counted::CountedRows;
 use super::gathered::Gathered;
-use super::owed::Owed;
 use super::partitions::Partitions;
-use super::ranking::{Counter, Entry, Ranking, Shown};
+use super::pending_retractions::PendingRetractions;
+use super::ranking::{Counter, Entry, Placement, Ranking};
 use super::{Clock, Partitioning, RankFunction, Ranks, Ties, batch_of, take_delta, take_rows};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
@@ -62,7 +62,7 @@ pub struct TopN {
     reserve: TableId,
     closing: Timers,
     gathered: Gathered,
-    owed: Owed,
+    pending_retractions: PendingRetractions,
     work: Work,
     // One batch's scratch.
     partitions: Partitions,
@@ -103,7 +103,7 @@ struct Changes {
 
 impl Changes {
     #[inline]
-    fn push(&mut self, ranking: &Ranking, entry: &Entry, shown: Shown, sign: i64, ranks: Ranks) {
+    fn push(&mut self, ranking: &Ranking, entry: &Entry, shown: Placement, sign: i64, ranks: Ranks) {
         let differ = ranks.are_shown && ranks.function == RankFunction::RowNumber;
         let (rows, weight) = if differ { (shown.copies, 1) } else { (shown.copies.min(1), shown.copies as i64) };
         let side = usize::from(entry.arrived.is_none());
@@ -135,7 +135,7 @@ impl TopN {
             closing: tables.timers("closing", 1),
             tables,
             gathered: Gathered::default(),
-            owed: Owed::default(),
+            pending_retractions: PendingRetractions::default(),
             work: Work::None,
             partitions: Partitions::new(&plan.by)?,
             found: Vec::new(),
@@ -281,14 +281,14 @@ impl TopN {
                 ranking.entries.push(better);
             }
             if let Some(mut known) = stored.next_if(|entry| ranking.compare(entry, order, row, ties).is_eq()) {
-                known.count = self.owed.change(row, known.count, weight);
+                known.count = self.pending_retractions.change(row, known.count, weight);
                 ranking.entries.push(known);
             } else if ranking.has_reserve && stored.peek().is_none() {
                 let table = shard.ordered(self.reserve);
-                let count = self.owed.change(row, self.reserved.count(table, order, row)?, weight);
+                let count = self.pending_retractions.change(row, self.reserved.count(table, order, row)?, weight);
                 self.reserved.set(table, order, row, count);
             } else {
-                let mut entry = ranking.entry(order, row, self.owed.change(row, 0, weight));
+                let mut entry = ranking.entry(order, row, self.pending_retractions.change(row, 0, weight));
                 entry.arrived = Some(same[0]);
                 ranking.entries.push(entry);
             }
@@ -392,7 +392,7 @@ impl Operator for TopN {
         if progress != Progress::Done {
             return Ok(progress);
         }
-        self.owed.settle(self.plan.consistency, cx.rows)?;
+        self.pending_retractions.settle(self.plan.consistency, cx.rows)?;
         match self.plan.window {
             Some(window) => self.close(window.complete_at(mark), cx.shard, out),
             None => Ok(Progress::Done),

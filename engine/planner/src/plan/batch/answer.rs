@@ -87,11 +87,11 @@ impl Answer {
                 false => stream.poll_next_unpin(context),
             });
             let Some(batch) = runtime.block_on(next) else { return Ok(None) };
-            let batch = batch.map_err(|error| told(&error, self.memory_bytes))?;
+            let batch = batch.map_err(|error| to_diagnostic(&error, self.memory_bytes))?;
             if batch.num_rows() > 0 {
                 let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
                 let named = RecordBatch::try_new_with_options(self.schema.clone(), batch.columns().to_vec(), &options);
-                return named.map(Some).map_err(|error| told(&error.into(), self.memory_bytes));
+                return named.map(Some).map_err(|error| to_diagnostic(&error.into(), self.memory_bytes));
             }
         }
     }
@@ -115,16 +115,16 @@ fn with_own_names(schema: &SchemaRef) -> SchemaRef {
 }
 
 /// Translates an execution error into a diagnostic.
-pub(super) fn told(error: &DataFusionError, memory_bytes: usize) -> Diagnostic {
+pub(super) fn to_diagnostic(error: &DataFusionError, memory_bytes: usize) -> Diagnostic {
     if let DataFusionError::ResourcesExhausted(_) = error.find_root() {
         let message = format!("the question needs more than the {} MiB of memory that it may use", memory_bytes >> 20);
         return Diagnostic::new(Code::MemoryExceeded, message)
             .hint("give it more with --memory, join the larger table with the smaller one, or ask for fewer rows and columns");
     }
-    let mut told = diagnose(error, Span { start: 0, end: 0 });
-    if told.code == Code::Datafusion {
+    let mut diagnostic = diagnose(error, Span { start: 0, end: 0 });
+    if diagnostic.code == Code::Datafusion {
         // Errors that the planner doesn't recognize are row errors.
-        (told.code, told.message) = classify(error);
+        (diagnostic.code, diagnostic.message) = classify(error);
     }
-    Diagnostic { span: told.span.filter(|span| span.end > 0), ..told }
+    Diagnostic { span: diagnostic.span.filter(|span| span.end > 0), ..diagnostic }
 }

@@ -17,7 +17,7 @@ use sqlparser::ast::{
     TableAliasColumnDef, TableFactor, TableFunctionArgs, UnaryOperator, Value,
 };
 
-use super::answer::told;
+use super::answer::to_diagnostic;
 use super::reading::Reading;
 use super::relations::{self, alias, aliased, derived, query_of};
 use super::state::{logical, runtime, session_state};
@@ -76,7 +76,7 @@ impl BatchSession {
             let plan = interruptible(context.state().create_physical_plan(&plan).await?)?;
             execute_stream(plan, context.task_ctx())
         });
-        let stream = stream.map_err(|error| told(&error, self.options.memory_bytes))?;
+        let stream = stream.map_err(|error| to_diagnostic(&error, self.options.memory_bytes))?;
         let notes = notes.into_iter().chain(found).collect();
         Ok(Answer::new(stream, runtime, self.settings.zone, self.options.memory_bytes, reading, notes))
     }

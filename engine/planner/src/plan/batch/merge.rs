@@ -21,7 +21,7 @@ const POLL_ROWS: usize = 8192;
 /// The read-ahead budget in bytes, across all readers of a source.
 const AHEAD_BYTES: usize = 128 << 20;
 /// How often a waiting thread checks for cancellation.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One thread's unconsumed output.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl Lane {
     }
 
     fn wait<'a>(&self, share: MutexGuard<'a, Share>) -> MutexGuard<'a, Share> {
-        self.change.wait_timeout(share, LOOK).unwrap_or_else(PoisonError::into_inner).0
+        self.change.wait_timeout(share, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, OrderByExpr, OrderByKind, Query, Select, SelectItem, Statement, Value, VisitorMut};
+use sqlparser::ast::{Expr, OrderByExpr, OrderByKind, Query, Select, SelectItem, Statement, Value, VisitMut, VisitorMut};
 
 use crate::error::Result;
 use crate::sql::walk;
@@ -49,19 +49,19 @@ impl VisitorMut for Selects<'_> {
         let mut uses: Option<Uses<'_>> = None;
         for item in &mut select.projection {
             match (&mut uses, &*item) {
-                (Some(uses), _) => walk::tree_mut(item, uses)?,
+                (Some(uses), _) => uses.replace_in(item)?,
                 (None, SelectItem::ExprWithAlias { expr, alias }) if alias.value.eq_ignore_ascii_case(self.name) => {
                     let text = expr.to_string().to_lowercase();
                     let differs_each_time = ["rand(", "random(", "uuid("].iter().any(|call| text.contains(call));
-                    let mut own = Uses { name: self.name, value: expr.clone(), depth: 0, count: 0 };
-                    walk::tree_mut(&mut expr.clone(), &mut own)?;
+                    let mut own = Uses { name: self.name, value: expr.clone(), count: 0 };
+                    own.replace_in(&mut expr.clone())?;
                     uses = Some(own).filter(|own| own.count == 0 && !differs_each_time && text.len() <= ALIASED_BYTES_MAX);
                 }
                 (None, _) => {}
             }
         }
         if let Some(uses) = &mut uses {
-            walk::tree_mut(&mut select.selection, uses)?;
+            uses.replace_in(&mut select.selection)?;
             self.changed += usize::from(uses.count > 0);
         }
         ControlFlow::Continue(())
@@ -72,28 +72,17 @@ impl VisitorMut for Selects<'_> {
 struct Uses<'a> {
     name: &'a str,
     value: Expr,
-    depth: usize,
     count: usize,
 }
 
-impl VisitorMut for Uses<'_> {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if self.depth == 0 && matches!(expr, Expr::Identifier(name) if name.value.eq_ignore_ascii_case(self.name)) {
-            *expr = Expr::Nested(Box::new(self.value.clone()));
-            self.count += 1;
-        }
-        ControlFlow::Continue(())
+impl Uses<'_> {
+    fn replace_in(&mut self, node: &mut impl VisitMut) -> ControlFlow<()> {
+        walk::outer_expressions_mut(node, |expr| {
+            if matches!(expr, Expr::Identifier(name) if name.value.eq_ignore_ascii_case(self.name)) {
+                *expr = Expr::Nested(Box::new(self.value.clone()));
+                self.count += 1;
+            }
+            ControlFlow::Continue(())
+        })
     }
 }

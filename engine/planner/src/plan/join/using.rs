@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
-    BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Query, Select, SelectItem, TableAlias, TableFactor,
-    TableWithJoins, VisitorMut, WildcardAdditionalOptions,
+    BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Select, SelectItem, TableAlias, TableFactor,
+    TableWithJoins, VisitMut, WildcardAdditionalOptions,
 };
 
 use crate::sql::names;
@@ -84,7 +84,7 @@ pub(in crate::plan) fn written_out(select: &Select, tables: &[(&String, &Vec<Str
             _ => select.projection.push(old),
         }
     }
-    let _: ControlFlow<()> = walk::tree_mut(&mut select, &mut Resolve { columns: &all, depth: 0 });
+    resolve_common(&mut select, &all);
     Some((Select { from, ..select }, all))
 }
 
@@ -115,7 +115,7 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
         }
         JoinConstraint::On(condition) => {
             left.extend(right);
-            let _: ControlFlow<()> = walk::tree_mut(condition, &mut Resolve { columns: &left, depth: 0 });
+            resolve_common(condition, &left);
             return Some(left);
         }
         JoinConstraint::None => return Some([left, right].concat()),
@@ -159,28 +159,11 @@ fn quoted(name: &str) -> Ident {
 }
 
 /// Replaces the names of common columns with their values, except in subqueries, which have their own scope.
-struct Resolve<'c> {
-    columns: &'c [Column],
-    depth: usize,
-}
-
-impl VisitorMut for Resolve<'_> {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<()> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(column) = common(expr, self.columns).filter(|_| self.depth == 0) {
+fn resolve_common(node: &mut impl VisitMut, columns: &[Column]) {
+    let _: ControlFlow<()> = walk::outer_expressions_mut(node, |expr| {
+        if let Some(column) = common(expr, columns) {
             *expr = column.value.clone();
         }
         ControlFlow::Continue(())
-    }
+    });
 }

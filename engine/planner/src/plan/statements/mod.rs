@@ -334,7 +334,7 @@ impl Planner<'_> {
             if self.errors.iter().any(|error| error.code == Code::QueryTooLarge) {
                 break;
             }
-            if let Some(error) = self.refuted(view) {
+            if let Some(error) = self.view_error(view) {
                 self.reject(error);
             }
         }
@@ -376,9 +376,9 @@ impl Planner<'_> {
                 results: done.results,
                 texts: self.texts,
                 analyses,
-                notes: if self.tables.is_empty() { Vec::new() } else { self.flink_notes.told() },
+                notes: if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() },
                 infos: done.infos,
-                tables: told(self.tables),
+                tables: ordered_tables(self.tables),
             }),
             _ => {
                 let mut errors = self.errors;
@@ -395,14 +395,14 @@ impl Planner<'_> {
 }
 
 /// The tables in the order of their statements.
-fn told(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
+fn ordered_tables(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
     let mut tables: Vec<_> = tables.into_values().collect();
     tables.sort_by_key(|table| table.def.span.start);
-    let told = |PlannedTable { def, schema, .. }| JobTable {
+    let job_table = |PlannedTable { def, schema, .. }| JobTable {
         name: def.name,
         schema,
         sources: def.columns.into_iter().map(|column| column.source).collect(),
         primary_key: def.primary_key,
     };
-    tables.into_iter().map(told).collect()
+    tables.into_iter().map(job_table).collect()
 }

@@ -75,7 +75,7 @@ impl Planner<'_> {
                 sink::write(builder, stream, &target, &emission, output.span)?;
             }
             Destination::Result => {
-                let schema = named_as_shown(&stream);
+                let schema = display_schema(&stream);
                 done.queries += 1;
                 let (sink, connector): (SinkRef, &str) = if let Some(program) = self.program {
                     (program.result(&format!("result{}", done.queries), &schema), "memory")
@@ -195,7 +195,7 @@ impl Planner<'_> {
 }
 
 /// A bare query's schema. Unnamed columns are named by their expression in SQL syntax rather than DataFusion's.
-fn named_as_shown(stream: &crate::plan::stream::Stream) -> SchemaRef {
+fn display_schema(stream: &crate::plan::stream::Stream) -> SchemaRef {
     let fields = stream.schema.fields();
     let is_alone = |name: &String| {
         stream.shown.iter().filter(|other| *other == name).count() == 1 && fields.iter().filter(|f| f.name() == name).count() <= 1
@@ -231,7 +231,7 @@ fn own_columns(
     stream: &crate::plan::stream::Stream,
     program: Option<&dyn Program>,
 ) -> Result<Target> {
-    let schema = named_as_shown(stream);
+    let schema = display_schema(stream);
     let connector_name = options.required("connector").map_err(|e| crate::plan::source::in_table(e, name, span))?;
     let spec = options.connectors().connector(connector_name).map(Connector::spec).ok_or_else(|| {
         Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{connector_name}'")).at(options.span("connector"))

@@ -41,13 +41,13 @@ impl Planner<'_> {
                 if told.code == Code::QueryTooLarge {
                     return Err(told);
                 }
-                Err(read.iter().find_map(|view| self.refuted(view)).unwrap_or(told))
+                Err(read.iter().find_map(|view| self.view_error(view)).unwrap_or(told))
             }
         }
     }
 
     /// The error in a view, or in one that it reads; `None` if it is valid.
-    pub(super) fn refuted(&self, view: &View) -> Option<Diagnostic> {
+    pub(super) fn view_error(&self, view: &View) -> Option<Diagnostic> {
         let config = self.session.options();
         let alone = |view: &View| {
             let done = view.expanded(config, view.zone).and_then(|(plan, _)| optimize(plan.as_ref().clone(), config, false));

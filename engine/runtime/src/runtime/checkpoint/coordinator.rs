@@ -114,9 +114,9 @@ impl Coordinator {
             let begun = sink.begin_checkpoints(&directory.job, directory.run());
             committed.push(begun.map_err(|failure| at_node(failure, "sink", name))?);
         }
-        if let Some(found) = found.filter(|_| !directory.has_shown) {
-            show(&tables, &sinks, found.version, &found.pieces)?;
-            directory.note_shown(found.version)?;
+        if let Some(found) = found.filter(|_| !directory.is_published) {
+            publish_pieces(&tables, &sinks, found.version, &found.pieces)?;
+            directory.mark_published(found.version)?;
         }
         // After all commits, as two sinks may write to one folder.
         for (name, sink) in &sinks {
@@ -124,7 +124,7 @@ impl Coordinator {
         }
         let revisions = Revisions::beside(options, cores, max_parallelism);
         if let Some(revisions) = &revisions {
-            revisions.commit_unshown(&tables)?;
+            revisions.commit_unpublished(&tables)?;
             revisions.remove_unfinished(&sinks);
         }
         let version = found.map_or(0, |found| found.version);
@@ -239,8 +239,8 @@ impl Coordinator {
         let (version, cores, time_us) = (manifest.version, manifest.cores.clone(), manifest.time_us);
         let pieces = manifest.pieces.clone();
         self.directory.commit(manifest)?;
-        show(&self.tables, &self.sinks, version, &pieces)?;
-        self.directory.note_shown(version)?;
+        publish_pieces(&self.tables, &self.sinks, version, &pieces)?;
+        self.directory.mark_published(version)?;
         let positions = self.state().positions.clone();
         for ((name, source), positions) in self.followers.iter().zip(&positions) {
             source.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
@@ -298,7 +298,12 @@ fn of_table(directory: &Directory, name: &str) -> RunCheckpoints {
 }
 
 /// Has each of `tables` publish the pieces of all its nodes among `sinks`.
-fn show(tables: &[(String, SinkRef)], sinks: &[(String, SinkRef)], version: u64, pieces: &[(String, Vec<String>)]) -> Result<()> {
+fn publish_pieces(
+    tables: &[(String, SinkRef)],
+    sinks: &[(String, SinkRef)],
+    version: u64,
+    pieces: &[(String, Vec<String>)],
+) -> Result<()> {
     tables.iter().try_for_each(|(name, table)| {
         let is_own = |node: &String| sinks.iter().any(|(of, sink)| of == node && Arc::ptr_eq(sink, table));
         let own: Vec<String> = pieces.iter().filter(|(node, _)| is_own(node)).flat_map(|(_, pieces)| pieces.clone()).collect();

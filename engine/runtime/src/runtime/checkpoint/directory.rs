@@ -33,7 +33,7 @@ pub(in crate::runtime) struct Directory {
     /// The checkpoint that the job resumes from.
     pub(super) found: Option<Manifest>,
     /// The sinks have published all output of that checkpoint.
-    pub(super) has_shown: bool,
+    pub(super) is_published: bool,
     definition: String,
     _lock: File,
 }
@@ -83,7 +83,7 @@ pub(super) fn definition(path: &Path) -> Option<String> {
 pub(super) fn has_ended(path: &Path) -> bool {
     let Ok(store) = DirectoryStore::open(path) else { return false };
     let Ok(Some(found)) = newest(path, &store) else { return false };
-    found.finished && has_shown(path, &store, &found).unwrap_or(false)
+    found.finished && is_published(path, &store, &found).unwrap_or(false)
 }
 
 /// A table's private folder under `path`.
@@ -91,7 +91,7 @@ pub(super) fn table_folder(path: &Path, node: &str) -> PathBuf {
     path.join(format!("table-{}", fingerprint(super::revisions::table_of(node))))
 }
 
-pub(super) fn has_shown(path: &Path, store: &DirectoryStore, found: &Manifest) -> Result<bool> {
+pub(super) fn is_published(path: &Path, store: &DirectoryStore, found: &Manifest) -> Result<bool> {
     Ok(block_on(store.list(shown_name(found.version).as_str())).map_err(|e| failed(path, &e))?.len() == 1)
 }
 
@@ -122,11 +122,11 @@ impl Directory {
         if let Some(found) = &found {
             found.check(options, cores, max_parallelism)?;
         }
-        let has_shown = match &found {
-            Some(found) => has_shown(&path, &store, found)?,
+        let is_published = match &found {
+            Some(found) => is_published(&path, &store, found)?,
             None => false,
         };
-        Ok(Self { path, store, job, file_bytes_max: FILE_BYTES_MAX, found, has_shown, definition, _lock: lock })
+        Ok(Self { path, store, job, file_bytes_max: FILE_BYTES_MAX, found, is_published, definition, _lock: lock })
     }
 
     /// The number of this run of the job, from 1.
@@ -201,7 +201,7 @@ impl Directory {
     }
 
     /// Records that sinks have published all output of a checkpoint, so that consumers may remove the files.
-    pub(super) fn note_shown(&self, version: u64) -> Result<()> {
+    pub(super) fn mark_published(&self, version: u64) -> Result<()> {
         let bytes = encode(&version, Form::Readable).map_err(|because| unusable(&self.path, &because))?;
         block_on(self.store.create(&shown_name(version), Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
     }

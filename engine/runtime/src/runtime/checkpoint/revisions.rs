@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use tiderace_storage::{DirectoryStore, sync_directory};
 
-use super::directory::{JOB_FILE, LOCK_FILE, has_ended, has_shown, job_name, newest, table_folder};
+use super::directory::{JOB_FILE, LOCK_FILE, has_ended, is_published, job_name, newest, table_folder};
 use super::manifest::fingerprint;
 use super::{CheckpointOptions, REVISIONS_KEPT};
 use crate::connect::outbox::Outbox;
@@ -57,13 +57,13 @@ impl Revisions {
     }
 
     /// Called before the job runs: has its sinks send the output left by sinks of the same name in other revisions, oldest first.
-    pub(super) fn commit_unshown(&self, tables: &[(String, SinkRef)]) -> Result<()> {
+    pub(super) fn commit_unpublished(&self, tables: &[(String, SinkRef)]) -> Result<()> {
         // A folder that can't be listed is logged by `remove`.
         let mut others = self.others().unwrap_or_default();
         others.sort_by_key(|other| other.time_us);
         for other in others {
             let Ok(Some(_lock)) = lock(&other.folder) else { continue };
-            for (table, (earlier, pieces)) in unshown(&other.folder).unwrap_or_default() {
+            for (table, (earlier, pieces)) in unpublished(&other.folder).unwrap_or_default() {
                 if let Some((_, sink)) = tables.iter().find(|(name, _)| table_of(name) == table) {
                     sink.commit_earlier(&earlier, &pieces).map_err(|failure| at_node(failure, "sink", &table))?;
                 }
@@ -157,9 +157,9 @@ pub(super) fn table_of(node: &str) -> &str {
 }
 
 /// The pieces of a revision's newest checkpoint by table, unless it is marked as published.
-fn unshown(folder: &Path) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
+fn unpublished(folder: &Path) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
     let store = DirectoryStore::open(folder).ok()?;
-    let found = newest(folder, &store).ok()?.filter(|found| has_shown(folder, &store, found) == Ok(false))?;
+    let found = newest(folder, &store).ok()?.filter(|found| is_published(folder, &store, found) == Ok(false))?;
     let (job, version) = (job_name(folder, &store).ok()?, found.version);
     let mut tables = BTreeMap::new();
     for (node, pieces) in found.pieces {
@@ -182,7 +182,7 @@ fn lock(folder: &Path) -> io::Result<Option<File>> {
 /// outbox has rows.
 fn remove(all: &Path, folder: &Path, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
     let Some(_lock) = lock(folder)? else { return Ok(false) };
-    if unshown(folder).unwrap_or_default().values().any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0) {
+    if unpublished(folder).unwrap_or_default().values().any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0) {
         return Ok(false);
     }
     let store = DirectoryStore::open(folder).map_err(io::Error::other)?;

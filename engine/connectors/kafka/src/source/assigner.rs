@@ -12,7 +12,7 @@ use rdkafka::error::KafkaError;
 
 use super::place::{self, DELETED, LAYOUT, Place};
 use super::scan::{Bound, Scan, Topics};
-use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_PATIENCE, at_start, list, unknown_topic};
+use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_TIMEOUT, at_start, list, unknown_topic};
 use crate::connect::{ConnectorStatus, JobRun};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{self, Topic};
@@ -21,7 +21,7 @@ use crate::options::Kind;
 use crate::{internal, lock};
 
 /// How often topic ids and the ends of partitions are looked up.
-const LOOK: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of partitions per source.
 const PARTITIONS_MAX: usize = 100_000;
 /// A core's queue takes half of the core's share of the table's memory, and its parked records a quarter, between these bounds.
@@ -60,7 +60,7 @@ impl Split {
 
 /// The current assignment.
 #[derive(Clone, Default)]
-pub struct Deal {
+pub struct Assignment {
     /// `None` when the run has ended.
     pub client: Option<Arc<Client>>,
     /// A partition keeps its index, which is its split id.
@@ -68,15 +68,15 @@ pub struct Deal {
     pub failure: Option<Diagnostic>,
 }
 
-/// State shared by the dealer and the readers.
+/// State shared by the assigner and the readers.
 #[derive(Default)]
-pub struct Board {
+pub struct SharedState {
     pub cores: usize,
     /// A core's buffer limit for held and waiting partitions; beyond it they are paused.
     pub parked_bytes_max: usize,
-    pub deal: Mutex<Deal>,
-    /// Incremented when `deal` changes.
-    pub deals: AtomicU64,
+    pub assignment: Mutex<Assignment>,
+    /// Incremented when `assignment` changes.
+    pub generation: AtomicU64,
     /// Why the brokers can't be reached.
     pub outage: Mutex<Option<String>>,
     /// What the reader of each core waits for.
@@ -87,15 +87,15 @@ pub struct Board {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Board {
-    fn change(&self, change: impl FnOnce(&mut Deal)) {
-        change(&mut lock(&self.deal));
-        self.deals.fetch_add(1, Relaxed);
+impl SharedState {
+    fn change(&self, change: impl FnOnce(&mut Assignment)) {
+        change(&mut lock(&self.assignment));
+        self.generation.fetch_add(1, Relaxed);
     }
 
     /// Writes the group's offsets, without waiting: they are for people and lag monitors.
     pub fn publish(&self, places: &[Place]) {
-        let client = lock(&self.deal).client.clone();
+        let client = lock(&self.assignment).client.clone();
         let Some(client) = client.filter(|_| !places.is_empty() && lock(&self.outage).is_none()) else { return };
         let offsets = list(places.iter().map(|place| (place.topic.as_str(), place.partition, Offset::Offset(place.offset))));
         if let Err(error) = offsets.and_then(|offsets| client.consumer.commit(&offsets, CommitMode::Async)) {
@@ -106,7 +106,7 @@ impl Board {
     pub fn status(&self) -> ConnectorStatus {
         let unread =
             |split: &Arc<Split>| (split.start.end.unwrap_or(split.high.load(Relaxed)) - split.offset.load(Relaxed)).max(0) as u64;
-        let behind = lock(&self.deal).splits.iter().map(unread).sum();
+        let behind = lock(&self.assignment).splits.iter().map(unread).sum();
         let outage = lock(&self.outage).clone();
         ConnectorStatus {
             behind: Some(behind),
@@ -125,12 +125,12 @@ impl Board {
     }
 }
 
-pub struct Dealer {
+pub struct Assigner {
     scan: Arc<Scan>,
     login: Arc<Login>,
     run: JobRun,
     client: Arc<Client>,
-    board: Arc<Board>,
+    shared: Arc<SharedState>,
     splits: Vec<Arc<Split>>,
     /// Since when the broker hasn't listed a split, by its index.
     unlisted: HashMap<usize, Instant>,
@@ -138,7 +138,7 @@ pub struct Dealer {
 
 /// The occasion for a check.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Look {
+enum Refresh {
     FirstStart,
     Restore,
     Discovery,
@@ -173,46 +173,47 @@ fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>>
     Client::new(login, config, &group(scan, run))
 }
 
-impl Dealer {
+impl Assigner {
     /// Assigns the existing partitions and starts the thread.
-    pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun) -> Result<Arc<Board>> {
+    pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun) -> Result<Arc<SharedState>> {
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
         let places = restored.map_or(Ok(Vec::new()), |checkpoints| place::all(&checkpoints.positions))?;
         let cores = run.cores.max(1);
         let parked_bytes_max = (run.buffer_bytes / cores / 4).clamp(PARKED_BYTES.0, PARKED_BYTES.1);
-        let board = Arc::new(Board { cores, parked_bytes_max, waits: Mutex::new(vec![None; cores]), ..Board::default() });
-        let mut dealer = Self {
+        let shared =
+            Arc::new(SharedState { cores, parked_bytes_max, waits: Mutex::new(vec![None; cores]), ..SharedState::default() });
+        let mut assigner = Self {
             client: connect(scan, &login, run)?,
             scan: scan.clone(),
             login,
             run: run.clone(),
-            board: board.clone(),
+            shared: shared.clone(),
             splits: places.into_iter().map(|place| Split::new(place, 0, 0)).collect(),
             unlisted: HashMap::new(),
         };
-        at_start(|| dealer.look(if restored.is_some() { Look::Restore } else { Look::FirstStart }))?;
-        let thread = std::thread::Builder::new().name("kafka-dealer".to_owned()).spawn(move || dealer.watch());
-        *lock(&board.thread) = Some(thread.map_err(internal)?);
-        Ok(board)
+        at_start(|| assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
+        let thread = std::thread::Builder::new().name("kafka-dealer".to_owned()).spawn(move || assigner.watch());
+        *lock(&shared.thread) = Some(thread.map_err(internal)?);
+        Ok(shared)
     }
 
     fn watch(mut self) {
         let mut discovered = Instant::now();
         loop {
-            std::thread::park_timeout(self.scan.discovery.map_or(LOOK, |interval| interval.min(LOOK)));
-            if self.board.is_closed.load(Relaxed) || self.run.is_aborted() {
-                return self.board.change(|deal| deal.client = None);
+            std::thread::park_timeout(self.scan.discovery.map_or(REFRESH_INTERVAL, |interval| interval.min(REFRESH_INTERVAL)));
+            if self.shared.is_closed.load(Relaxed) || self.run.is_aborted() {
+                return self.shared.change(|assignment| assignment.client = None);
             }
             let discovers = self.scan.discovery.is_some_and(|interval| discovered.elapsed() >= interval);
-            match self.look(if discovers { Look::Discovery } else { Look::Check }) {
+            match self.refresh(if discovers { Refresh::Discovery } else { Refresh::Check }) {
                 Ok(()) => {
-                    *lock(&self.board.outage) = None;
+                    *lock(&self.shared.outage) = None;
                     discovered = if discovers { Instant::now() } else { discovered };
                 }
                 Err(Diagnostic { code: Code::SourceUnavailable | Code::BrokerRefuses, message, .. }) => {
-                    *lock(&self.board.outage) = Some(message)
+                    *lock(&self.shared.outage) = Some(message)
                 }
-                Err(failure) => self.board.change(|deal| deal.failure = Some(failure)),
+                Err(failure) => self.shared.change(|assignment| assignment.failure = Some(failure)),
             }
         }
     }
@@ -221,28 +222,29 @@ impl Dealer {
         self.client.context().explain(error, what, Code::SourceUnavailable)
     }
 
-    fn look(&mut self, look: Look) -> Result<()> {
-        let deals_new = look == Look::FirstStart || look != Look::Check && self.scan.end.is_none();
-        let listing = self.list(deals_new)?;
-        if let (Look::FirstStart, Topics::Named(names)) = (look, &self.scan.topics)
+    fn refresh(&mut self, refresh: Refresh) -> Result<()> {
+        let assigns_new = refresh == Refresh::FirstStart || refresh != Refresh::Check && self.scan.end.is_none();
+        let listing = self.list(assigns_new)?;
+        if let (Refresh::FirstStart, Topics::Named(names)) = (refresh, &self.scan.topics)
             && let Some(name) = names.iter().find(|name| !listing.topics.contains_key(*name))
         {
             return Err(unknown_topic(name, &self.login));
         }
         let (before, mut has_jumped) = (self.splits.len(), false);
         for at in 0..before {
-            has_jumped |= self.check(at, &listing, look)?;
+            has_jumped |= self.check(at, &listing, refresh)?;
         }
         if has_jumped {
             // The old client has stopped fetching those partitions, or has fetched from the wrong topic.
             self.client = connect(&self.scan, &self.login, &self.run)?;
         }
-        if deals_new {
-            let new = self.new_splits(&listing, look)?;
+        if assigns_new {
+            let new = self.new_splits(&listing, refresh)?;
             self.splits.extend(new);
         }
-        if look != Look::Check || has_jumped {
-            self.board.change(|deal| (deal.client, deal.splits) = (Some(self.client.clone()), self.splits.clone()));
+        if refresh != Refresh::Check || has_jumped {
+            self.shared
+                .change(|assignment| (assignment.client, assignment.splits) = (Some(self.client.clone()), self.splits.clone()));
         }
         Ok(())
     }
@@ -282,7 +284,7 @@ impl Dealer {
     }
 
     /// Whether the split has to resume at another offset.
-    fn check(&mut self, at: usize, listing: &Listing, look: Look) -> Result<bool> {
+    fn check(&mut self, at: usize, listing: &Listing, refresh: Refresh) -> Result<bool> {
         let split = self.splits[at].clone();
         if split.is_finished() {
             return Ok(false);
@@ -293,7 +295,7 @@ impl Dealer {
             (listing.topics.get(&place.topic), listing.lows.get(&key), listing.highs.get(&key))
         else {
             let is_noted = place.topic_id == DELETED;
-            if is_noted || self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < TOPIC_PATIENCE {
+            if is_noted || self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < TOPIC_TIMEOUT {
                 return Ok(false);
             }
             self.lose(&place, "the partition is not there any more", split.high.load(Relaxed) - place.offset)?;
@@ -308,11 +310,11 @@ impl Dealer {
         let offset = if is_anew {
             self.lose(&place, "the topic was created anew, or this is another cluster", split.high.load(Relaxed) - place.offset)?;
             low
-        } else if is_out_of_range || look == Look::Restore && place.offset < low {
+        } else if is_out_of_range || refresh == Refresh::Restore && place.offset < low {
             self.within(&place, low, high)?
         } else {
             split.high.store(high, Relaxed);
-            if look == Look::Restore {
+            if refresh == Refresh::Restore {
                 self.splits[at] = Split::new(place, low, high);
             }
             return Ok(false);
@@ -340,13 +342,13 @@ impl Dealer {
             return Err(Diagnostic::new(Code::RecordsGone, message).hint(hint));
         }
         tracing::warn!(table = self.scan.table, code = %Code::RecordsGone, "{message}");
-        self.board.gone.fetch_add(records.max(0) as u64, Relaxed);
+        self.shared.gone.fetch_add(records.max(0) as u64, Relaxed);
         Ok(())
     }
 
-    fn new_splits(&self, listing: &Listing, look: Look) -> Result<Vec<Arc<Split>>> {
+    fn new_splits(&self, listing: &Listing, refresh: Refresh) -> Result<Vec<Arc<Split>>> {
         let known: HashSet<_> = self.splits.iter().map(|split| split.start.key()).collect();
-        let start = if look == Look::FirstStart { &self.scan.start } else { &Bound::Earliest };
+        let start = if refresh == Refresh::FirstStart { &self.scan.start } else { &Bound::Earliest };
         let starts = self.offsets(start, listing)?;
         let ends = self.scan.end.as_ref().map(|end| self.offsets(end, listing)).transpose()?;
         let mut splits = Vec::new();
@@ -372,8 +374,8 @@ impl Dealer {
             }
             splits.push(Split::new(place, low, high));
         }
-        match (look, self.scan.kind, splits.len()) {
-            (Look::FirstStart, ..) | (.., 0) => {}
+        match (refresh, self.scan.kind, splits.len()) {
+            (Refresh::FirstStart, ..) | (.., 0) => {}
             (_, Kind::Plain, partitions) => tracing::info!(table = self.scan.table, partitions, "new partitions are read"),
             (_, Kind::Upsert, partitions) => {
                 tracing::warn!(

@@ -6,7 +6,7 @@ use crate::frame;
 const LAYOUT: u8 = 1;
 
 #[derive(Clone, Copy)]
-pub struct Letter<'a> {
+pub struct OutputRecord<'a> {
     /// The partition, modulo the partition count; `None`: partition by key.
     pub slot: Option<i32>,
     pub time_ms: Option<i64>,
@@ -16,7 +16,7 @@ pub struct Letter<'a> {
     pub headers: &'a [u8],
 }
 
-impl<'a> Letter<'a> {
+impl<'a> OutputRecord<'a> {
     pub fn write(&self, out: &mut Vec<u8>) {
         out.clear();
         out.push(LAYOUT);

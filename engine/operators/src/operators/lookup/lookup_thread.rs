@@ -33,14 +33,14 @@ pub(super) struct Answer {
 }
 
 /// The core's end of the thread.
-pub(super) struct Asker {
+pub(super) struct LookupThread {
     questions: SyncSender<Vec<ArrayRef>>,
     answers: Receiver<Result<Answer>>,
     cache: Option<Arc<SharedCache>>,
     _owner: Owner,
 }
 
-impl Asker {
+impl LookupThread {
     /// `found`: the columns of the table's results, and the lookup key columns. Answers wake the calling thread.
     pub(super) fn start(
         table: &LookupRef,
@@ -79,7 +79,7 @@ impl Asker {
     }
 
     /// Looks up the keys of a batch. At most [`BATCHES_MAX`] may be unanswered.
-    pub(super) fn ask(&self, keys: Vec<ArrayRef>, shard: &Shard) {
+    pub(super) fn submit(&self, keys: Vec<ArrayRef>, shard: &Shard) {
         if let Some(cache) = &self.cache {
             cache.fit_beside(shard);
         }
