@@ -72,7 +72,7 @@ fn is_unsupported(error: &io::Error) -> bool {
 
 /// A way to rename a file without replacing another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum RenameMethod {
     /// One system call.
     Rename,
     /// A hard link, then the old name is removed. A crash in between leaves both names.
@@ -83,26 +83,26 @@ enum Way {
 
 /// Renames a file and never replaces one. Only one process may create the name `to`: some file systems can't refuse to replace.
 pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
-    rename_by(&[Way::Rename, Way::Look], from, to)
+    rename_by(&[RenameMethod::Rename, RenameMethod::Look], from, to)
 }
 
 /// Renames without replacing when several processes may race for the name: one succeeds, if the file system can rename without
 /// replacing or has hard links.
 pub(crate) fn rename_first(from: &Path, to: &Path) -> io::Result<()> {
-    rename_by(&[Way::Rename, Way::Link, Way::Look], from, to)
+    rename_by(&[RenameMethod::Rename, RenameMethod::Link, RenameMethod::Look], from, to)
 }
 
-fn rename_by(ways: &[Way], from: &Path, to: &Path) -> io::Result<()> {
+fn rename_by(ways: &[RenameMethod], from: &Path, to: &Path) -> io::Result<()> {
     let mut refused = None;
     for way in ways {
         let done = match way {
-            Way::Rename => renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from),
-            Way::Link => match fs::hard_link(from, to) {
+            RenameMethod::Rename => renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from),
+            RenameMethod::Link => match fs::hard_link(from, to) {
                 Ok(()) => return fs::remove_file(from),
                 linked => linked,
             },
-            Way::Look if fs::symlink_metadata(to).is_ok() => Err(io::Error::from(io::ErrorKind::AlreadyExists)),
-            Way::Look => return fs::rename(from, to),
+            RenameMethod::Look if fs::symlink_metadata(to).is_ok() => Err(io::Error::from(io::ErrorKind::AlreadyExists)),
+            RenameMethod::Look => return fs::rename(from, to),
         };
         match done {
             Ok(()) => return Ok(()),
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_file_gets_its_name_in_each_way_and_replaces_none() {
-        for ways in [&[Way::Rename][..], &[Way::Link], &[Way::Look]] {
+        for ways in [&[RenameMethod::Rename][..], &[RenameMethod::Link], &[RenameMethod::Look]] {
             let folder = tempfile::tempdir().unwrap();
             let (from, to) = (folder.path().join("from"), folder.path().join("to"));
             fs::write(&from, "one").unwrap();

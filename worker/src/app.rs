@@ -107,7 +107,7 @@ impl Console {
 
     fn check(&self, arguments: &CheckArgs) -> Exit {
         if arguments.format == CheckFormat::Json {
-            return self.check_for_machines(arguments);
+            return self.check_as_json(arguments);
         }
         match self.plan(&arguments.job) {
             Ok((file, plan)) => {
@@ -126,7 +126,7 @@ impl Console {
     }
 
     /// Always prints one line of JSON, even on errors: the caller is a program that can't read stderr.
-    fn check_for_machines(&self, arguments: &CheckArgs) -> Exit {
+    fn check_as_json(&self, arguments: &CheckArgs) -> Exit {
         let reply = plan_check::check(arguments);
         if let Some(path) = &arguments.termination_log {
             termination::write_plan_check(path, &reply);

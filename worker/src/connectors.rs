@@ -21,7 +21,7 @@ pub(crate) fn all() -> Connectors {
 }
 
 /// The kind, name and status of a source or sink, as returned by `Job::connectors`.
-pub(crate) type Told = (NodeKind, String, ConnectorStatus);
+pub(crate) type ConnectorReport = (NodeKind, String, ConnectorStatus);
 
 pub(crate) fn kind_name(kind: NodeKind) -> &'static str {
     if kind == NodeKind::Source { "source" } else { "sink" }
@@ -32,8 +32,8 @@ pub(crate) fn kind_name(kind: NodeKind) -> &'static str {
 pub(crate) struct Waits(BTreeSet<String>);
 
 impl Waits {
-    pub fn news(&mut self, now: &[Told]) -> Vec<String> {
-        let change = |(kind, name, status): &Told| {
+    pub fn news(&mut self, now: &[ConnectorReport]) -> Vec<String> {
+        let change = |(kind, name, status): &ConnectorReport| {
             let who = format!("{} `{name}`", kind_name(*kind));
             match &status.waits_for {
                 Some(what) => self.0.insert(who.clone()).then(|| format!("{who} waits for {what}")),
@@ -45,7 +45,7 @@ impl Waits {
 }
 
 /// End-of-job messages about data that sinks haven't sent or sources have skipped.
-pub(crate) fn at_end(now: &[Told]) -> Vec<String> {
+pub(crate) fn at_end(now: &[ConnectorReport]) -> Vec<String> {
     let mut lines = Vec::new();
     for (kind, name, status) in now {
         if let (NodeKind::Sink, Some(rows @ 1..)) = (kind, status.behind) {

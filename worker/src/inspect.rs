@@ -63,7 +63,7 @@ fn answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
 }
 
 /// Rejects options that apply only to logs and checkpoints.
-fn takes_json_alone(arguments: &InspectArgs) -> Result<(), Diagnostic> {
+fn reject_log_options(arguments: &InspectArgs) -> Result<(), Diagnostic> {
     if arguments.verify || arguments.entries > 0 || arguments.version.is_some() || arguments.repair.is_some() {
         return Err(Diagnostic::new(Code::InvalidConfig, "`inspect device` and `inspect exceptions` take no option but --json"));
     }
@@ -72,14 +72,14 @@ fn takes_json_alone(arguments: &InspectArgs) -> Result<(), Diagnostic> {
 
 /// Inspects the directory itself, unlike the other kinds, which inspect its files.
 fn device_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
-    takes_json_alone(arguments)?;
+    reject_log_options(arguments)?;
     let report = device_probe::probe(&arguments.path)?;
     Ok(Answer { text: report.text(), json: json(&report), is_damaged: false })
 }
 
 /// The exceptions that workers recorded in a working directory.
 fn exceptions_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
-    takes_json_alone(arguments)?;
+    reject_log_options(arguments)?;
     let (directory, _) = place(&arguments.path, None)?;
     let found = exceptions::of_directory(&directory).map_err(|e| unreadable(&directory, &e.to_string()))?;
     let found = found.ok_or_else(|| unreadable(&directory, "no worker has worked here, or nothing was written yet"))?;

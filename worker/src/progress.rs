@@ -163,7 +163,7 @@ pub struct Silences {
 }
 
 /// How long a source is silent before it is reported.
-const SAID_AFTER: Duration = Duration::from_secs(10);
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 impl Silences {
     /// Messages for the silences that are due to be reported.
@@ -172,7 +172,7 @@ impl Silences {
         let mut news = Vec::new();
         for silent in now {
             let is_new = !self.holds.contains_key(&silent.source);
-            let least = self.said.get(&silent.source).map_or(SAID_AFTER, |said| 2 * *said);
+            let least = self.said.get(&silent.source).map_or(REPORT_AFTER, |said| 2 * *said);
             if is_new && silent.time < least {
                 continue;
             }

@@ -40,12 +40,12 @@ impl ResultTable {
                 .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the result retracts a row that was never there"))?;
             order.extend(std::iter::repeat_n(index, weight));
         }
-        Ok(Self { rows: on_clock(&net.rows, result.zone)?, order })
+        Ok(Self { rows: to_local_time(&net.rows, result.zone)?, order })
     }
 
     /// The result of a query over materialized views, in its own order.
     pub fn of_query(query: &ViewQuery) -> Result<Self> {
-        let rows = on_clock(&query.run(PATIENCE)?, query.zone())?;
+        let rows = to_local_time(&query.run(PATIENCE)?, query.zone())?;
         Ok(Self { order: (0..rows.num_rows()).collect(), rows })
     }
 
@@ -80,7 +80,7 @@ impl ResultTable {
 }
 
 /// Converts the instants in `rows` to local time in `zone`.
-pub(crate) fn on_clock(rows: &RecordBatch, zone: Zone) -> Result<RecordBatch> {
+pub(crate) fn to_local_time(rows: &RecordBatch, zone: Zone) -> Result<RecordBatch> {
     if zone.is_utc() {
         return Ok(rows.clone());
     }

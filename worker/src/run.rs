@@ -12,7 +12,7 @@ use tiderace_engine::runtime::{CheckpointOptions, JobOptions, JobProgress, find_
 
 use crate::app::Console;
 use crate::command::{LogFormat, RunArgs};
-use crate::connectors::{self, Told, Waits};
+use crate::connectors::{self, ConnectorReport, Waits};
 use crate::exit::Exit;
 use crate::job_file::JobFile;
 use crate::left_out::LeftOut;
@@ -27,13 +27,13 @@ use crate::summary::{Ending, Summary};
 use crate::top::{self, Sample, Socket};
 
 /// How often the progress is updated.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `--log json` gets a line.
 const JSON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a log that is not a terminal gets a line.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an aborted job may take before the process ends anyway: a thread may be stuck in a write.
-const ABORT_PATIENCE: Duration = Duration::from_millis(300);
+const ABORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs the job of `arguments` to its end.
 pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
@@ -225,7 +225,7 @@ fn drive(
             screen.limit = format!("  limited by {}", now.bottleneck(&sampled.1));
             sampled = (Instant::now(), now);
         }
-        match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(LOOK)) {
+        match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(POLL_INTERVAL)) {
             Ok(_) if !is_stopping => {
                 is_stopping = true;
                 screen.say(console, "stopping: rows taken in go on to the sinks (again to abort)");
@@ -235,7 +235,7 @@ fn drive(
                 drop(screen);
                 console.info("aborting: rows taken in may be missing at the sinks");
                 job.abort();
-                let deadline = Instant::now() + ABORT_PATIENCE;
+                let deadline = Instant::now() + ABORT_TIMEOUT;
                 while !job.is_finished() && Instant::now() < deadline {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -245,7 +245,7 @@ fn drive(
                 return (summary(file, demand, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK),
+            Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
         }
         if !is_stopping && plan.has_reached_limits(&job.progress()) {
             is_stopping = true;
@@ -327,7 +327,7 @@ impl Totals {
         Self(sources.collect())
     }
 
-    fn observe(&self, now: &JobProgress, told: &[Told]) -> Observation {
+    fn observe(&self, now: &JobProgress, told: &[ConnectorReport]) -> Observation {
         let total = |name: &str| self.0.iter().find(|total| total.name == name);
         let sources = now.sources().map(|node| SourceObservation {
             name: node.name.clone(),

@@ -11,7 +11,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
 use super::columns::create_table;
-use super::input::LOOK_AGAIN;
+use super::input::RECHECK_INTERVAL;
 use super::life::Life;
 use super::pipeline::{Pipeline, on_own_thread};
 use super::tables::Tables;
@@ -200,7 +200,7 @@ impl PipelineBuilder {
             collect_results: false,
         };
         let plan = plan_for(Some(&*tables), &self.connectors, Edition::default(), &sql, &options)
-            .map_err(|e| in_own_text(e, made.len()))?;
+            .map_err(|e| shift_to_user_sql(e, made.len()))?;
         let checkpoints = self.checkpoint_options(&plan, &sql);
         let options = self.job_options(&plan, checkpoints);
         for node in &plan.graph.nodes {
@@ -211,7 +211,7 @@ impl PipelineBuilder {
         tables.keep_read(|name| plan.graph.nodes.iter().any(|node| node.name == name && matches!(node.role, Role::Source(_))));
         let patience = self.patience;
         let pipeline = on_own_thread(move || Ok(Pipeline::launch(Arc::new(plan), options, tables, patience)))?;
-        pipeline.wait_until_open(LOOK_AGAIN)?;
+        pipeline.wait_until_open(RECHECK_INTERVAL)?;
         for (name, _, batches) in self.tables {
             if let Some(batches) = batches {
                 pipeline.preload(&name, &batches)?;
@@ -248,14 +248,14 @@ impl PipelineBuilder {
 }
 
 /// Shifts error locations to the program's own SQL, which follows `made` bytes of generated statements.
-fn in_own_text(errors: Diagnostics, made: usize) -> Diagnostics {
+fn shift_to_user_sql(errors: Diagnostics, made: usize) -> Diagnostics {
     let place = |span: Span| (span.start >= made).then(|| Span { start: span.start - made, end: span.end - made });
     let own = |error: Diagnostic| Diagnostic { span: error.span.and_then(place), ..error };
     Diagnostics(errors.0.into_iter().map(own).collect())
 }
 
 /// The error for requesting a checkpoint from a pipeline without a checkpoint directory.
-pub(super) fn keeps_none() -> Diagnostic {
+pub(super) fn no_checkpoint_directory() -> Diagnostic {
     Diagnostic::new(Code::InvalidConfig, "the pipeline keeps no checkpoints")
         .hint("name a directory: builder(…).checkpoints(directory)")
 }

@@ -20,7 +20,7 @@ use crate::connect::EventTime;
 use crate::error::{Code, Diagnostic, Result};
 
 /// How long a waiting thread sleeps before it checks again without being notified.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(50);
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Feeds a table of a running [`Pipeline`](super::Pipeline); clones feed the same one. Rows are taken in the order in which they are pushed.
 ///
@@ -40,7 +40,7 @@ pub(super) struct Feed {
     /// Whether rows may be retracted.
     pub(super) is_changelog: bool,
     pub(super) bytes_max: usize,
-    pub(super) queue: Queue<Fed>,
+    pub(super) queue: Queue<FeedItem>,
     /// Rows that were put into the queue in this run.
     pub(super) pushed: AtomicU64,
     pub(super) has_watermark: AtomicBool,
@@ -73,7 +73,7 @@ impl End {
 
 /// A message from the program to the source.
 #[derive(Debug)]
-pub(super) enum Fed {
+pub(super) enum FeedItem {
     Rows(DeltaBatch, Option<Value>),
     Time(EventTime),
 }
@@ -153,9 +153,9 @@ impl std::fmt::Display for TryPushError {
 impl std::error::Error for TryPushError {}
 
 /// The outcome of an offer.
-enum Offered {
+enum OfferOutcome {
     Taken,
-    Full(Fed),
+    Full(FeedItem),
 }
 
 impl Input {
@@ -180,12 +180,12 @@ impl Input {
         let (mut fed, bytes) = self.feed.prepare(batch.into())?;
         loop {
             match self.feed.offer(fed, bytes, self.feed.bytes_max)? {
-                Offered::Taken => return Ok(()),
-                Offered::Full(back) => fed = back,
+                OfferOutcome::Taken => return Ok(()),
+                OfferOutcome::Full(back) => fed = back,
             }
             let waiting = self.feed.queue.look();
-            if !waiting.has_room(self.feed.bytes_max) && !waiting.is_over() {
-                drop(self.feed.queue.wait(waiting, LOOK_AGAIN));
+            if !waiting.has_capacity(self.feed.bytes_max) && !waiting.is_over() {
+                drop(self.feed.queue.wait(waiting, RECHECK_INTERVAL));
             }
         }
     }
@@ -198,8 +198,8 @@ impl Input {
         let batch = batch.into();
         let (fed, bytes) = self.feed.prepare(batch.clone()).map_err(TryPushError::Refused)?;
         match self.feed.offer(fed, bytes, self.feed.bytes_max).map_err(TryPushError::Refused)? {
-            Offered::Taken => Ok(()),
-            Offered::Full(_) => Err(TryPushError::Full(batch)),
+            OfferOutcome::Taken => Ok(()),
+            OfferOutcome::Full(_) => Err(TryPushError::Full(batch)),
         }
     }
 
@@ -215,8 +215,8 @@ impl Input {
             // Register the waker first, so that space freed right after the offer wakes this task.
             self.feed.queue.look().remember(cx);
             match self.feed.offer(next, bytes, self.feed.bytes_max) {
-                Ok(Offered::Taken) => Poll::Ready(Ok(())),
-                Ok(Offered::Full(back)) => {
+                Ok(OfferOutcome::Taken) => Poll::Ready(Ok(())),
+                Ok(OfferOutcome::Full(back)) => {
                     fed = Some(back);
                     Poll::Pending
                 }
@@ -268,7 +268,7 @@ impl Input {
                 .hint("declare one: WATERMARK FOR column AS column - INTERVAL '5' SECOND"));
         }
         // Time messages are tiny, so they bypass the queue's limit.
-        self.feed.offer(Fed::Time(time), 0, usize::MAX).map(drop)
+        self.feed.offer(FeedItem::Time(time), 0, usize::MAX).map(drop)
     }
 
     /// Closes the input permanently. When all inputs of a job are closed and other sources are exhausted, all windows close and
@@ -318,7 +318,7 @@ pub(super) fn read_position<P: DeserializeOwned>(table: &str, start: Start) -> R
 
 impl Feed {
     /// Converts a batch to the table's columns and computes its size in the queue.
-    fn prepare(&self, batch: InputBatch) -> Result<(Fed, usize)> {
+    fn prepare(&self, batch: InputBatch) -> Result<(FeedItem, usize)> {
         let rows = columns::fit(&self.table, &self.columns, &batch.rows)?;
         let weights = self.weights_of(&rows, batch.weights)?;
         let refuse = |why: String| {
@@ -337,7 +337,7 @@ impl Feed {
             None => None,
         };
         let bytes = held_bytes(&rows);
-        Ok((Fed::Rows(DeltaBatch::new(rows, weights), at), bytes))
+        Ok((FeedItem::Rows(DeltaBatch::new(rows, weights), at), bytes))
     }
 
     fn weights_of(&self, rows: &RecordBatch, weights: Option<Vec<i64>>) -> Result<Weights> {
@@ -356,21 +356,21 @@ impl Feed {
         Ok(Weights::from_vec(weights))
     }
 
-    fn offer(&self, fed: Fed, bytes: usize, bytes_max: usize) -> Result<Offered> {
+    fn offer(&self, fed: FeedItem, bytes: usize, bytes_max: usize) -> Result<OfferOutcome> {
         let mut waiting = self.queue.look();
         if waiting.is_over() {
             drop(waiting);
             return Err(self.over());
         }
-        if !waiting.has_room(bytes_max) {
-            return Ok(Offered::Full(fed));
+        if !waiting.has_capacity(bytes_max) {
+            return Ok(OfferOutcome::Full(fed));
         }
-        if let Fed::Rows(rows, _) = &fed {
+        if let FeedItem::Rows(rows, _) = &fed {
             self.pushed.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
         }
         waiting.put(fed, bytes);
         self.queue.tell(waiting);
-        Ok(Offered::Taken)
+        Ok(OfferOutcome::Taken)
     }
 
     /// Queues rows given up front. They are already in memory, so the limit doesn't apply.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use arrow::datatypes::SchemaRef;
 
 use super::changes::ChangeBatch;
-use super::input::{LOOK_AGAIN, held_bytes};
+use super::input::{RECHECK_INTERVAL, held_bytes};
 use super::life::Life;
 use super::queue::{Queue, Waiting};
 use crate::connect::{ChangelogMode, Changes, CoreInit, Ring, Sink, SinkWriter};
@@ -16,7 +16,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
 
 /// How long a blocked job waits for a subscriber.
-const SUBSCRIBER_PATIENCE: Duration = Duration::from_secs(10);
+const SUBSCRIBER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The buffer limit while the job drains, so that a program can end the job first and read afterwards.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 
@@ -73,7 +73,7 @@ impl Outlet {
     }
 
     /// Acknowledges all batches handed out so far; returns whether any was unacknowledged. The caller must notify the queue.
-    pub(super) fn done_with_given(&self) -> bool {
+    pub(super) fn acknowledge_delivered(&self) -> bool {
         let given = self.given.load(Ordering::Acquire);
         self.done.swap(given, Ordering::AcqRel) != given
     }
@@ -89,13 +89,13 @@ impl Outlet {
     }
 
     /// Whether all changes up to and including `epoch` have been queued or read.
-    pub(super) fn has_come_to(&self, epoch: Epoch) -> bool {
+    pub(super) fn has_reached(&self, epoch: Epoch) -> bool {
         self.writers().values().all(|ended| *ended >= epoch)
     }
 
     /// Whether its writers may have to wait for the reader.
     pub(super) fn is_full(&self) -> bool {
-        !self.queue.look().has_room(self.bytes_max)
+        !self.queue.look().has_capacity(self.bytes_max)
     }
 
     /// Waits until `is_ready`, or there is no longer a reason to wait.
@@ -106,24 +106,24 @@ impl Outlet {
     ) -> Result<MutexGuard<'a, Waiting<ChangeBatch>>> {
         let since = Instant::now();
         while !is_ready(&waiting) && !waiting.is_abandoned && !self.life.is_aborted() {
-            if !self.is_taken.load(Ordering::Acquire) && since.elapsed() > SUBSCRIBER_PATIENCE {
+            if !self.is_taken.load(Ordering::Acquire) && since.elapsed() > SUBSCRIBER_TIMEOUT {
                 let message = format!("nobody reads the changes of `{}`, and the job can't go on without", self.name);
                 return Err(Diagnostic::new(Code::SinkUnavailable, message).hint(format!(
                     "call subscribe(\"{}\") behind start(), and drop the subscription if you don't want them; or keep the result as a MATERIALIZED VIEW",
                     self.name
                 )));
             }
-            waiting = self.queue.wait(waiting, LOOK_AGAIN);
+            waiting = self.queue.wait(waiting, RECHECK_INTERVAL);
         }
         Ok(waiting)
     }
 
     fn write(&self, changes: &Changes) -> Result<()> {
         let bytes = held_bytes(&changes.rows);
-        let has_room = |waiting: &Waiting<ChangeBatch>| {
-            waiting.has_room(if self.life.is_draining() { self.bytes_max.max(DRAINED_BYTES_MAX) } else { self.bytes_max })
+        let has_capacity = |waiting: &Waiting<ChangeBatch>| {
+            waiting.has_capacity(if self.life.is_draining() { self.bytes_max.max(DRAINED_BYTES_MAX) } else { self.bytes_max })
         };
-        let mut waiting = self.wait_for_reader(self.queue.look(), has_room)?;
+        let mut waiting = self.wait_for_reader(self.queue.look(), has_capacity)?;
         if waiting.is_abandoned || self.life.is_aborted() {
             return Ok(());
         }

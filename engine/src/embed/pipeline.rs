@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tiderace_storage::{PressureOptions, PressureWorker};
 
-use super::builder::{PipelineBuilder, keeps_none};
+use super::builder::{PipelineBuilder, no_checkpoint_directory};
 use super::input::{Input, Start, read_position};
 use super::subscription::Subscription;
 use super::tables::Tables;
@@ -23,7 +23,7 @@ use crate::plan::{ExplainFormat, JobPlan, ViewQuery};
 use crate::runtime::{CheckpointOptions, Job, JobOptions, JobProgress, JobReport, panicked, positions};
 
 /// How often blocking calls poll the job.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The stack size for planning a query, since expression trees are walked recursively. Only the used part takes memory.
 const STACK_BYTES: usize = 64 << 20;
@@ -198,7 +198,7 @@ impl Pipeline {
         }
         let outlets = self.tables.outlets();
         self.wait_for(deadline, "come through with what was pushed", || {
-            self.job.has_come_to(epoch) && outlets.iter().all(|outlet| outlet.has_come_to(epoch))
+            self.job.has_come_to(epoch) && outlets.iter().all(|outlet| outlet.has_reached(epoch))
         })
     }
 
@@ -211,10 +211,10 @@ impl Pipeline {
     /// When the pipeline keeps no checkpoints, the job has failed, or no checkpoint completes within
     /// [`patience`](PipelineBuilder::patience).
     pub fn checkpoint(&self) -> Result<()> {
-        let Some(checkpoints) = &self.checkpoints else { return Err(keeps_none()) };
+        let Some(checkpoints) = &self.checkpoints else { return Err(no_checkpoint_directory()) };
         for outlet in self.tables.outlets() {
             let waiting = outlet.queue.look();
-            outlet.done_with_given();
+            outlet.acknowledge_delivered();
             outlet.queue.tell(waiting);
         }
         let rows_at_start = |start: &Start| start.rows;
@@ -253,7 +253,7 @@ impl Pipeline {
     /// # Errors
     /// When the pipeline keeps no checkpoints, they can't be read, or the position can't be deserialized as `P`.
     pub fn committed<P: DeserializeOwned>(&self, table: &str) -> Result<Option<P>> {
-        let Some(checkpoints) = &self.checkpoints else { return Err(keeps_none()) };
+        let Some(checkpoints) = &self.checkpoints else { return Err(no_checkpoint_directory()) };
         let feed = self.tables.feed(table)?;
         let held = on_own_thread(|| positions(&checkpoints.directory))?;
         read_position(&feed.table, start_of(held.get(&feed.table)))
@@ -282,7 +282,7 @@ impl Pipeline {
         for feed in feeds {
             let mut waiting = feed.queue.look();
             while !waiting.is_empty() && !self.job.is_finished() {
-                waiting = feed.queue.wait(waiting, LOOK);
+                waiting = feed.queue.wait(waiting, POLL_INTERVAL);
             }
         }
         self.job.stop();
@@ -292,7 +292,7 @@ impl Pipeline {
     /// Ends the job immediately, discarding work in flight. With checkpoints, the next start resumes from the last one.
     pub fn abort(&self) {
         self.job.abort();
-        self.tables.tell_all();
+        self.tables.wake_all();
     }
 
     /// Waits until the job has ended by itself: all inputs were closed, and other sources are exhausted.
@@ -352,7 +352,7 @@ impl Pipeline {
 
     fn drain(&self) {
         self.tables.life.drain();
-        self.tables.tell_all();
+        self.tables.wake_all();
     }
 
     /// Polls until `is_so` returns true.
@@ -380,7 +380,7 @@ impl Pipeline {
                     None => error.hint("it may be behind: try again, or give it more cores"),
                 });
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

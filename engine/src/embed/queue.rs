@@ -78,7 +78,7 @@ impl<T> Waiting<T> {
 
     /// Whether another item is accepted. True while fewer than `bytes_max` bytes are queued, so that an item of any size can
     /// enter.
-    pub(super) fn has_room(&self, bytes_max: usize) -> bool {
+    pub(super) fn has_capacity(&self, bytes_max: usize) -> bool {
         self.bytes < bytes_max
     }
 

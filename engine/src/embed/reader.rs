@@ -7,7 +7,7 @@ use arrow::datatypes::SchemaRef;
 use serde_json::{Value, json};
 use twox_hash::XxHash3_64;
 
-use super::input::{Fed, Feed, LOOK_AGAIN, Start, held_bytes};
+use super::input::{Feed, FeedItem, RECHECK_INTERVAL, Start, held_bytes};
 use crate::connect::memory::project::project;
 use crate::connect::{CoreInit, EventTime, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use crate::error::Result;
@@ -96,7 +96,7 @@ impl SourceReader for Elsewhere {
             out.push(SourceEvent::SplitOpened(SPLIT));
             return Ok(SourcePoll::More);
         }
-        if !self.feed.end.wait(LOOK_AGAIN) {
+        if !self.feed.end.wait(RECHECK_INTERVAL) {
             return Ok(SourcePoll::Idle);
         }
         out.push(SourceEvent::SplitFinished(SPLIT));
@@ -131,7 +131,7 @@ impl SourceReader for FeedReader {
         }
         let mut taken = Vec::new();
         let mut waiting = self.feed.queue.look();
-        let until = Instant::now() + LOOK_AGAIN;
+        let until = Instant::now() + RECHECK_INTERVAL;
         while waiting.is_empty() && !waiting.is_closed && Instant::now() < until {
             waiting = self.feed.queue.wait(waiting, until.saturating_duration_since(Instant::now()));
         }
@@ -141,12 +141,12 @@ impl SourceReader for FeedReader {
             && let Some(fed) = waiting.take()
         {
             match fed {
-                Fed::Rows(batch, at) => {
+                FeedItem::Rows(batch, at) => {
                     rows += batch.num_rows();
                     bytes += held_bytes(&batch.rows);
                     taken.push((batch, at));
                 }
-                Fed::Time(time) => {
+                FeedItem::Time(time) => {
                     self.told.push((SPLIT, time));
                     // The message applies from this point, so end the poll here.
                     break;

@@ -8,7 +8,7 @@ use arrow::datatypes::SchemaRef;
 use futures::Stream;
 
 use super::changes::ChangeBatch;
-use super::input::LOOK_AGAIN;
+use super::input::RECHECK_INTERVAL;
 use super::outlet::Outlet;
 use crate::error::Result;
 
@@ -73,7 +73,7 @@ impl Subscription {
         // Check this before the queue, so that everything sent before the end is already queued.
         let is_ended = self.outlet.is_ended();
         let mut waiting = self.outlet.queue.look();
-        let is_done_with_more = self.outlet.done_with_given();
+        let is_done_with_more = self.outlet.acknowledge_delivered();
         let batch = self.outlet.take(&mut waiting);
         if batch.is_some() || is_done_with_more {
             self.outlet.queue.tell(waiting);
@@ -111,7 +111,7 @@ impl Iterator for Subscription {
             }
             let waiting = self.outlet.queue.look();
             if waiting.is_empty() {
-                drop(self.outlet.queue.wait(waiting, LOOK_AGAIN));
+                drop(self.outlet.queue.wait(waiting, RECHECK_INTERVAL));
             }
         }
     }

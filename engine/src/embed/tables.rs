@@ -103,7 +103,7 @@ impl Tables {
     }
 
     /// Wakes all waiters.
-    pub(super) fn tell_all(&self) {
+    pub(super) fn wake_all(&self) {
         for feed in self.feeds() {
             feed.queue.tell(feed.queue.look());
         }
@@ -116,7 +116,7 @@ impl Tables {
 /// Wakes all waiters when the job ends.
 impl Wake for Tables {
     fn wake(self: Arc<Self>) {
-        self.tell_all();
+        self.wake_all();
     }
 }
 

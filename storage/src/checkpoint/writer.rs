@@ -18,9 +18,9 @@ const WRITE_BYTES: usize = 1 << 20;
 const WRITES_MAX: usize = 8;
 /// The minimum read budget of [`CheckpointWriter::compact`], and its budget as a multiple of the captured bytes.
 const COMPACTED_BYTES_MIN: u64 = 32 << 20;
-const COMPACTED_TIMES: u64 = 4;
+const COMPACTION_FACTOR: u64 = 4;
 /// Blocks of ordered tables that are moved together.
-const MOVED_AT_ONCE: usize = 32;
+const MOVE_BATCH_BLOCKS: usize = 32;
 
 /// A checkpoint that is being written. It takes effect once [`commit`](Self::commit) has succeeded; the file of a dropped writer
 /// is removed at the next start.
@@ -60,7 +60,7 @@ impl Layers {
     }
 
     /// Whether the changes exceed half the size of the full copy. Blocks of ordered tables don't overlap, so they never do.
-    fn is_outgrown(&self, part: Part) -> bool {
+    fn has_large_delta(&self, part: Part) -> bool {
         part != Part::Ordered && self.change_bytes > self.whole_bytes / 2
     }
 }
@@ -128,7 +128,7 @@ impl<D: Device> Checkpoints<D> {
         let is_sparse = is_sparse(&body.blocks, body.data_bytes());
         let oldest = body.files.first().map_or(0, |f| f.version);
         let layers = Layers::of(&body.blocks).into_iter();
-        layers.filter(|(part, of)| of.is_outgrown(*part) || is_sparse && of.first == oldest).map(|(part, _)| part).collect()
+        layers.filter(|(part, of)| of.has_large_delta(*part) || is_sparse && of.first == oldest).map(|(part, _)| part).collect()
     }
 
     /// Reads the first entries of blocks of ordered tables that an earlier process wrote.
@@ -197,7 +197,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
     pub fn compact(&mut self) -> Result<(), CheckpointError> {
         self.finish_blocks()?;
         let Some(retained) = self.retained.clone().filter(|retained| !retained.is_empty()) else { return Ok(()) };
-        let mut left = COMPACTED_BYTES_MIN.max(COMPACTED_TIMES * self.out.written_bytes);
+        let mut left = COMPACTED_BYTES_MIN.max(COMPACTION_FACTOR * self.out.written_bytes);
         let all: Vec<BlockPlace> = retained.iter().chain(&self.out.blocks).copied().collect();
         let files: HashSet<u64> = retained.iter().map(|block| block.file).collect();
         let of_base = self.base.iter().flat_map(|base| &base.files).filter(|file| files.contains(&file.version));
@@ -205,7 +205,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
         let oldest = files.iter().min().copied().filter(|_| is_sparse(&all, data_bytes));
         let mut parts: Vec<(Part, Layers)> = Layers::of(&all)
             .into_iter()
-            .filter(|(part, of)| *part != Part::Ordered && (of.is_outgrown(*part) || Some(of.first) == oldest))
+            .filter(|(part, of)| *part != Part::Ordered && (of.has_large_delta(*part) || Some(of.first) == oldest))
             .collect();
         // The ones with most changes first; ties in a fixed order, so that equal calls write equal files.
         parts.sort_unstable_by_key(|(part, of)| (std::cmp::Reverse(1000 * of.change_bytes / of.whole_bytes.max(1)), *part));
@@ -220,7 +220,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
         let moved: Vec<BlockPlace> =
             retained.iter().filter(|b| b.part == Part::Ordered && Some(b.file) == oldest).copied().collect();
         let (mut count, mut result) = (0, Ok(()));
-        for places in moved.chunks(MOVED_AT_ONCE) {
+        for places in moved.chunks(MOVE_BATCH_BLOCKS) {
             if left == 0 {
                 break;
             }

@@ -22,7 +22,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Whether an operation is aligned and long enough for direct I/O.
-pub(super) fn suits(alignment_bytes: usize, offset: u64, len: usize) -> bool {
+pub(super) fn is_eligible(alignment_bytes: usize, offset: u64, len: usize) -> bool {
     len >= DIRECT_BYTES_MIN && len.is_multiple_of(alignment_bytes) && offset.is_multiple_of(alignment_bytes as u64)
 }
 
@@ -79,7 +79,7 @@ mod tests {
             (512, 0, 65_537, false),
             (512, 0, 8192, false),
         ] {
-            assert_eq!(suits(alignment, offset, len), expected, "{alignment} {offset} {len}");
+            assert_eq!(is_eligible(alignment, offset, len), expected, "{alignment} {offset} {len}");
         }
     }
 

@@ -131,7 +131,7 @@ impl FileDevice {
         };
         let file = self.file(name)?;
         let mut direct = None;
-        if self.direct_alignment_bytes.is_some_and(|alignment| direct::suits(alignment, offset, len)) {
+        if self.direct_alignment_bytes.is_some_and(|alignment| direct::is_eligible(alignment, offset, len)) {
             // The end of a file may be unaligned.
             let is_inside = !matches!(op, DeviceOp::Read { .. }) || file.metadata()?.len() >= offset.saturating_add(len as u64);
             // No error: a file that can't be opened for direct I/O goes through the cache.

@@ -157,7 +157,7 @@ impl SimDevice {
         if !self.off {
             for (_, op, fault) in &self.waiting {
                 if *fault != Some(Fault::Lost) {
-                    before.may_happen(op);
+                    before.record_unsynced(op);
                 }
             }
         }
@@ -227,7 +227,7 @@ impl SimDevice {
     }
 
     /// Records the effects of an operation as ones that a crash may keep.
-    fn may_happen(&mut self, op: &DeviceOp) {
+    fn record_unsynced(&mut self, op: &DeviceOp) {
         match op {
             DeviceOp::Write { file, offset, data } | DeviceOp::WriteSync { file, offset, data } => {
                 if let Some(inode) = self.names.get(file) {
@@ -274,7 +274,7 @@ impl SimDevice {
                 {
                     // Dirty data is now marked clean; some of it may have been written before the error, the rest never is.
                     if self.random().is_multiple_of(2) {
-                        self.may_happen(op);
+                        self.record_unsynced(op);
                     }
                     let pending = std::mem::take(&mut self.inodes[inode].pending);
                     let kept = Inode { pending, durable: std::mem::take(&mut self.inodes[inode].durable), shown: Vec::new() };
@@ -283,12 +283,12 @@ impl SimDevice {
                 } else if let DeviceOp::SyncDir = op {
                     self.pending_names.clear();
                 } else {
-                    self.may_happen(op);
+                    self.record_unsynced(op);
                 }
                 return io();
             }
             Some(Fault::NoSpace) => {
-                self.may_happen(op);
+                self.record_unsynced(op);
                 return match op.file() {
                     Some(file) => Err(DeviceError::NoSpace { file: file.clone() }),
                     None => io(),
@@ -341,14 +341,14 @@ impl SimDevice {
         match op {
             DeviceOp::Create { file } if self.names.contains_key(file) => return Err(DeviceError::Exists { file: file.clone() }),
             DeviceOp::Create { file } => {
-                self.may_happen(op);
+                self.record_unsynced(op);
                 self.names.insert(file.clone(), self.inodes.len() - 1);
             }
             DeviceOp::Write { file, offset, data } | DeviceOp::WriteSync { file, offset, data } => {
                 let inode = self.inode(file)?;
                 let start = usize::try_from(*offset).expect("a simulated file fits in memory");
                 self.has_space(file, offset + data.len() as u64)?;
-                self.may_happen(op);
+                self.record_unsynced(op);
                 let shown = &mut self.inodes[inode].shown;
                 if shown.len() < start + data.len() {
                     shown.resize(start + data.len(), 0);
@@ -374,7 +374,7 @@ impl SimDevice {
             DeviceOp::Allocate { file, len } => {
                 let inode = self.inode(file)?;
                 self.has_space(file, *len)?;
-                self.may_happen(op);
+                self.record_unsynced(op);
                 let len = usize::try_from(*len).expect("a simulated file fits in memory");
                 if len > self.inodes[inode].shown.len() {
                     self.inodes[inode].shown.resize(len, 0);
@@ -382,18 +382,18 @@ impl SimDevice {
             }
             DeviceOp::Truncate { file, len } => {
                 let inode = self.inode(file)?;
-                self.may_happen(op);
+                self.record_unsynced(op);
                 self.inodes[inode].shown.resize(usize::try_from(*len).expect("a simulated file fits in memory"), 0);
             }
             DeviceOp::Rename { from, to } => {
                 let inode = self.inode(from)?;
-                self.may_happen(op);
+                self.record_unsynced(op);
                 self.names.remove(from);
                 self.names.insert(to.clone(), inode);
             }
             DeviceOp::Remove { file } => {
                 self.inode(file)?;
-                self.may_happen(op);
+                self.record_unsynced(op);
                 self.names.remove(file);
             }
             DeviceOp::List => {
@@ -432,7 +432,7 @@ impl Device for SimDevice {
             self.off = true;
             for (_, op, fault) in self.waiting.clone() {
                 if fault != Some(Fault::Lost) {
-                    self.may_happen(&op);
+                    self.record_unsynced(&op);
                 }
             }
         }

@@ -119,8 +119,8 @@ impl LogCore {
     }
 
     /// Returns a buffer to the writer for reuse.
-    pub(crate) fn give_back(&mut self, memory: Vec<u8>) {
-        self.writer.give_back(memory);
+    pub(crate) fn recycle(&mut self, memory: Vec<u8>) {
+        self.writer.recycle(memory);
     }
 
     pub(crate) fn state(&self) -> &LogState {

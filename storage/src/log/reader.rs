@@ -10,7 +10,7 @@ use crate::segment::{LogError, Lsn, SegmentKind};
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
 /// A file may be removed between being listed and being read; then the directory is listed again, at most this many times.
-const LOOKS_MAX: usize = 8;
+const LIST_ATTEMPTS_MAX: usize = 8;
 
 /// The record at a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl<D: Device> Reader<D> {
             }
         }
         // Written after the buffer was read, or in another segment.
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..LIST_ATTEMPTS_MAX {
             self.forget();
             match self.locate(position).and_then(|found| if found { self.try_step(position) } else { Ok(None) }) {
                 Err(LogError::Device(DeviceError::NotFound { .. })) => {}

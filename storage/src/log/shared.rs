@@ -201,7 +201,7 @@ impl Shared {
                 let (result, memory) = task.perform(device);
                 let mut inner = self.lock()?;
                 inner.core.finished(result);
-                inner.core.give_back(memory);
+                inner.core.recycle(memory);
                 self.progress.notify_all();
                 inner.core.writer().check()?;
                 continue;

@@ -159,7 +159,7 @@ impl Block {
     }
 
     /// The entries, if they are in memory. Doesn't count as a use.
-    pub(super) fn body_at_hand(&self) -> Option<&Body> {
+    pub(super) fn resident_body(&self) -> Option<&Body> {
         self.body.get().map(|body| &**body)
     }
 

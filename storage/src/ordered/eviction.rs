@@ -133,7 +133,7 @@ impl OrderedTable {
                 let block = &blocks.list[at];
                 if block.frame().is_none()
                     && !block.is_in_use()
-                    && let Some(body) = block.body_at_hand()
+                    && let Some(body) = block.resident_body()
                 {
                     if !fits(frame_bytes(block.live_bytes())) {
                         self.write_hand = (chunk, at);
@@ -282,7 +282,7 @@ impl OrderedTable {
     pub(crate) fn for_each(&self, mut f: impl FnMut(&[u8], &[u8])) {
         for block in self.chunks.iter().flat_map(|blocks| &blocks.list) {
             let mut tell = |body: &Body| (0..body.len()).map(|slot| body.entry(slot)).for_each(|(key, value)| f(key, value));
-            match (block.body_at_hand(), block.frame()) {
+            match (block.resident_body(), block.frame()) {
                 (Some(body), _) => tell(body),
                 (None, Some(frame)) => {
                     if let Some(body) = self.memory.read_now(frame.number, frame.place) {

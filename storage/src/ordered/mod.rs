@@ -305,13 +305,13 @@ impl OrderedTable {
         let Ok(slot) = self.body(chunk, block).search(key) else { return false };
         self.block_mut(chunk, block).remove(slot);
         self.len -= 1;
-        self.tidy(chunk, block);
+        self.rebalance(chunk, block);
         self.settle();
         true
     }
 
     /// Drops, packs or merges a block that has lost entries.
-    fn tidy(&mut self, chunk: usize, block: usize) {
+    fn rebalance(&mut self, chunk: usize, block: usize) {
         let limit = self.block_bytes;
         let (len, live) = (self.block(chunk, block).len(), self.block(chunk, block).live_bytes());
         if len == 0 {
@@ -413,7 +413,7 @@ impl OrderedTable {
         self.shrink_chunk(0);
         if slot > 0 {
             self.block_mut(0, 0).remove_first(slot);
-            self.tidy(0, 0);
+            self.rebalance(0, 0);
         }
         // A block that couldn't be read still counts.
         self.len = self.len.saturating_sub(gone);

@@ -5,7 +5,7 @@ use super::block::BlockFrame;
 use crate::page_store::{FramePlace, StoreHandle};
 
 /// Maximum number of blocks that are skipped in one call.
-const PASSED_MAX: usize = 4096;
+const SKIPPED_MAX: usize = 4096;
 
 /// The blocks of a table at one moment, in order. The table stays writable, and copies a block before it changes it.
 ///
@@ -82,14 +82,14 @@ impl OrderedSnapshot {
 
     /// Skips written blocks and returns the next one that isn't.
     pub(crate) fn next_unwritten(&mut self) -> NextBlock {
-        for _ in 0..PASSED_MAX {
+        for _ in 0..SKIPPED_MAX {
             let Some(blocks) = self.chunks.get(self.chunk) else { return NextBlock::End };
             let Some(block) = blocks.list.get(self.block) else {
                 self.chunks[self.chunk] = Chunk::default();
                 (self.chunk, self.block) = (self.chunk + 1, 0);
                 continue;
             };
-            match (block.frame(), block.body_at_hand()) {
+            match (block.frame(), block.resident_body()) {
                 (Some(frame), _) => {
                     // The table may change the block at any time, and free its space.
                     if let Some(store) = &self.store {

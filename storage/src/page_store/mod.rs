@@ -22,7 +22,7 @@ pub(crate) use frame::{FrameLabel, FramePlace, frame_bytes, open_frame, segment_
 use frame::{SECTOR_BYTES, push_frame};
 
 /// How long a caller that needs a page waits for an unresponsive device.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of reads in flight.
 pub(crate) const READS_MAX: usize = 256;
 /// Longest piece of buffered pages, unless one page is longer: the size of io_uring's registered buffers.
@@ -407,7 +407,7 @@ impl PageStore {
     }
 
     /// Continues writing the current batch.
-    fn write_on(&mut self, left: &mut usize) {
+    fn advance_batch(&mut self, left: &mut usize) {
         if let Some(batch) = &mut self.writing
             && batch.advance(&mut *self.device, left)
         {
@@ -418,20 +418,20 @@ impl PageStore {
     }
 
     /// Begins the steps of a manifest, to be done one after the other.
-    pub(crate) fn begin_side(&mut self, steps: Vec<Vec<DeviceOp>>) {
+    pub(crate) fn begin_manifest_write(&mut self, steps: Vec<Vec<DeviceOp>>) {
         debug_assert!(self.side.is_none());
         let steps = steps.into_iter().filter(|s| !s.is_empty()).map(VecDeque::from).collect();
         self.side = Some(Batch { steps, ..Batch::default() });
-        self.side_on();
+        self.advance_manifest_write();
     }
 
     /// Whether the manifest's steps are complete and durable.
-    pub(crate) fn is_side_done(&self) -> bool {
+    pub(crate) fn is_manifest_write_done(&self) -> bool {
         self.side.is_none() && self.failed.is_none()
     }
 
     /// Continues the manifest's steps.
-    fn side_on(&mut self) {
+    fn advance_manifest_write(&mut self) {
         let mut left = usize::MAX;
         if let Some(side) = &mut self.side
             && side.advance(&mut *self.device, &mut left)
@@ -492,11 +492,11 @@ impl PageStore {
             }
         }
         if self.failed.is_none() {
-            self.write_on(&mut left);
-            self.side_on();
+            self.advance_batch(&mut left);
+            self.advance_manifest_write();
             if self.writing.is_none() {
                 self.begin_batch(all);
-                self.write_on(&mut left);
+                self.advance_batch(&mut left);
             }
             self.remove_dead();
         }
@@ -544,9 +544,9 @@ impl PageStore {
         self.writing.is_some() || self.side.is_some() || !self.reads.is_empty() || !self.removals.is_empty()
     }
 
-    fn still_silent(&mut self, since: Instant) -> Result<(), StoreError> {
-        if since.elapsed() > SILENCE_MAX {
-            let error = StoreError::Silent { seconds: SILENCE_MAX.as_secs() };
+    fn check_device_timeout(&mut self, since: Instant) -> Result<(), StoreError> {
+        if since.elapsed() > DEVICE_TIMEOUT {
+            let error = StoreError::Silent { seconds: DEVICE_TIMEOUT.as_secs() };
             self.fail(error.clone());
             return Err(error);
         }
@@ -597,7 +597,7 @@ impl PageStore {
             if let Some(page) = self.take_read(ticket) {
                 return page;
             }
-            self.still_silent(since)?;
+            self.check_device_timeout(since)?;
             self.device.wait(Duration::from_millis(10));
         }
     }

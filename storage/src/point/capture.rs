@@ -29,7 +29,7 @@ pub(super) const CHANGED: u64 = CHANGED_EVEN | CHANGED_ODD;
 const LISTED_MIN: usize = 4096;
 const BYTES_PER_LISTED_CHANGE: usize = 64;
 /// Visiting a record counts as this many bytes of a slice.
-const LOOK_BYTES: usize = 16;
+const VISIT_COST_BYTES: usize = 16;
 /// Approximate length of a run of records.
 const RUN_BYTES: usize = 16 << 10;
 
@@ -450,7 +450,7 @@ impl Log {
                         *bytes = bytes.saturating_sub(offset - start);
                     } else {
                         offset += Lengths::of(Self::word(records, offset)).size();
-                        *bytes = bytes.saturating_sub(LOOK_BYTES);
+                        *bytes = bytes.saturating_sub(VISIT_COST_BYTES);
                     }
                 }
             }
@@ -470,7 +470,7 @@ impl Log {
             }
             let (address, number) = noted.parts();
             let (slot, offset) = self.split(address);
-            let mut size = LOOK_BYTES;
+            let mut size = VISIT_COST_BYTES;
             if let Some(page) = self.pages.get_mut(slot)
                 && page.in_use
                 && page.number == number

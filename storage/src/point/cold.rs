@@ -302,7 +302,7 @@ impl Log {
     pub(super) fn seal_all(&mut self) {
         let fresh = self.sealed_below..self.next_number;
         self.sealed_below = self.next_number;
-        self.drop_lists();
+        self.drop_free_lists();
         self.tail = None;
         self.victim = None;
         let live = std::mem::take(&mut self.live_bytes);
@@ -584,7 +584,7 @@ impl Log {
     /// Finds a mostly dead sealed page, if the sealed pages overall are mostly dead; examines a few pages per call. Pages fully
     /// expired at `now_us` always qualify.
     pub(super) fn find_victim(&mut self, now_us: Option<i64>, memory: MemoryUse) -> Option<PageId> {
-        let (page_bytes, is_wasteful) = (self.page_bytes_wanted(), self.is_wasteful_sealed());
+        let (page_bytes, is_wasteful) = (self.page_bytes_wanted(), self.sealed_needs_compaction());
         let records = self.records_written;
         let is_scattered =
             self.is_scattered() && self.cold.as_mut().is_some_and(|cold| !cold.merging.rests(records, page_bytes, memory));
@@ -609,7 +609,7 @@ impl Log {
     }
 
     /// Whether the sealed pages that the last cut didn't seal are mostly dead.
-    fn is_wasteful_sealed(&self) -> bool {
+    fn sealed_needs_compaction(&self) -> bool {
         self.cold.as_ref().is_some_and(|cold| {
             let used = cold.sealed_used.saturating_sub(cold.fresh_used);
             let live = cold.sealed_live.saturating_sub(cold.fresh_live);
@@ -632,7 +632,7 @@ impl Log {
     /// Memory of the directory entries of all pages, resident or not, unless compaction may reduce it.
     pub(super) fn settled_places_bytes(&self) -> usize {
         let merges = self.is_scattered() && self.cold.as_ref().is_some_and(|cold| !cold.merging.is_resting());
-        if merges || self.is_wasteful_sealed() || self.floor.get() > 0 {
+        if merges || self.sealed_needs_compaction() || self.floor.get() > 0 {
             return 0;
         }
         self.directory_bytes() + self.cold.as_ref().map_or(0, |cold| cold.settled_bytes())

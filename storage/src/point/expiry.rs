@@ -13,7 +13,7 @@ use super::{BUCKETS_AHEAD, Entry, KeyBatch, PointTable, RECORDS_AHEAD, RecordRef
 /// Bytes of the expiry time after each value.
 pub(crate) const STAMP_BYTES: usize = 8;
 /// Records that one turn of the sweep visits.
-pub(crate) const SWEPT_A_TURN: usize = 256;
+pub(crate) const SWEEP_RECORDS_PER_TURN: usize = 256;
 
 /// How long records live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,7 +35,7 @@ const ENTRY_BYTES: usize = 6;
 const NOT_ENTRY_BITS: u32 = 16;
 const TAG_LOW_BITS: u32 = 8;
 /// The index grows when buckets hold this many entries on average.
-const FILL_GROW: usize = 5;
+const GROW_LOAD_FACTOR: usize = 5;
 /// Buckets split for each insert while the index grows, and merged for each removal while it shrinks.
 const STEPS: usize = 2;
 
@@ -384,7 +384,7 @@ impl Index {
     /// Whether the index splits buckets on an insertion that makes it this long.
     #[inline(always)]
     fn grows_at(&self, len: usize) -> bool {
-        len > FILL_GROW << self.level || (self.split > 0 && len > 2 * self.buckets.len)
+        len > GROW_LOAD_FACTOR << self.level || (self.split > 0 && len > 2 * self.buckets.len)
     }
 
     /// Puts a word into the first empty slot of a bucket's chain.

@@ -50,8 +50,8 @@ const LISTS: usize = EXACT_UNITS + 32;
 /// Links have 32 bits, so only space at lower addresses is listed (32 GiB of one table); compaction frees the rest.
 const LINK_LIMIT: u64 = u32::MAX as u64;
 /// Offsets of the two links within their word.
-const NEXT_AT: usize = if cfg!(target_endian = "little") { 8 } else { 12 };
-const PREVIOUS_AT: usize = 20 - NEXT_AT;
+const NEXT_OFFSET: usize = if cfg!(target_endian = "little") { 8 } else { 12 };
+const PREVIOUS_OFFSET: usize = 20 - NEXT_OFFSET;
 const LINE_BYTES: usize = 64;
 /// How much of a record is prefetched, and how far ahead of a walk over a page.
 const PREFETCHED_BYTES: usize = 1024;
@@ -253,7 +253,7 @@ pub(super) struct Log {
     pub(super) allocated_bytes: usize,
 }
 
-fn list_of(size: usize) -> usize {
+fn size_class(size: usize) -> usize {
     let units = size / 8;
     if units < EXACT_UNITS { units } else { EXACT_UNITS + (units / EXACT_UNITS).ilog2() as usize }
 }
@@ -604,13 +604,13 @@ impl Log {
     // === space
 
     /// Bytes of live records, in memory or not: the size of new pages scales with this.
-    fn lives(&self) -> usize {
+    fn total_live_bytes(&self) -> usize {
         self.live_bytes + self.cold.as_ref().map_or(0, |cold| cold.sealed_live)
     }
 
     /// The size of the next page for small records.
     pub(super) fn page_bytes_wanted(&self) -> usize {
-        (self.lives() / 2).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max)
+        (self.total_live_bytes() / 2).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max)
     }
 
     /// Limits the size of new pages, a power of two; one record may take more.
@@ -695,11 +695,11 @@ impl Log {
             return address;
         }
         self.start_page(size);
-        self.space_at_tail(size)
+        self.allocate_at_tail(size)
     }
 
     /// Allocates on a page that was just started for this record.
-    fn space_at_tail(&mut self, size: usize) -> u64 {
+    fn allocate_at_tail(&mut self, size: usize) -> u64 {
         let tail = self.tail.expect("a page was just begun");
         let page = self.page_mut(tail);
         let offset = page.used;
@@ -728,12 +728,12 @@ impl Log {
         if self.floor.get() == 0 && records == 1 && bytes <= tail_room {
             return 0;
         }
-        self.room_beside(tail_room, records, bytes)
+        self.memory_needed_given_tail(tail_room, records, bytes)
     }
 
     /// Like `room_for`, given `tail_room` free bytes on the current page.
-    pub(super) fn room_beside(&self, tail_room: usize, records: usize, bytes: usize) -> usize {
-        let page = (self.lives() + bytes).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max);
+    pub(super) fn memory_needed_given_tail(&self, tail_room: usize, records: usize, bytes: usize) -> usize {
+        let page = (self.total_live_bytes() + bytes).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max);
         // A page is closed when the next record, at most a quarter of it, doesn't fit; larger records have pages of their own.
         let oversize = (bytes / (self.page_bytes_max / 4)).min(records);
         let memory = if bytes <= tail_room && self.floor.get() == 0 && oversize == 0 {
@@ -749,7 +749,7 @@ impl Log {
 
     /// An upper bound on the new pages needed for records totalling `bytes`.
     pub(super) fn pages_for(&self, records: usize, bytes: usize) -> usize {
-        let least = (self.lives() / 2).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max);
+        let least = (self.total_live_bytes() / 2).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max);
         let oversize = (bytes / (self.page_bytes_max / 4)).min(records);
         (bytes / 3 * 4 / least + 2).min(records + 1) + oversize
     }
@@ -767,7 +767,7 @@ impl Log {
                 self.release(address, rest);
             }
         }
-        let wanted = (self.lives() / 2).max(PAGE_BYTES_MIN).max(size).next_power_of_two();
+        let wanted = (self.total_live_bytes() / 2).max(PAGE_BYTES_MIN).max(size).next_power_of_two();
         self.tail = Some(self.add_page(wanted.min(self.page_bytes_max)));
     }
 
@@ -828,7 +828,7 @@ impl Log {
             Self::set_word(self.from_mut(address), 0, word);
             return;
         }
-        let list = list_of(size);
+        let list = size_class(size);
         if self.lists.is_none() {
             self.lists = Some(Box::new([0; LISTS]));
             self.allocated_bytes += LISTS * 8;
@@ -838,7 +838,7 @@ impl Log {
         Self::set_word(bytes, 0, word | LINKED);
         Self::set_word(bytes, 8, head);
         if head != 0 {
-            self.set_link(head, PREVIOUS_AT, address);
+            self.set_link(head, PREVIOUS_OFFSET, address);
         }
         self.set_head(list, address);
     }
@@ -850,7 +850,7 @@ impl Log {
     }
 
     /// Empties all free lists.
-    pub(super) fn drop_lists(&mut self) {
+    pub(super) fn drop_free_lists(&mut self) {
         if self.lists.take().is_some() {
             self.allocated_bytes -= LISTS * 8;
         }
@@ -875,23 +875,23 @@ impl Log {
         let (next, previous) = (links & LINK_LIMIT, links >> 32);
         Self::set_word(bytes, 0, lengths.0 & !LINKED);
         if next != 0 {
-            self.set_link(next, PREVIOUS_AT, previous);
+            self.set_link(next, PREVIOUS_OFFSET, previous);
         }
         if previous == 0 {
-            self.set_head(list_of(lengths.size()), next);
+            self.set_head(size_class(lengths.size()), next);
         } else {
-            self.set_link(previous, NEXT_AT, next);
+            self.set_link(previous, NEXT_OFFSET, next);
         }
     }
 
     fn reuse_exact(&mut self, size: usize) -> Option<u64> {
-        let head = self.lists.as_ref()?[list_of(size)];
+        let head = self.lists.as_ref()?[size_class(size)];
         if head == 0 || self.lengths(head).size() != size {
             return None;
         }
         self.unlink(head);
         // The next record of this size goes there.
-        let (page, offset) = self.split(self.lists.as_ref().map_or(0, |lists| lists[list_of(size)]));
+        let (page, offset) = self.split(self.lists.as_ref().map_or(0, |lists| lists[size_class(size)]));
         if let Some(buffer) = self.page(page).buffer.get() {
             prefetch_span(buffer, offset, size);
         }
@@ -902,7 +902,7 @@ impl Log {
     fn reuse_larger(&mut self, size: usize) -> Option<u64> {
         let lists = self.lists.as_ref()?;
         let least = size + RECORD_BYTES_MIN;
-        let list = list_of(least);
+        let list = size_class(least);
         // All space on lists after `list_of(least)` is large enough; on that list itself only the first few are tried.
         let head = if list < EXACT_UNITS && self.exact >> list != 0 {
             lists[list + (self.exact >> list).trailing_zeros() as usize]
@@ -1068,7 +1068,7 @@ impl Log {
             let (mut at, mut previous) = (*head, 0);
             while at != 0 {
                 let lengths = self.lengths(at);
-                assert!(lengths.is(LINKED) && list_of(lengths.size()) == list);
+                assert!(lengths.is(LINKED) && size_class(lengths.size()) == list);
                 let links = self.hash(at);
                 assert_eq!(links >> 32, previous);
                 (previous, at) = (at, links & LINK_LIMIT);

@@ -19,7 +19,7 @@ use crate::shard::TableId;
 pub(crate) use capture::{Captured, read_removals};
 pub(crate) use cold::PageImage;
 pub use expiry::{ExpiringTable, TimeToLive};
-pub(crate) use expiry::{STAMP_BYTES, SWEPT_A_TURN};
+pub(crate) use expiry::{STAMP_BYTES, SWEEP_RECORDS_PER_TURN};
 use index::{ADDRESS_BITS, Index, SELF_SUFFICIENT_BITS};
 use log::{HAS_OLDER, KEY_BYTES_MAX, LIVE, Log, TOMBSTONE, Usual, VALUE_BYTES_MAX};
 pub(crate) use merging::MemoryUse;
@@ -33,7 +33,7 @@ const RECORDS_AHEAD: usize = 12;
 /// whole record.
 const STAGES_AHEAD: [usize; 3] = [9, 6, 3];
 /// Ring of prefetched addresses; a power of two above `RECORDS_AHEAD`.
-const LIKELY: usize = 16;
+const PREFETCH_RING_LEN: usize = 16;
 /// Records that a removal may visit to compact. On a page that is one third waste, one record is reclaimed in three visits, so
 /// eight suffice.
 const COMPACTION_VISITS: usize = 8;
@@ -278,18 +278,18 @@ impl PointTable {
 
     /// Prefetches the bucket of a key some way ahead, then its most likely record, which is tried first when it is the key's turn.
     #[inline(always)]
-    fn prefetch_ahead(&self, keys: &KeyBatch<'_>, i: usize, likely: &mut [u64; LIKELY]) {
+    fn prefetch_ahead(&self, keys: &KeyBatch<'_>, i: usize, likely: &mut [u64; PREFETCH_RING_LEN]) {
         if let Some(hash) = keys.hashes.get(i + BUCKETS_AHEAD) {
             self.index.prefetch(*hash);
         }
         if let Some(hash) = keys.hashes.get(i + RECORDS_AHEAD) {
             let address = self.index.candidate(*hash);
-            likely[(i + RECORDS_AHEAD) % LIKELY] = address;
+            likely[(i + RECORDS_AHEAD) % PREFETCH_RING_LEN] = address;
             self.log.prefetch(address);
         }
         // The key is stored after the value.
         if self.value_width != 8 {
-            self.log.prefetch_whole(likely[(i + RECORDS_AHEAD / 2) % LIKELY]);
+            self.log.prefetch_whole(likely[(i + RECORDS_AHEAD / 2) % PREFETCH_RING_LEN]);
         }
     }
 
@@ -310,8 +310,8 @@ impl PointTable {
     }
 
     /// Prefetches for the first keys of a batch.
-    fn prefetch_first(&self, keys: &KeyBatch<'_>) -> [u64; LIKELY] {
-        let mut likely = [0; LIKELY];
+    fn prefetch_first(&self, keys: &KeyBatch<'_>) -> [u64; PREFETCH_RING_LEN] {
+        let mut likely = [0; PREFETCH_RING_LEN];
         if keys.len() > 1 {
             for hash in keys.hashes.iter().take(BUCKETS_AHEAD) {
                 self.index.prefetch(*hash);
@@ -340,7 +340,7 @@ impl PointTable {
         let mut likely = self.prefetch_first(keys);
         for i in 0..keys.len() {
             // Nothing is freed or moved here, so prefetched addresses stay valid.
-            let first_try = likely[i % LIKELY];
+            let first_try = likely[i % PREFETCH_RING_LEN];
             self.prefetch_ahead(keys, i, &mut likely);
             let (hash, key) = (keys.hashes[i], keys.key(i));
             let entry = match self.locate_likely(first_try, hash, key) {
@@ -357,7 +357,7 @@ impl PointTable {
         out.reserve(keys.len());
         let mut likely = self.prefetch_first(keys);
         for i in 0..keys.len() {
-            let first_try = likely[i % LIKELY];
+            let first_try = likely[i % PREFETCH_RING_LEN];
             self.prefetch_ahead(keys, i, &mut likely);
             out.push(self.locate_likely(first_try, keys.hashes[i], keys.key(i)).map(RecordRef));
         }
@@ -421,7 +421,7 @@ impl PointTable {
         assert!(key.len() <= KEY_BYTES_MAX, "a key is shorter than 64 MiB");
         assert!(value.len() <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
         let address = match self.locate(hash, key) {
-            Some(at) if self.takes_in_place(at, value.len()) => {
+            Some(at) if self.can_update_in_place(at, value.len()) => {
                 self.log.value_mut(at).copy_from_slice(value);
                 at
             }
@@ -441,7 +441,7 @@ impl PointTable {
     fn place_for(&mut self, hash: u64, key: &[u8], value_len: usize, found: Option<u64>) -> u64 {
         assert!(value_len <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
         match found {
-            Some(at) if self.takes_in_place(at, value_len) => at,
+            Some(at) if self.can_update_in_place(at, value_len) => at,
             _ => {
                 let flags = self.make_way(hash, found);
                 self.add(hash, key, value_len, flags)
@@ -450,7 +450,7 @@ impl PointTable {
     }
 
     #[inline(always)]
-    fn takes_in_place(&self, at: u64, value_len: usize) -> bool {
+    fn can_update_in_place(&self, at: u64, value_len: usize) -> bool {
         self.log.lengths(at).value() == value_len && !self.log.is_sealed(at)
     }
 

@@ -186,49 +186,49 @@ impl PointTable {
     /// An upper bound on the memory needed to create or copy this many records; `bytes` is their total key and value size.
     #[must_use]
     pub fn room_for(&self, records: usize, bytes: usize) -> usize {
-        self.room_for_copies(records, bytes + records * 40) + self.index.room_for(records)
+        self.memory_for_copies(records, bytes + records * 40) + self.index.room_for(records)
     }
 
     /// An upper bound on the memory for copies of this many records with this total length.
-    pub(crate) fn room_for_copies(&self, records: usize, bytes: usize) -> usize {
+    pub(crate) fn memory_for_copies(&self, records: usize, bytes: usize) -> usize {
         let pages = self.log.pages_for(records, bytes);
         self.log.room_for(records, bytes) + self.log.cold.as_ref().map_or(0, |c| c.room_for(pages, records))
     }
 
     /// An upper bound on the memory for the tombstone of a key.
-    pub(crate) fn room_for_removal(&self, key_bytes: usize) -> usize {
-        self.room_for_copies(1, key_bytes + 48)
+    pub(crate) fn memory_for_removal(&self, key_bytes: usize) -> usize {
+        self.memory_for_copies(1, key_bytes + 48)
     }
 
     /// Whether half of the current page is free.
-    pub(crate) fn has_room_at_tail(&self) -> bool {
+    pub(crate) fn fits_at_tail(&self) -> bool {
         self.log.tail.is_some_and(|tail| self.log.pages[tail].used < self.log.pages[tail].memory() / 2)
     }
 
     /// An upper bound on the memory for a copy of one record, even if the current page is sealed first.
-    pub(crate) fn room_for_later_copy(&self, bytes: usize) -> usize {
+    pub(crate) fn memory_for_deferred_copy(&self, bytes: usize) -> usize {
         let pages = self.log.pages_for(1, bytes + 40);
         let cold = self.log.cold.as_ref().map_or(0, |c| c.room_for(pages, 1));
-        self.log.room_beside(0, 1, bytes + 40) + cold
+        self.log.memory_needed_given_tail(0, 1, bytes + 40) + cold
     }
 
-    /// Like `room_for_later_copy`, for a new record.
-    pub(crate) fn room_for_later(&self, bytes: usize) -> usize {
-        self.room_for_later_copy(bytes) + self.index.room_for(1)
+    /// Like `memory_for_deferred_copy`, for a new record.
+    pub(crate) fn memory_for_deferred_insert(&self, bytes: usize) -> usize {
+        self.memory_for_deferred_copy(bytes) + self.index.room_for(1)
     }
 
     /// An upper bound on the memory for the records that [`fetch_from`](Self::fetch_from) copies.
-    pub(crate) fn room_for_fetch(&self, hash: u64, read: PageRead<'_>) -> usize {
+    pub(crate) fn memory_for_fetch(&self, hash: u64, read: PageRead<'_>) -> usize {
         let mut candidates = Vec::new();
         self.candidates_on(hash, read.number, &mut candidates);
         let records = candidates.iter().filter_map(|(at, number)| self.log.record_in(*at, *number, read.bytes));
-        self.room_for_copies(candidates.len(), records.map(<[u8]>::len).sum())
+        self.memory_for_copies(candidates.len(), records.map(<[u8]>::len).sum())
     }
 
     /// An upper bound on the memory for copying the rest of a page being compacted.
-    pub(crate) fn room_for_victim(&self, id: (u64, usize), records_max: usize) -> usize {
+    pub(crate) fn memory_for_compaction(&self, id: (u64, usize), records_max: usize) -> usize {
         let live = self.log.address_in(id, 0).map_or(0, |_| self.log.pages[id.1].live);
-        self.room_for_copies((live / RECORD_BYTES_MIN).min(records_max), live)
+        self.memory_for_copies((live / RECORD_BYTES_MIN).min(records_max), live)
     }
 
     /// An upper bound on the memory that [`entries`](Self::entries) of these keys takes, including updates to the returned

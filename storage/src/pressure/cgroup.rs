@@ -74,7 +74,7 @@ impl Group {
     /// Reads all values. Limits and stalls may be missing; without the usage there is no reading.
     pub(super) fn read(&self) -> io::Result<MemoryReading> {
         let path = self.file(self.usage_name());
-        let usage = number(&read(&path)?).ok_or_else(|| senseless(&path))?;
+        let usage = number(&read(&path)?).ok_or_else(|| invalid_content(&path))?;
         let stat = read(&self.file("memory.stat")).unwrap_or_default();
         let (limits, inactive, stalls): (&[&str], _, _) = match self {
             Self::Unified(_) => (&["memory.high", "memory.max"], "inactive_file", read(&self.file("memory.pressure")).ok()),
@@ -90,7 +90,7 @@ impl Group {
     }
 }
 
-fn senseless(path: &Path) -> io::Error {
+fn invalid_content(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: it holds no number", path.display()))
 }
 

@@ -126,8 +126,8 @@ impl Ring {
             }
         }
         let parameters = ring.params();
-        if let Some(lack) = lack(parameters.is_feature_nodrop(), parameters.is_feature_ext_arg()) {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, lack));
+        if let Some(missing_feature) = missing_feature(parameters.is_feature_nodrop(), parameters.is_feature_ext_arg()) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, missing_feature));
         }
         let can_remove = probe.is_supported(opcode::UnlinkAt::CODE);
         let mut made = Self { ring, in_flight: HashMap::new(), free_slots: Vec::new(), can_remove, refused: Vec::new() };
@@ -279,7 +279,7 @@ impl Ring {
 }
 
 /// The required feature that a kernel's io_uring lacks, if any.
-fn lack(keeps_completions: bool, waits_with_timeout: bool) -> Option<&'static str> {
+fn missing_feature(keeps_completions: bool, waits_with_timeout: bool) -> Option<&'static str> {
     if !keeps_completions {
         Some("the kernel's io_uring may drop completions")
     } else if !waits_with_timeout {
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn a_kernel_that_cannot_wait_gets_no_ring() {
-        assert!(lack(true, false).is_some_and(|why| why.contains("5.11")));
-        assert!(lack(false, true).is_some() && lack(true, true).is_none());
+        assert!(missing_feature(true, false).is_some_and(|why| why.contains("5.11")));
+        assert!(missing_feature(false, true).is_some() && missing_feature(true, true).is_none());
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn recover(
             let because = format!("the log before it ends at {}, it begins at {}: a segment is missing", before.end, header.base);
             return Err(damaged(0, &because));
         }
-        if let Some(because) = cut_short(&bytes, &header) {
+        if let Some(because) = truncation_damage(&bytes, &header) {
             return Err(damaged(bytes.len() as u64, &because));
         }
         let walk = walk(&bytes, &header, HEADER_BYTES, replay);
@@ -107,7 +107,7 @@ pub(crate) fn recover(
             let because = format!("its records end {} B before the next segment begins", next.wrapping_sub(walk.end));
             return Err(damaged(walk.broken_at as u64, &because));
         }
-        cut_off(device, file, &bytes, walk.kept)?;
+        zero_torn_write(device, file, &bytes, walk.kept)?;
         segments.push(RecoveredSegment { header, end: walk.end });
     }
     Ok(Recovered { segments })
@@ -121,7 +121,7 @@ pub(super) fn is_unfinished(bytes: &[u8]) -> bool {
 }
 
 /// Reports a file that is shorter than its header declares. That is damage, as the length was durable before the header.
-pub(super) fn cut_short(bytes: &[u8], header: &SegmentHeader) -> Option<String> {
+pub(super) fn truncation_damage(bytes: &[u8], header: &SegmentHeader) -> Option<String> {
     let missing = header.file_bytes.saturating_sub(bytes.len() as u64);
     (missing > 0).then(|| format!("its last {missing} B are missing: it was made with {} B", header.file_bytes))
 }
@@ -195,7 +195,7 @@ pub(super) fn next_valid(
 }
 
 /// Overwrites a torn write with zeros, so that it can never be mistaken for records.
-pub(super) fn cut_off(
+pub(super) fn zero_torn_write(
     device: &mut (impl Device + ?Sized),
     file: &FileName,
     bytes: &[u8],

@@ -182,7 +182,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
                 continue;
             }
         };
-        if let Some(what) = recovery::cut_short(&bytes, &header) {
+        if let Some(what) = recovery::truncation_damage(&bytes, &header) {
             let remedy = "the file gets its length back, what was there is lost";
             plan.report.findings.push(finding(bytes.len(), None, what, remedy));
             // Writing the last byte sets the length; everything before it is zeros.

@@ -74,7 +74,7 @@ impl Task {
         }
     }
 
-    /// Performs the task synchronously; returns its result and a buffer for [`Writer::give_back`].
+    /// Performs the task synchronously; returns its result and a buffer for [`Writer::recycle`].
     pub(crate) fn perform(self, device: &mut (impl Device + ?Sized)) -> (Result<(), DeviceError>, Vec<u8>) {
         match self {
             Self::Op(op) => (device.execute(op).map(|_| ()), Vec::new()),
@@ -351,7 +351,7 @@ impl Writer {
     }
 
     /// Keeps a written buffer for reuse, up to half the limit of pending bytes.
-    pub(crate) fn give_back(&mut self, mut memory: Vec<u8>) {
+    pub(crate) fn recycle(&mut self, mut memory: Vec<u8>) {
         if memory.capacity() > self.spare.capacity() && memory.capacity() <= self.options.pending_bytes_max / 2 {
             memory.clear();
             self.spare = memory;

@@ -13,12 +13,12 @@ use crate::ordered::{EvictedBlock, NO_ENTRIES, OrderedTable};
 use crate::page_store::{FramePlace, ReadTicket, StoreHandle};
 
 /// Blocks of a range that are requested at once.
-const FETCHED_AT_ONCE: usize = 64;
+const FETCH_BATCH_BLOCKS: usize = 64;
 /// Blocks that are relocated at once, and checked in one turn.
-const RELOCATED_AT_ONCE: usize = 16;
-const LOOKED_AT_A_TURN: usize = 256;
+const RELOCATION_BATCH_BLOCKS: usize = 16;
+const VISITS_PER_TURN: usize = 256;
 /// Tables that are asked to free memory in one call, largest first.
-const TABLES_ASKED: usize = 8;
+const EVICTION_TABLES_MAX: usize = 8;
 
 #[derive(Debug)]
 struct BlockRead {
@@ -61,7 +61,7 @@ impl Shard {
         self.take_block_reads();
         let Some(store) = self.store.clone() else { return Ok(Residency::Resident) };
         let Some(ordered) = self.ordered.get(&table) else { return Ok(Residency::Resident) };
-        let evicted = ordered.evicted_in(from, to, FETCHED_AT_ONCE);
+        let evicted = ordered.evicted_in(from, to, FETCH_BATCH_BLOCKS);
         if evicted.is_empty() {
             return Ok(Residency::Resident);
         }
@@ -138,7 +138,7 @@ impl Shard {
     fn largest_ordered(&self) -> Vec<TableId> {
         let mut tables: Vec<_> = self.ordered.iter().map(|(id, table)| (table.used_bytes(), *id)).collect();
         tables.sort_unstable_by_key(|(bytes, id)| (std::cmp::Reverse(*bytes), *id));
-        tables.into_iter().take(TABLES_ASKED).map(|(_, id)| id).collect()
+        tables.into_iter().take(EVICTION_TABLES_MAX).map(|(_, id)| id).collect()
     }
 
     /// Evicts durable blocks that weren't used recently; returns the bytes freed. `ages`: see [`OrderedTable::evict`].
@@ -187,7 +187,7 @@ impl Shard {
         let Some(mut relocation) = self.blocks.relocation.take().or_else(|| self.begin_relocation(store)) else { return };
         if let Some(id) = relocation.tables.front().copied() {
             let found =
-                self.ordered.get_mut(&id).map(|t| t.mark_blocks_of(&relocation.from, &relocation.segments, LOOKED_AT_A_TURN));
+                self.ordered.get_mut(&id).map(|t| t.mark_blocks_of(&relocation.from, &relocation.segments, VISITS_PER_TURN));
             let found = found.unwrap_or_default();
             store.lock().counts_mut().pages_compacted += found.blocks;
             let mut next = found.next;
@@ -197,7 +197,7 @@ impl Shard {
                     continue;
                 }
                 let first = block.first.clone();
-                if self.blocks.reads.len() >= RELOCATED_AT_ONCE || !self.read_block(store, id, block, true) {
+                if self.blocks.reads.len() >= RELOCATION_BATCH_BLOCKS || !self.read_block(store, id, block, true) {
                     next = Some(first);
                     break;
                 }

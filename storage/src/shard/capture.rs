@@ -23,7 +23,7 @@ use crate::point::{Captured, PointTable};
 /// A block is closed when it is about this long; one record may make it longer.
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 /// Skipping a chunk counts as this many bytes of a slice.
-const LOOK_BYTES: usize = 64;
+const VISIT_COST_BYTES: usize = 64;
 /// Blocks whose memory a capture keeps for reuse.
 const POOLED_MAX: usize = 16;
 
@@ -320,7 +320,7 @@ impl Shard {
         while let Some((id, snapshot)) = running.ordered.front_mut() {
             if let Some((first, last)) = snapshot.next_kept() {
                 out.push(CapturedBlock { content: CapturedContent::Kept { table: *id, first, last } });
-                *left = left.saturating_sub(LOOK_BYTES);
+                *left = left.saturating_sub(VISIT_COST_BYTES);
             } else {
                 let before = writer.len();
                 snapshot.take_block(|key, value| writer.push(*id, SectionKind::Ordered, 0, 0, key, value));

@@ -363,7 +363,7 @@ impl Shard {
                 self.drop_kept();
                 let mut store = store.lock();
                 let (temporary, name) = (temporary_name(capture.version), manifest_name(capture.version));
-                store.begin_side(vec![
+                store.begin_manifest_write(vec![
                     vec![DeviceOp::Create { file: temporary.clone() }],
                     vec![DeviceOp::WriteSync { file: temporary.clone(), offset: 0, data: draft.finish() }],
                     vec![DeviceOp::Rename { from: temporary, to: name }],
@@ -374,7 +374,7 @@ impl Shard {
                 Ok(Progress::Goes)
             }
             Phase::Committing { segments } => {
-                if !store.lock().is_side_done() {
+                if !store.lock().is_manifest_write_done() {
                     return Ok(Progress::Goes);
                 }
                 let segments = std::mem::take(segments);
@@ -386,7 +386,7 @@ impl Shard {
                 }
                 let removes = old.iter().map(|(version, _)| DeviceOp::Remove { file: manifest_name(*version) }).collect();
                 let unpin = old.into_iter().flat_map(|(_, segments)| segments).collect();
-                store.lock().begin_side(vec![removes, vec![DeviceOp::SyncDir]]);
+                store.lock().begin_manifest_write(vec![removes, vec![DeviceOp::SyncDir]]);
                 capture.phase = Phase::Cleaning { unpin, swept: 0 };
                 Ok(Progress::Committed)
             }
@@ -398,7 +398,7 @@ impl Shard {
                     }
                     *swept += 1;
                 }
-                if !store.lock().is_side_done() {
+                if !store.lock().is_manifest_write_done() {
                     return Ok(Progress::Goes);
                 }
                 store.lock().unpin(unpin);

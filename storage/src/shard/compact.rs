@@ -38,7 +38,7 @@ impl Shard {
                 Some(Ok(bytes)) => (compaction.ticket, compaction.bytes, compaction.was_away) = (None, bytes, true),
             }
         }
-        let room = self.point.get(&compaction.table).map_or(0, |t| t.room_for_victim(compaction.page, RECORDS_PER_TURN));
+        let room = self.point.get(&compaction.table).map_or(0, |t| t.memory_for_compaction(compaction.page, RECORDS_PER_TURN));
         let limit = self.options.budget_bytes / 16 * 15;
         if self.used_bytes() + room > limit {
             // Compaction needs memory to free memory. So the limit for users is lower, by the share reserved for copies to the

@@ -8,7 +8,7 @@ use super::Shard;
 use super::blocks::fits;
 use crate::ordered::OrderedTable;
 use crate::page_store::{StoreError, StoreHandle};
-use crate::point::{PointTable, SWEPT_A_TURN};
+use crate::point::{PointTable, SWEEP_RECORDS_PER_TURN};
 
 /// Not enough memory; the call had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -137,7 +137,7 @@ impl Shard {
     pub fn maintain(&mut self) -> Result<(), StoreError> {
         for table in self.point.values_mut() {
             table.begin_turn();
-            table.sweep(SWEPT_A_TURN);
+            table.sweep(SWEEP_RECORDS_PER_TURN);
         }
         let Some(store) = self.store.clone() else { return Ok(()) };
         self.limit_pages();

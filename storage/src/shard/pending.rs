@@ -105,7 +105,7 @@ struct Queue {
 }
 
 /// What an operation needs before it can continue.
-enum Lacks {
+enum BlockedOn {
     /// The evicted record at this address.
     Record(u64),
     /// This much memory.
@@ -143,7 +143,7 @@ impl fmt::Debug for Pending {
     }
 }
 
-impl Lacks {
+impl BlockedOn {
     fn room(room: Room, none: NoRoom) -> Self {
         match none {
             NoRoom::Busy { .. } => Self::Room(room),
@@ -226,11 +226,11 @@ impl Shard {
         let point = self.point(table, value_width);
         let room = match &operation {
             Operation::Read => 0,
-            Operation::Upsert(value) => point.room_for_later(key.len() + value.len() + STAMP_BYTES),
-            Operation::Rmw(_) => point.room_for_later(key.len() + value_width + 16 + STAMP_BYTES),
+            Operation::Upsert(value) => point.memory_for_deferred_insert(key.len() + value.len() + STAMP_BYTES),
+            Operation::Rmw(_) => point.memory_for_deferred_insert(key.len() + value_width + 16 + STAMP_BYTES),
             Operation::Delete => {
                 limit_bytes = removal_limit_bytes;
-                point.room_for_later_copy(key.len() + 8)
+                point.memory_for_deferred_copy(key.len() + 8)
             }
         };
         self.reserve_room(Room { bytes: bytes + if is_alone { 0 } else { room }, limit_bytes })?;
@@ -269,7 +269,8 @@ impl Shard {
             let key = keys.key(i).to_vec();
             let bytes = key.len() + 2 * size_of::<Waiting>();
             let is_alone = self.pending.waiting == 0;
-            let room = if is_alone { 0 } else { self.point(table, value_width).room_for_later_copy(key.len() + value_width) };
+            let room =
+                if is_alone { 0 } else { self.point(table, value_width).memory_for_deferred_copy(key.len() + value_width) };
             self.reserve(bytes + room)?;
             pending += 1;
             self.pending.push(id, Waiting { key, value_width, task: Task::Fetch, bytes });
@@ -365,7 +366,7 @@ impl Shard {
             Task::Fetch => table.first_evicted(id.1).is_some(),
             Task::Answer(..) => matches!(table.locate_now(id.1, &first.key, None, &queue.refused), Located::OnDevice(_)),
         };
-        if has_to_read && !table.has_room_at_tail() { queue.room } else { Room::default() }
+        if has_to_read && !table.fits_at_tail() { queue.room } else { Room::default() }
     }
 
     fn relieve_stalled(&mut self) {
@@ -422,7 +423,7 @@ impl Shard {
             let refused = std::mem::take(&mut queue.refused);
             match self.attempt(table, hash, first, read, &refused) {
                 Ok(()) => {}
-                Err((first, Lacks::Budget(shortfall))) => {
+                Err((first, BlockedOn::Budget(shortfall))) => {
                     match first.task {
                         Task::Answer(ticket, _) => self.pending.completed.push((ticket, Err((*shortfall).into()))),
                         Task::Fetch => self.pending.unfetched = Some(*shortfall),
@@ -437,16 +438,16 @@ impl Shard {
                         matches!(shard.point(table, width).locate_now(hash, &first.key, read, &refused), Located::Read(_))
                     };
                     if let Some(read) = read
-                        && (matches!(lacks, Lacks::Record(_)) || !is_there(self))
+                        && (matches!(lacks, BlockedOn::Record(_)) || !is_there(self))
                     {
                         self.point(table, width).candidates_on(hash, read.number, &mut refused);
                     }
                     if let Some(queue) = self.pending.queues.get_mut(&id) {
                         queue.waiting.push_front(first);
                         queue.refused = refused;
-                        queue.room = if let Lacks::Room(room) = lacks { room } else { Room::default() };
+                        queue.room = if let BlockedOn::Room(room) = lacks { room } else { Room::default() };
                     }
-                    let reads = matches!(lacks, Lacks::Record(at) if self.read_for(id, width, at));
+                    let reads = matches!(lacks, BlockedOn::Record(at) if self.read_for(id, width, at));
                     if !reads {
                         self.pending.stalled.push_back(id);
                     }
@@ -464,33 +465,36 @@ impl Shard {
         first: Waiting,
         read: Option<PageRead<'_>>,
         refused: &[(u64, u64)],
-    ) -> Result<(), (Waiting, Lacks)> {
+    ) -> Result<(), (Waiting, BlockedOn)> {
         let width = first.value_width;
         if let Task::Fetch = first.task {
             if let Some(read) = read {
-                let bytes = self.point(table, width).room_for_fetch(hash, read);
+                let bytes = self.point(table, width).memory_for_fetch(hash, read);
                 let room = Room { bytes, limit_bytes: self.admitted_bytes() };
                 if let Err(none) = self.reserve_room(room) {
-                    return Err((first, Lacks::room(room, none)));
+                    return Err((first, BlockedOn::room(room, none)));
                 }
                 self.point(table, width).fetch_from(hash, read);
             }
             if let Some(at) = self.point(table, width).first_evicted(hash) {
-                return Err((first, Lacks::Record(at)));
+                return Err((first, BlockedOn::Record(at)));
             }
             self.finish(first.bytes);
             return Ok(());
         }
         let located = self.point(table, width).locate_now(hash, &first.key, read, refused);
         if let Located::OnDevice(at) = located {
-            return Err((first, Lacks::Record(at)));
+            return Err((first, BlockedOn::Record(at)));
         }
         let Waiting { key, value_width, task, bytes } = first;
         let Task::Answer(ticket, operation) = task else { return Ok(()) };
         let (operation, _) = self.make_value(table, width, operation, located, read);
         let room = self.room_for(table, width, &key, &operation, located, read);
         if let Err(none) = self.reserve_some(room) {
-            return Err((Waiting { key, value_width, task: Task::Answer(ticket, operation), bytes }, Lacks::room(room, none)));
+            return Err((
+                Waiting { key, value_width, task: Task::Answer(ticket, operation), bytes },
+                BlockedOn::room(room, none),
+            ));
         }
         let answer = self.perform(table, width, hash, &key, operation, located, read);
         self.pending.completed.push((ticket, Ok(answer)));
@@ -565,7 +569,7 @@ impl Shard {
             Operation::Rmw(_) => 16 + STAMP_BYTES + table.value_located(located, read).map_or(width, <[u8]>::len),
             // A removal needs no space in the index, so it works even when there is none left.
             Operation::Delete => {
-                return Room { bytes: table.room_for_removal(key.len()), limit_bytes: removal_limit_bytes };
+                return Room { bytes: table.memory_for_removal(key.len()), limit_bytes: removal_limit_bytes };
             }
         };
         Room { bytes: table.room_for(1, key.len() + value), limit_bytes }

@@ -15,7 +15,7 @@ use super::one_core_source::OneCoreSource;
 use super::sink_rows::{SinkRow, Written, of_view, sort};
 
 /// How long to wait for an aborted job before abandoning its threads.
-const ABORT_PATIENCE: Duration = Duration::from_millis(300);
+const ABORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a view of a job that has ended may take to answer.
 const VIEW_PATIENCE: Duration = Duration::from_secs(10);
 /// The state memory budget of a case; ample for any test of SQL.
@@ -82,7 +82,7 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
     while !running.is_finished() {
         if started.elapsed() >= timeout {
             running.abort();
-            let deadline = Instant::now() + ABORT_PATIENCE;
+            let deadline = Instant::now() + ABORT_TIMEOUT;
             while !running.is_finished() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }

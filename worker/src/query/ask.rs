@@ -93,7 +93,7 @@ impl<'c> Asker<'c> {
             if let Some(signal) = self.interrupt.signal() {
                 return Asked::Refused(Exit::Interrupted(signal));
             }
-            tell_left_out(self.console, &reading);
+            report_skipped(self.console, &reading);
             match outcome {
                 Ok(true) => {}
                 Ok(false) => return Asked::Unread,
@@ -108,7 +108,7 @@ impl<'c> Asker<'c> {
 }
 
 /// Reports how many records were skipped, and why.
-fn tell_left_out(console: &Console, reading: &Reading) {
+fn report_skipped(console: &Console, reading: &Reading) {
     let left_out = reading.left_out();
     if !left_out.is_empty() {
         let causes: Vec<String> = left_out.iter().map(|(code, count)| format!("{count} by {code} {}", code.title())).collect();

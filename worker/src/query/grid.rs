@@ -14,7 +14,7 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::command::RowsShown;
 use crate::progress::grouped;
-use crate::result_table::on_clock;
+use crate::result_table::to_local_time;
 use crate::text_table::shown;
 
 /// Column widths come from this many leading rows; wider cells in later rows shift the rest of their line.
@@ -112,7 +112,7 @@ impl Grid {
     pub fn add(&mut self, batch: &RecordBatch) -> Result<Option<String>> {
         let internal = |error: String| Diagnostic::new(Code::Internal, format!("a value can't be shown: {error}"));
         let failed = |error: arrow::error::ArrowError| internal(error.to_string());
-        let rows = with_interval_texts(&on_clock(batch, self.zone)?).map_err(|error| internal(error.to_string()))?;
+        let rows = with_interval_texts(&to_local_time(batch, self.zone)?).map_err(|error| internal(error.to_string()))?;
         let options = FormatOptions::new()
             .with_null("NULL")
             .with_display_error(true)

@@ -39,7 +39,7 @@ struct EndMark {
 }
 
 impl EndMark {
-    fn holds_for(&self, start: &Start) -> bool {
+    fn applies_to(&self, start: &Start) -> bool {
         if self.version != VERSION || self.status.job != start.job || self.status.epoch != start.epoch {
             return false;
         }
@@ -58,7 +58,7 @@ pub(crate) fn find(folder: &Path, start: &Start) -> Option<StatusReply> {
     File::open(folder.join(FILE)).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut text).ok()?;
     let mark: EndMark =
         serde_json::from_slice(&text).map_err(|error| tracing::warn!(%error, "{FILE} can't be read, the job is run")).ok()?;
-    mark.holds_for(start).then_some(mark.status)
+    mark.applies_to(start).then_some(mark.status)
 }
 
 /// Durably records the job's final status.

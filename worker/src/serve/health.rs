@@ -21,7 +21,7 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 /// A process that hasn't polled its running job for this long is stuck.
 const UNATTENDED_MAX: Duration = Duration::from_secs(60);
 /// A process whose job has made no progress opening for this long is stuck.
-const OPENING_STANDS_MAX: Duration = Duration::from_secs(300);
+const OPENING_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone)]
 pub(crate) struct Health {
@@ -54,7 +54,7 @@ async fn livez(State(health): State<Health>) -> Response {
     if is_running && host.unattended() > UNATTENDED_MAX {
         return verdict(false, "the job was not looked at for a minute");
     }
-    if host.opening_stands().is_some_and(|time| time > OPENING_STANDS_MAX) {
+    if host.opening_stands().is_some_and(|time| time > OPENING_STALL_TIMEOUT) {
         return verdict(false, "the job has been opening for five minutes without getting any further");
     }
     verdict(true, "ok")

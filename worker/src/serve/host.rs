@@ -21,13 +21,13 @@ use super::notices::Notices;
 use crate::slots::Slots;
 
 /// How often a job is polled.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A job that is open but whose first epoch takes longer counts as running: its tick may be long.
-const OPENING_PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_EPOCH_WAIT: Duration = Duration::from_secs(1);
 /// The minimum interval between log lines about refused rows, per node and cause.
 const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for a cancelled job to end before dropping its slots.
-const CANCEL_PATIENCE: Duration = Duration::from_secs(8);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The plan of a job.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ pub(crate) struct Moment {
     pub planned: Option<Planned>,
     pub progress: Option<JobProgress>,
     pub silent: Vec<SilentSource>,
-    pub connectors: Vec<crate::connectors::Told>,
+    pub connectors: Vec<crate::connectors::ConnectorReport>,
     pub slots: Vec<(String, Slot)>,
     pub queues: Vec<QueueUse>,
     pub exceptions_total: u64,
@@ -243,11 +243,11 @@ impl Host {
     /// Records that the job failed or couldn't start.
     pub fn fail(&self, problem: Problem) {
         let told = problem.clone();
-        self.fail_and_tell(problem, told);
+        self.fail_with_details(problem, told);
     }
 
     /// Like [`Self::fail`]; `told` also has the text of the row that the job failed on, for `/v1/exceptions` alone.
-    fn fail_and_tell(&self, problem: Problem, told: Problem) {
+    fn fail_with_details(&self, problem: Problem, told: Problem) {
         tracing::error!(
             code = problem.code,
             hint = problem.hint,
@@ -282,7 +282,7 @@ impl Host {
         }
         drop(facts);
         tracing::info!(job = %self.job, operation = operation_id, mode = ?mode, "asked to stop");
-        self.carry_out();
+        self.execute_order();
         false
     }
 
@@ -301,12 +301,12 @@ impl Host {
         }
         let began = Instant::now();
         while matches!(self.state(), WorkerState::Starting | WorkerState::Running | WorkerState::Draining) {
-            if began.elapsed() > CANCEL_PATIENCE {
+            if began.elapsed() > CANCEL_TIMEOUT {
                 reply.kept.push("the job doesn't end".to_owned());
                 return reply;
             }
             self.stop(Some("drop-slots"), StopMode::Cancel);
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let slots = lock(&self.facts).slots.clone();
         for answer in slots.drop_all() {
@@ -337,7 +337,7 @@ impl Host {
     }
 
     /// Performs the order, if there is a job.
-    fn carry_out(&self) {
+    fn execute_order(&self) {
         let asked = lock(&self.facts).asked;
         let (Some(asked), Some(job)) = (asked, self.running()) else { return };
         match asked {
@@ -367,7 +367,7 @@ impl Host {
         let job = Arc::new(start());
         *lock(&self.running) = Some(job.clone());
         // Apply an order that arrived before the job existed.
-        self.carry_out();
+        self.execute_order();
         let span = tracing::info_span!(
             "run",
             job = %self.job,
@@ -390,14 +390,14 @@ impl Host {
             if self.state() == WorkerState::Starting {
                 self.note_opening(job.opening_steps());
                 let open_for = job.is_open().then(|| opened.get_or_insert_with(Instant::now).elapsed());
-                if open_for.is_some_and(|time| progress.epoch.0 >= 1 || time > OPENING_PATIENCE) {
+                if open_for.is_some_and(|time| progress.epoch.0 >= 1 || time > FIRST_EPOCH_WAIT) {
                     drop(opening.take());
                     self.set_state(WorkerState::Running);
                 }
             }
             lock(&self.facts).checkpoints = job.completed_checkpoints();
             self.observe(&progress, &mut logged);
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         warn(crate::connectors::at_end(&job.connectors()));
         self.note_connectors(&job, job.progress().elapsed);
@@ -433,7 +433,7 @@ impl Host {
                     Some(secrets) => crate::plan_check::problem(&secrets.redact_diagnostic(error), None),
                     None => crate::plan_check::problem(&error, None),
                 });
-                return self.fail_and_tell(problem, told);
+                return self.fail_with_details(problem, told);
             }
             (Ok(_), Some(_)) => WorkerState::Stopped,
             (Ok(_), None) => WorkerState::Finished,

@@ -49,9 +49,9 @@ impl Default for Limits {
 }
 
 /// How long to pause after `accept` fails (out of file descriptors).
-const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How often shutdown checks whether all connections have closed.
-const LEAVING: Duration = Duration::from_millis(5);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Listens on `port` of `address`, or of all addresses.
 pub(crate) async fn bind(address: Option<IpAddr>, port: u16) -> Result<TcpListener, Diagnostic> {
@@ -96,7 +96,7 @@ pub(crate) async fn serve(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "a connection could not be taken");
-                tokio::time::sleep(REFUSED_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -115,7 +115,7 @@ pub(crate) async fn serve(
     }
     let over = async {
         while !connections.is_empty() {
-            tokio::time::sleep(LEAVING).await;
+            tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
         }
     };
     let _late = tokio::time::timeout(limits.last_request, over).await;

@@ -47,7 +47,7 @@ fn with_engine_crates(filter: &str) -> String {
 
 /// Sends panics to the log. A panic on a thread that processes rows may quote them, so only its location is logged;
 /// `/v1/exceptions` has the rest.
-pub(crate) fn tell_panics() {
+pub(crate) fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let thread = thread.name().unwrap_or_default();

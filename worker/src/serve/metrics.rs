@@ -13,7 +13,7 @@ use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
 
 use super::host::{Host, Kept, Moment, Planned, watermark_us};
 use super::tls::CertificateCounts;
-use crate::connectors::Told;
+use crate::connectors::ConnectorReport;
 use crate::machine;
 
 /// Whether a value only grows.
@@ -195,7 +195,7 @@ const STATES: [WorkerState; 6] = [
     WorkerState::Failed,
 ];
 
-fn connectors(page: &Page, silent: &[SilentSource], told: &[Told]) -> prometheus::Result<()> {
+fn connectors(page: &Page, silent: &[SilentSource], told: &[ConnectorReport]) -> prometheus::Result<()> {
     for silent in silent {
         page.set(HELD, &[&silent.source, silent.split.as_deref().unwrap_or_default()], silent.time.as_secs_f64())?;
     }

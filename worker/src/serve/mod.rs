@@ -65,12 +65,12 @@ use self::work_directory::{WorkDirectory, remove_file};
 /// How long a failed process stays up, so that the cause can be read from its status.
 const FAILED_LINGER: Duration = Duration::from_secs(2);
 /// How long a job may take to end after it is aborted.
-const ABORT_PATIENCE: Duration = Duration::from_secs(2);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long shutdown waits for its last spans to be sent.
-const SPANS_PATIENCE: Duration = Duration::from_secs(2);
+const SPAN_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The allocator returns freed memory to the OS when it next handles a block of this size, once the delay has passed.
-const GIVEN_BACK_BYTES: usize = 1 << 20;
-const GIVEN_BACK_DELAY: Duration = Duration::from_secs(2);
+const PURGE_TRIGGER_BYTES: usize = 1 << 20;
+const PURGE_DELAY: Duration = Duration::from_secs(2);
 /// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
 const STATE_MEMORY_PERCENT: u64 = 60;
 /// Threads for the admin API and probes.
@@ -102,7 +102,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
             return console.refuse_alone(error);
         }
     };
-    log::tell_panics();
+    log::log_panics();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(SERVICE_THREADS)
         .thread_stack_size(STACK_BYTES)
@@ -125,7 +125,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
         drop(end);
         if let Some(spans) = spans {
             // Flush the remaining spans; an unreachable collector must not block shutdown.
-            let _sent = tokio::time::timeout(SPANS_PATIENCE, spans).await;
+            let _sent = tokio::time::timeout(SPAN_FLUSH_TIMEOUT, spans).await;
         }
         exit
     });
@@ -285,7 +285,7 @@ async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) ->
     if !drained {
         tracing::warn!(parent: &span, "not everything that was taken in has reached the sinks: the rest is given up");
         host.stop(None, StopMode::Cancel);
-        let _stuck = tokio::time::timeout(ABORT_PATIENCE, state.wait_for(is_over)).await;
+        let _stuck = tokio::time::timeout(ABORT_TIMEOUT, state.wait_for(is_over)).await;
         return Exit::Failed;
     }
     if host.state() == WorkerState::Failed { Exit::Failed } else { Exit::Success }
@@ -306,8 +306,8 @@ fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &OnceLoc
         termination::write_problems(&arguments.termination_log, &[problem]);
     }
     // Return memory to the OS: the process may stay up for a long time, and it shares the node.
-    std::thread::sleep(GIVEN_BACK_DELAY);
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(GIVEN_BACK_BYTES)));
+    std::thread::sleep(PURGE_DELAY);
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_TRIGGER_BYTES)));
 }
 
 fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &OnceLock<Secrets>) -> Result<(), Vec<Problem>> {
@@ -316,7 +316,7 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
     let work = WorkDirectory::open(&arguments.work_directory).map_err(one)?;
     if let Some(uid) = &start.uid {
         let forget = || [fence::FILE, exceptions::FILE].iter().try_for_each(|name| remove_file(work.path(), name));
-        if let Err(error) = owner::take_over(work.path(), owner::OF_WORK, uid, forget) {
+        if let Err(error) = owner::take_over(work.path(), owner::WORK_OWNER_FILE, uid, forget) {
             tracing::warn!(%error, "the working directory doesn't keep whose it is");
         }
     }
@@ -382,7 +382,7 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
     });
     let checkpoints = checkpoints.transpose()?;
     if let Some(checkpoints) = &checkpoints {
-        tell_where(checkpoints, demand.cores, file.max_parallelism);
+        log_resume_point(checkpoints, demand.cores, file.max_parallelism);
     }
     let mut options = JobOptions {
         checkpoints,
@@ -422,14 +422,14 @@ fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &Onc
 
 /// A job that was deleted and recreated resumes its predecessor's unfinished work, and reruns work that had finished.
 fn take_over_checkpoints(folder: &Path, uid: &str) -> Result<(), Diagnostic> {
-    owner::take_over(folder, owner::OF_CHECKPOINTS, uid, || remove_finished(folder)).map_err(|error| {
+    owner::take_over(folder, owner::CHECKPOINT_OWNER_FILE, uid, || remove_finished(folder)).map_err(|error| {
         Diagnostic::new(Code::CheckpointFailed, format!("checkpoints of an earlier job in {}: {error}", folder.display()))
             .hint("look at the disk of the volume (space, rights), then start the job again")
     })
 }
 
 /// Logs where the job resumes. Unreadable checkpoints are reported when the job starts.
-fn tell_where(checkpoints: &CheckpointOptions, cores: usize, max_parallelism: u32) {
+fn log_resume_point(checkpoints: &CheckpointOptions, cores: usize, max_parallelism: u32) {
     let Ok(Some(found)) = find_checkpoint(checkpoints, cores, max_parallelism) else { return };
     if found.finished {
         tracing::info!(

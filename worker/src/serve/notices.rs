@@ -8,10 +8,10 @@ use tiderace_crds::admin::Notice;
 use tiderace_engine::connect::Slot;
 use tiderace_engine::runtime::SilentSource;
 
-use crate::connectors::{Told, kind_name};
+use crate::connectors::{ConnectorReport, kind_name};
 
 /// How long a silence or a wait lasts before it is reported.
-const TOLD_AFTER: Duration = Duration::from_secs(30);
+const REPORT_AFTER: Duration = Duration::from_secs(30);
 /// The burst size; after a burst, one change is allowed per interval.
 const CHANGES_IN_A_ROW: u32 = 6;
 const CHANGE_INTERVAL: Duration = Duration::from_secs(300);
@@ -28,7 +28,7 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    pub fn observe(&mut self, now: Duration, silent: &[SilentSource], connectors: &[Told], slots: &[(String, Slot)]) {
+    pub fn observe(&mut self, now: Duration, silent: &[SilentSource], connectors: &[ConnectorReport], slots: &[(String, Slot)]) {
         let mut before = std::mem::take(&mut self.waits);
         for (kind, name, status) in connectors {
             if let Some(what) = &status.waits_for {
@@ -37,8 +37,8 @@ impl Notices {
                 self.waits.insert(who, wait);
             }
         }
-        let held = silent.iter().filter(|one| one.time >= TOLD_AFTER).map(|one| (Notice::WATERMARK_HELD, held_text(one)));
-        let waits = self.waits.iter().filter(|(_, (since, _))| now >= *since + TOLD_AFTER);
+        let held = silent.iter().filter(|one| one.time >= REPORT_AFTER).map(|one| (Notice::WATERMARK_HELD, held_text(one)));
+        let waits = self.waits.iter().filter(|(_, (since, _))| now >= *since + REPORT_AFTER);
         let waits = waits.map(|(who, (_, what))| (Notice::CONNECTOR_WAITING, format!("{who} waits for {what}")));
         let slots = slots.iter().map(|(_, slot)| (Notice::REPLICATION_SLOT, slot_text(slot)));
         let notices: Vec<_> =

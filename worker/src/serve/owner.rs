@@ -11,9 +11,9 @@ use tiderace_storage::create_directory;
 use super::work_directory::replace_file;
 
 /// The file with the owner of the working directory.
-pub(crate) const OF_WORK: &str = "owner.json";
+pub(crate) const WORK_OWNER_FILE: &str = "owner.json";
 /// The same for a folder with checkpoints, which may be the working directory itself.
-pub(crate) const OF_CHECKPOINTS: &str = "checkpoints-owner.json";
+pub(crate) const CHECKPOINT_OWNER_FILE: &str = "checkpoints-owner.json";
 const FILE_BYTES_MAX: u64 = 4096;
 const VERSION: u32 = 1;
 
@@ -67,7 +67,7 @@ mod tests {
         let path = folder.path().join("checkpoints");
         let forgotten = Cell::new(0);
         let take_over = |uid: &str| {
-            take_over(&path, OF_WORK, uid, || {
+            take_over(&path, WORK_OWNER_FILE, uid, || {
                 forgotten.set(forgotten.get() + 1);
                 Ok(())
             })
@@ -75,10 +75,13 @@ mod tests {
             forgotten.get()
         };
         assert_eq!([take_over("a"), take_over("a"), take_over("b"), take_over("b"), take_over("a")], [0, 0, 1, 1, 2]);
-        std::fs::write(path.join(OF_WORK), "{").unwrap();
+        std::fs::write(path.join(WORK_OWNER_FILE), "{").unwrap();
         assert_eq!(take_over("b"), 2, "nobody knows whose it was");
         // A failed `forget` is retried.
         let full = || Err(io::Error::other("no"));
-        assert!(super::take_over(&path, OF_WORK, "c", full).is_err() && super::take_over(&path, OF_WORK, "c", full).is_err());
+        assert!(
+            super::take_over(&path, WORK_OWNER_FILE, "c", full).is_err()
+                && super::take_over(&path, WORK_OWNER_FILE, "c", full).is_err()
+        );
     }
 }

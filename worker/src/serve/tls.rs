@@ -12,7 +12,7 @@ use rustls::{RootCertStore, ServerConfig};
 use tiderace_engine::error::{Code, Diagnostic};
 
 /// How often the files are checked. The kubelet takes about a minute to update them.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum file size.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -96,7 +96,7 @@ impl Certificates {
     pub async fn follow(self: Arc<Self>) {
         let mut told: Option<String> = None;
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let this = self.clone();
             // Reading from a volume may block.
             let looked = tokio::task::spawn_blocking(move || this.look()).await;

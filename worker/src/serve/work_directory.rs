@@ -10,7 +10,7 @@ use tiderace_storage::{create_directory, sync_directory};
 
 const LOCK: &str = "lock";
 /// How long to wait for a process that is still exiting.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The folder, locked until this is dropped.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct WorkDirectory {
 impl WorkDirectory {
     /// Creates the folder if needed, and locks it.
     pub fn open(path: &Path) -> Result<Self, Diagnostic> {
-        Self::open_within(path, LOCK_PATIENCE)
+        Self::open_within(path, LOCK_TIMEOUT)
     }
 
     fn open_within(path: &Path, patience: Duration) -> Result<Self, Diagnostic> {
