@@ -14,8 +14,12 @@
 //! With a page store, pages below `sealed_below` are sealed: their records are never changed and their space isn't reused (a change copies
 //! the record to the tail). Sealed pages are written to the device, and may be evicted once durable; see `cold`.
 
+mod compaction;
+mod free_lists;
+
 use std::cell::{Cell, OnceCell};
 
+use self::free_lists::LISTS;
 use super::TableLayout;
 use super::capture::Track;
 use super::cold::{Cold, growth};
@@ -44,14 +48,6 @@ pub(super) const KEY_BYTES_MAX: usize = (1 << 26) - 1;
 pub(super) const VALUE_BYTES_MAX: usize = u32::MAX as usize;
 const VALUE_SHIFT: u32 = 32;
 
-/// Free lists: one for each size up to this many units, then one for each power of two.
-const EXACT_UNITS: usize = 64;
-const LISTS: usize = EXACT_UNITS + 32;
-/// Links have 32 bits, so only space at lower addresses is listed (32 GiB of one table); compaction frees the rest.
-const LINK_LIMIT: u64 = u32::MAX as u64;
-/// Offsets of the two links within their word.
-const NEXT_OFFSET: usize = if cfg!(target_endian = "little") { 8 } else { 12 };
-const PREVIOUS_OFFSET: usize = 20 - NEXT_OFFSET;
 const LINE_BYTES: usize = 64;
 /// How much of a record is prefetched, and how far ahead of a walk over a page.
 const PREFETCHED_BYTES: usize = 1024;
@@ -251,11 +247,6 @@ pub(super) struct Log {
     /// Total size of mutable pages.
     pub(super) page_bytes: usize,
     pub(super) allocated_bytes: usize,
-}
-
-fn size_class(size: usize) -> usize {
-    let units = size / 8;
-    if units < EXACT_UNITS { units } else { EXACT_UNITS + (units / EXACT_UNITS).ilog2() as usize }
 }
 
 impl Log {
@@ -820,181 +811,6 @@ impl Log {
         }
     }
 
-    /// Frees `size` bytes at `address`, and adds them to a free list if they are large enough.
-    fn release(&mut self, address: u64, size: usize) {
-        let word = Lengths::free(size).0;
-        let (page, _) = self.split(address);
-        if address >= LINK_LIMIT || self.victim.is_some_and(|v| v.page == page) {
-            Self::set_word(self.from_mut(address), 0, word);
-            return;
-        }
-        let list = size_class(size);
-        if self.lists.is_none() {
-            self.lists = Some(Box::new([0; LISTS]));
-            self.allocated_bytes += LISTS * 8;
-        }
-        let head = self.lists.as_ref().map_or(0, |l| l[list]);
-        let bytes = self.from_mut(address);
-        Self::set_word(bytes, 0, word | LINKED);
-        Self::set_word(bytes, 8, head);
-        if head != 0 {
-            self.set_link(head, PREVIOUS_OFFSET, address);
-        }
-        self.set_head(list, address);
-    }
-
-    /// Reads nothing: neighbours in a list are seldom in the cache, and a store doesn't stall.
-    #[inline(always)]
-    fn set_link(&mut self, address: u64, at: usize, link: u64) {
-        self.from_mut(address)[at..at + 4].copy_from_slice(&(link as u32).to_ne_bytes());
-    }
-
-    /// Empties all free lists.
-    pub(super) fn drop_free_lists(&mut self) {
-        if self.lists.take().is_some() {
-            self.allocated_bytes -= LISTS * 8;
-        }
-        self.exact = 0;
-    }
-
-    fn set_head(&mut self, list: usize, address: u64) {
-        if let Some(lists) = &mut self.lists {
-            lists[list] = address;
-        }
-        if list < EXACT_UNITS {
-            self.exact = self.exact & !(1 << list) | u64::from(address != 0) << list;
-        }
-    }
-
-    /// Takes free space off its list.
-    pub(super) fn unlink(&mut self, address: u64) {
-        let bytes = self.from_mut(address);
-        let lengths = Lengths(Self::word(bytes, 0));
-        debug_assert!(lengths.is(LINKED) && !lengths.is(LIVE));
-        let links = Self::word(bytes, 8);
-        let (next, previous) = (links & LINK_LIMIT, links >> 32);
-        Self::set_word(bytes, 0, lengths.0 & !LINKED);
-        if next != 0 {
-            self.set_link(next, PREVIOUS_OFFSET, previous);
-        }
-        if previous == 0 {
-            self.set_head(size_class(lengths.size()), next);
-        } else {
-            self.set_link(previous, NEXT_OFFSET, next);
-        }
-    }
-
-    fn reuse_exact(&mut self, size: usize) -> Option<u64> {
-        let head = self.lists.as_ref()?[size_class(size)];
-        if head == 0 || self.lengths(head).size() != size {
-            return None;
-        }
-        self.unlink(head);
-        // The next record of this size goes there.
-        let (page, offset) = self.split(self.lists.as_ref().map_or(0, |lists| lists[size_class(size)]));
-        if let Some(buffer) = self.page(page).buffer.get() {
-            prefetch_span(buffer, offset, size);
-        }
-        Some(head)
-    }
-
-    /// Takes `size` bytes from larger free space and frees the rest.
-    fn reuse_larger(&mut self, size: usize) -> Option<u64> {
-        let lists = self.lists.as_ref()?;
-        let least = size + RECORD_BYTES_MIN;
-        let list = size_class(least);
-        // All space on lists after `list_of(least)` is large enough; on that list itself only the first few are tried.
-        let head = if list < EXACT_UNITS && self.exact >> list != 0 {
-            lists[list + (self.exact >> list).trailing_zeros() as usize]
-        } else {
-            lists[list.max(EXACT_UNITS)..].iter().copied().find(|head| *head != 0 && self.lengths(*head).size() >= least)?
-        };
-        let whole = self.lengths(head).size();
-        self.unlink(head);
-        self.release(head + (size / 8) as u64, whole - size);
-        Some(head)
-    }
-
-    // === compaction
-
-    /// Whether enough is free to compact: more than half of the live bytes, and more than a small page.
-    pub(super) fn is_wasteful(&self) -> bool {
-        let tail_room = self.tail.map_or(0, |t| self.page(t).memory() - self.page(t).used);
-        (self.page_bytes - tail_room - self.rest_bytes).saturating_sub(self.live_bytes) > self.live_bytes / 2 + 2 * PAGE_BYTES_MIN
-    }
-
-    /// One step of emptying the page with most waste: visits up to `visits` records, calls `moved(hash, from, to)` for each that moves.
-    pub(super) fn compact_step(&mut self, visits: usize, mut moved: impl FnMut(u64, u64, u64)) {
-        let Some(mut victim) = self.victim.or_else(|| self.choose_victim()) else { return };
-        self.victim = Some(victim);
-        for _ in 0..visits {
-            let used = self.page(victim.page).used;
-            if victim.offset + RECORD_BYTES_MIN > used {
-                if victim.unlinked {
-                    debug_assert_eq!(self.page(victim.page).live, 0);
-                    self.victim = None;
-                    self.drop_page(victim.page);
-                    return;
-                }
-                victim = Victim { unlinked: true, offset: 0, ..victim };
-                self.victim = Some(victim);
-                continue;
-            }
-            let from = self.address(victim.page, victim.offset);
-            let lengths = self.lengths(from);
-            let size = lengths.size();
-            self.prefetch_walk(victim.page, victim.offset, size);
-            if !victim.unlinked {
-                if lengths.is(LINKED) {
-                    self.unlink(from);
-                }
-            } else if lengths.is(LIVE | TOMBSTONE) {
-                self.move_record(from, size, victim.page, victim.offset, &mut moved);
-            }
-            victim.offset += size;
-            self.victim = Some(victim);
-        }
-    }
-
-    /// Copies a live record to another page: the victim's free space is on no list, and it isn't the tail.
-    fn move_record(&mut self, from: u64, size: usize, page_no: usize, offset: usize, moved: &mut impl FnMut(u64, u64, u64)) {
-        if self.touch != 0 {
-            self.note_move(from);
-        }
-        let to = self.allocate(size);
-        let Some(mut buffer) = self.pages[page_no].buffer.take() else { return };
-        let record = &mut buffer.bytes_mut()[offset..offset + size];
-        self.from_mut(to)[..size].copy_from_slice(record);
-        let is_live = Lengths(Self::word(record, 0)).is(LIVE);
-        Self::set_word(record, 0, Lengths::free(size).0);
-        let page = self.page_mut(page_no);
-        page.live -= size;
-        page.buffer = OnceCell::from(buffer);
-        let latest = page.latest_stamp_us;
-        let (to_page, _) = self.split(to);
-        let to_page = self.page_mut(to_page);
-        to_page.live += size;
-        to_page.latest_stamp_us = to_page.latest_stamp_us.max(latest);
-        if self.touch != 0 {
-            self.note_moved(to);
-        }
-        if is_live {
-            moved(self.hash(to), from, to);
-        }
-    }
-
-    fn choose_victim(&mut self) -> Option<Victim> {
-        let of = |(slot, p): (usize, &Page)| {
-            let may = p.in_use && p.number >= self.sealed_below && !p.oversize && p.waste() > 0;
-            may.then(|| (p.waste(), slot))
-        };
-        let (_, slot) = self.pages.iter().enumerate().filter_map(of).max()?;
-        if Some(slot) == self.tail {
-            self.start_page(0);
-        }
-        Some(Victim { page: slot, offset: 0, unlinked: false })
-    }
-
     // === enumeration
 
     /// Appends up to `max` addresses of live records after `cursor` (0 at first); returns the next cursor, or `None` at the end.
@@ -1039,6 +855,8 @@ impl Log {
     /// Checks all invariants.
     #[cfg(test)]
     pub(super) fn check(&self) {
+        use self::free_lists::{LINK_LIMIT, size_class};
+
         let mut live_total = 0;
         let mut linked = 0;
         for (page_no, page) in self.pages.iter().enumerate() {
