@@ -65,6 +65,43 @@ fn state_follows_its_operator_to_another_place_in_the_plan() {
     }
 }
 
+/// Runs a query over a table `t` to its end.
+fn run_over_t(query: &str, folder: &Path) -> Result<()> {
+    let table = "CREATE TABLE t (k BIGINT, v BIGINT, w BIGINT, s STRING) WITH ('connector' = 'datagen', 'number-of-rows' = '3');";
+    start(planned(&format!("{table} CREATE SINK o WITH ('connector' = 'blackhole') AS {query}"), 2), folder).wait().map(drop)
+}
+
+#[test]
+fn a_join_that_keeps_other_columns_is_refused() {
+    let inner = |value| format!("SELECT {value} AS x FROM t a JOIN t b ON a.k = b.k");
+    let semi = |rest| format!("SELECT * FROM t a WHERE EXISTS (SELECT 1 FROM t b WHERE a.k = b.k AND {rest})");
+    for (first, other, difference) in [
+        (inner("a.v"), inner("a.w"), "w int64"),
+        (inner("a.v"), inner("a.v + a.w"), "v int64, w int64"),
+        (semi("a.v < b.v"), semi("a.s < b.s"), "input 2 was (int64, int64), and is now (int64, string)"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        run_over_t(&first, folder.path()).unwrap();
+        let error = run_over_t(&other, folder.path()).unwrap_err();
+        assert!(error.code == Code::CheckpointMismatch && error.message.contains(difference), "{error}");
+        run_over_t(&first, folder.path()).unwrap();
+    }
+}
+
+/// Another spelling would refuse the checkpoints of earlier releases.
+#[test]
+fn columns_are_recorded_in_a_fixed_spelling() {
+    let folder = tempfile::tempdir().unwrap();
+    let query = "SELECT DISTINCT s, k > 0 AS b, CAST(k % 9 AS DECIMAL(5, 2)) AS d, TO_TIMESTAMP_LTZ(k % 9, 0) AS ts,
+                 ARRAY[CAST(v AS DOUBLE)] AS l, k % 2 FROM t";
+    run_over_t(query, folder.path()).unwrap();
+    let mut stored = Checkpoints::open(open_device(&folder.path().join("checkpoints/core-0"), false).unwrap().0, 3).unwrap();
+    let note = String::from_utf8(stored.load(*stored.versions().last().unwrap()).unwrap().note().to_vec()).unwrap();
+    let types = ["string", "boolean", "decimal128(2)", "timestamp(us)", "array<float64>", "int64"];
+    assert!(note.starts_with(r#"{"version":1,"nodes":[null,"#), "{note}");
+    assert!(types.iter().all(|name| note.contains(&format!(r#","{name}"]"#))), "{note}");
+}
+
 struct Declares(Tables);
 
 impl Operator for Declares {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_storage::{Shard, TableId};
 
 use super::NodeState;
+use super::columns::OperatorColumns;
 use super::manifest::fingerprint;
 use crate::error::{Code, Diagnostic, Result};
 use crate::operators::{PORT_LATE, SLICE_ROWS};
@@ -25,6 +26,9 @@ pub(in crate::runtime) struct CatalogEntry {
     uid: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tables: Vec<TableEntry>,
+    /// Stored apart from the entry ([`super::columns`]), and missing from older checkpoints.
+    #[serde(skip)]
+    pub(super) columns: Option<OperatorColumns>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -83,7 +87,8 @@ impl Catalog {
                 }),
             };
             lineages.push(uid.clone().unwrap_or(lineage));
-            entries.push(uid.map(|uid| CatalogEntry { uid, tables: tables.iter().map(TableEntry::new).collect() }));
+            let columns = (!tables.is_empty()).then(|| OperatorColumns::of(graph, node));
+            entries.push(uid.map(|uid| CatalogEntry { uid, tables: tables.iter().map(TableEntry::new).collect(), columns }));
         }
         Self { entries }
     }
@@ -94,7 +99,7 @@ impl Catalog {
     }
 
     /// Renumbers the restored tables of `shard` for the current plan, and returns `saved` in graph order. Rejects unclaimed
-    /// state, an operator whose state is missing, and a layout that this build doesn't declare.
+    /// state, an operator whose state is missing, a layout that this build doesn't declare, and changed columns.
     pub(in crate::runtime) fn restore(
         &self,
         graph: &Graph,
@@ -129,6 +134,10 @@ impl Catalog {
             }
             if let Some(new) = declared.iter().find(|new| stored.tables.iter().all(|old| old.role != new.role)) {
                 return refuse(&new.role, "is not in the checkpoint");
+            }
+            let planned = entry.as_ref().and_then(|entry| entry.columns.as_ref());
+            if let Some(how) = stored.columns.as_ref().zip(planned).and_then(|(old, new)| old.difference(new)) {
+                return Err(mismatch(&format!("the state of `{}` has other columns than this plan: {how}", state.name)));
             }
         }
         for (spare, (from, _)) in (SPARE_IDS..).zip(&moves) {

@@ -12,7 +12,7 @@ use tiderace_storage::{CaptureKind, CapturedBlock, CheckpointError, Checkpoints,
 use super::catalog::CatalogEntry;
 use super::directory::{damaged, unusable};
 use super::manifest::CoreNote;
-use super::{Coordinator, KEPT};
+use super::{Coordinator, KEPT, columns};
 use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
@@ -103,7 +103,7 @@ impl CoreCheckpoints {
                 checkpoints.forget_newer(0).map_err(failed)?;
                 None
             }
-            Some((version, note)) => {
+            Some((version, mut note)) => {
                 // A previous run may have left captures without a manifest.
                 checkpoints.forget_newer(version).map_err(failed)?;
                 let checkpoint = checkpoints.load(version).map_err(failed)?;
@@ -116,6 +116,14 @@ impl CoreCheckpoints {
                 base = checkpoints.base(vnodes).filter(|base| *base == version);
                 if base.is_some() {
                     shard.go_on_from(version);
+                }
+                let mut columns = columns::decode(checkpoint.note())
+                    .map_err(|e| damaged(directory.path(), &format!("core-{core}"), &e.to_string()))?
+                    .into_iter();
+                for node in &mut note.nodes {
+                    if let (Some(columns), Some(entry)) = (columns.next(), &mut node.catalog) {
+                        entry.columns = columns;
+                    }
                 }
                 let state = |node: super::NodeNote| NodeState {
                     name: node.name,
@@ -316,7 +324,9 @@ impl Writer {
                 }
                 Err(error) => return Err(failed(error)),
             };
-            writer.commit(cut.note.records, b"").map_err(failed)?;
+            let columns: Vec<_> = cut.note.nodes.iter().map(|node| node.catalog.as_ref()?.columns.as_ref()).collect();
+            let columns = columns::encode(&columns).map_err(|e| unusable(&folder, &e))?;
+            writer.commit(cut.note.records, &columns).map_err(failed)?;
             self.is_damaged.store(is_damaged, Ordering::Relaxed);
             self.is_outgrown.store(!self.checkpoints.parts_to_rewrite().is_empty(), Ordering::Relaxed);
             self.coordinator.directory.write_note(version, core, &cut.note)?;

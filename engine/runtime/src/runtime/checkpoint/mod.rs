@@ -28,6 +28,7 @@
 //! ```
 
 mod catalog;
+mod columns;
 mod coordinator;
 mod core;
 mod directory;
