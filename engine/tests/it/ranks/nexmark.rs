@@ -1,6 +1,6 @@
 //! The Nexmark queries with ranks and sessions, against Flink's results.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::golden::{answered, expected, unpacked};
 
@@ -24,7 +24,7 @@ fn highest_bids_are_flinks() {
     }
 }
 
-/// Flink can't plan q6. As it is published, it averages each valid bid with the ten before it on the seller's auctions.
+/// Flink can't plan q6. The model closes the auctions one by one, and remembers each seller's last ten prices.
 #[test]
 fn average_prices_of_sellers_are_those_computed_by_hand() {
     let events: Vec<serde_json::Value> =
@@ -32,20 +32,24 @@ fn average_prices_of_sellers_are_those_computed_by_hand() {
     let of_kind = |kind: i64, names: [&'static str; 4]| {
         events.iter().filter(move |event| event["t"] == kind).map(move |event| names.map(|name| event[name].as_i64().unwrap()))
     };
-    let auctions: BTreeMap<_, _> =
-        of_kind(1, ["id", "seller", "dateTime", "expires"]).map(|[id, rest @ ..]| (id, rest)).collect();
-    let mut sellers: BTreeMap<i64, BTreeMap<i64, i64>> = BTreeMap::new();
+    let mut auctions: Vec<_> = of_kind(1, ["expires", "id", "seller", "dateTime"]).collect();
+    auctions.sort_unstable();
+    let mut bids: BTreeMap<i64, Vec<(i64, i64)>> = BTreeMap::new();
     for [auction, _, time, price] in of_kind(2, ["auction", "bidder", "dateTime", "price"]) {
-        if let Some([seller, ..]) = auctions.get(&auction).filter(|[_, from, to]| (from..=to).contains(&&time)) {
-            sellers.entry(*seller).or_default().insert(time, price);
-        }
+        bids.entry(auction).or_default().push((time, price));
     }
-    let mut by_hand = BTreeMap::new();
-    for (seller, prices) in sellers {
-        let prices: Vec<i64> = prices.into_values().collect();
-        for frame in (0..prices.len()).map(|last| &prices[last.saturating_sub(10)..=last]) {
-            *by_hand.entry(format!("{seller}\t{}", frame.iter().sum::<i64>() / frame.len() as i64)).or_insert(0) += 1;
+    let (mut sellers, mut by_hand, mut forgotten) = (BTreeMap::<i64, VecDeque<i64>>::new(), BTreeMap::new(), 0);
+    for [closes, id, seller, opens] in auctions {
+        let valid = bids.get(&id).into_iter().flatten().filter(|(time, _)| (opens..=closes).contains(time));
+        let Some(price) = valid.map(|(_, price)| *price).max() else { continue };
+        let prices = sellers.entry(seller).or_default();
+        prices.push_back(price);
+        if prices.len() > 10 {
+            prices.pop_front();
+            forgotten += 1;
         }
+        *by_hand.entry(format!("{seller}\t{}", prices.iter().sum::<i64>() / prices.len() as i64)).or_insert(0) += 1;
     }
-    assert!(by_hand.len() > 1000 && answered("q6", 2) == by_hand);
+    assert!(forgotten > 100, "{forgotten}");
+    assert!(answered("q6", 2) == by_hand);
 }
