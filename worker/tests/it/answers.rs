@@ -51,6 +51,22 @@ fn clauses_that_would_have_no_effect_are_refused() {
 }
 
 #[test]
+fn a_database_is_only_copied_for_a_lookup_if_its_options_say_so() {
+    let sql = |options: &str, on: &str| {
+        format!(
+            "{T}CREATE TABLE m (k INT, s STRING, d DECIMAL(10, 0))
+               WITH (connector = 'jdbc', url = 'jdbc:postgresql://unused.invalid/d', username = 'u', 'table-name' = 'm' {options});
+             EXPLAIN SELECT k FROM t JOIN m FOR SYSTEM_TIME AS OF PROCTIME() ON {on};"
+        )
+    };
+    for on in ["region = lower(s)", "region = CAST(k AS STRING)", "id IS NOT DISTINCT FROM k"] {
+        refused(&sql("", on), "TR-1540");
+        assert!(printed(&sql(", 'lookup.cache' = 'FULL'", on)).concat().contains("reads m whole"), "{on}");
+    }
+    assert!(printed(&sql("", "CAST(id AS BIGINT) = d")).concat().contains("asks m by d"));
+}
+
+#[test]
 fn two_statements_may_write_one_folder() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().display();

@@ -43,6 +43,8 @@ pub(super) struct Builder<'t> {
     pub tables: Tables<'t>,
     /// Streams and materialized views, by name.
     pub shared: HashMap<String, Stream>,
+    /// Their queries.
+    pub shared_plans: HashMap<String, LogicalPlan>,
     memo: HashMap<(LogicalPlan, Emission), Stream>,
     pub policy: RowPolicy,
     pub consistency: Consistency,
@@ -73,6 +75,7 @@ impl<'t> Builder<'t> {
             infos: Vec::new(),
             tables,
             shared: HashMap::new(),
+            shared_plans: HashMap::new(),
             memo: HashMap::new(),
             policy,
             consistency: Consistency::Strict,

@@ -157,9 +157,17 @@ fn a_tombstone_ends_a_version_at_its_own_time() {
                  WITH ('connector' = 'database');
                SELECT a.id, d.id FROM a LEFT JOIN d FOR SYSTEM_TIME AS OF a.ts ON a.k = d.k";
     let rows = |times: [i64; 3]| batch(&times.map(|ms| Row { id: ms, k: Some(1), ms: Some(ms) }), 0);
-    let mut timeline = Timeline::new(0);
-    give(&mut timeline, "d", rows([10, 20, 30]), vec![1, 1, -1]);
-    give(&mut timeline, "a", rows([19, 29, 30]), vec![1; 3]);
+    let timeline = || {
+        let mut timeline = Timeline::new(0);
+        give(&mut timeline, "d", rows([10, 20, 30]), vec![1, 1, -1]);
+        give(&mut timeline, "a", rows([19, 29, 30]), vec![1; 3]);
+        timeline
+    };
     let job = planned(Connector::new(&SPEC).upserts_if(|_| true), sql);
-    assert_eq!(play(job, &timeline, JobOptions::default()).unwrap().0, counted(["19|10", "29|20", "30|NULL"]));
+    assert_eq!(play(job, &timeline(), JobOptions::default()).unwrap().0, counted(["19|10", "29|20", "30|NULL"]));
+
+    let filtered = "CREATE VIEW f AS SELECT * FROM d WHERE id <> 10; SELECT a.id, f.id FROM a LEFT JOIN f";
+    let sql = sql.replace("SELECT a.id, d.id FROM a LEFT JOIN d", filtered).replace("d.k", "f.k");
+    let job = planned(Connector::new(&SPEC).upserts_if(|_| true), &sql);
+    assert_eq!(play(job, &timeline(), JobOptions::default()).unwrap().0, counted(["19|NULL", "29|20", "30|NULL"]));
 }

@@ -71,6 +71,11 @@ impl Query {
         if matches!(self.shape, Shape::Temporal) { "u" } else { "b" }
     }
 
+    /// Whether the versioned table is read through a filter.
+    fn is_filtered(&self) -> bool {
+        matches!(self.shape, Shape::Temporal) && self.form > 0
+    }
+
     fn sql(&self) -> String {
         let key = if self.form == 0 { "a.k + 0 * a.id = b.k" } else { "b.k = a.k" };
         let on = format!(
@@ -103,14 +108,16 @@ impl Query {
                 let list: Vec<String> = offsets.iter().map(|offset| format!("{offset}ms")).collect();
                 format!("{outer} TEMPORAL PROBE JOIN b ON {on} TIMESTAMPS (a.ts, b.ts) LIST ({}) AS p", list.join(", "))
             }
+            Shape::Temporal if self.is_filtered() => format!("{outer} JOIN f FOR SYSTEM_TIME AS OF a.ts AS b ON {on}"),
             Shape::Temporal => format!("{outer} JOIN u FOR SYSTEM_TIME AS OF a.ts AS b ON {on}"),
         };
         // The texts are read, so that they are stored and fill chunks.
         let columns = format!("a.id + 0 * char_length(a.s) AS l, {right} AS r, {offset} AS o");
+        let view = if self.is_filtered() { "CREATE VIEW f AS SELECT * FROM u WHERE nullif(id % 5, 0) > 1;" } else { "" };
         match self.windowed {
-            None => format!("SELECT {columns} FROM a {from}"),
+            None => format!("{view} SELECT {columns} FROM a {from}"),
             Some(side) => format!(
-                "CREATE STREAM j AS SELECT {columns}, {side}.ts FROM a {from};
+                "{view} CREATE STREAM j AS SELECT {columns}, {side}.ts FROM a {from};
                  CREATE VIEW timed AS SELECT * FROM j WHERE ts IS NOT NULL;
                  SELECT l, r, o FROM TUMBLE(timed, ts, {}) GROUP BY window_start, window_end, l, r, o",
                 ms(1)
@@ -151,7 +158,7 @@ impl Query {
                     _ => (d <= offset).then_some(d),
                 };
                 let best = right.iter().filter_map(|r| Some((merit(distance(l, r)?)?, r))).max_by_key(|(merit, _)| *merit);
-                let partner = best.map(|(_, r)| r).filter(|r| passes(l, r));
+                let partner = best.map(|(_, r)| r).filter(|r| passes(l, r) && (!self.is_filtered() || r.id % 5 > 1));
                 out.extend((self.is_outer || partner.is_some()).then_some((Some(l), partner, offset)));
             }
         }

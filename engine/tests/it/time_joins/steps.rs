@@ -60,6 +60,52 @@ fn a_changelog_gives_each_row_the_version_of_its_time() {
 }
 
 #[test]
+fn a_version_that_is_filtered_out_ends_the_previous_one() {
+    // Key 1 passes again, key 2 doesn't, and key 3 gets its new rows before the old ones are retracted.
+    let changes = [
+        [(1, 1, 100), (-1, 1, 100), (2, 1, 200), (-2, 1, 200), (3, 1, 300)],
+        [(1, 2, 100), (-1, 2, 100), (2, 2, 200), (-2, 2, 200), (2, 2, 300)],
+        [(1, 3, 100), (2, 3, 200), (-1, 3, 100), (3, 3, 300), (-2, 3, 200)],
+    ]
+    .concat();
+    let left: Vec<_> = (0..9).map(|n| (n + 1, n / 3 + 1, n % 3 * 100 + 150)).collect();
+    let latest = "(SELECT * FROM b QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1)";
+    for (table, from) in [("c", "c"), ("u", "u"), ("b", latest)] {
+        let right: Vec<_> = changes.iter().copied().filter(|row| table == "c" || row.0 > 0).collect();
+        for (inner, outer) in [("VIEW", "VIEW"), ("STREAM", "VIEW"), ("VIEW", "STREAM"), ("MATERIALIZED VIEW", "STREAM")] {
+            let sql = format!(
+                "CREATE {inner} r AS SELECT * FROM {from};
+                 CREATE {outer} f AS SELECT ts, 6 / (id - 2) AS v, k FROM r WHERE id <> 2 AND s <> '';
+                 SELECT a.id, v FROM a JOIN f FOR SYSTEM_TIME AS OF a.ts ON a.k = f.k"
+            );
+            let steps = timeline(&[(table, &right), ("a", &left)]);
+            let rows = play(planned(&(tables() + &sql), 1), &steps, JobOptions::default()).unwrap().0;
+            assert_eq!(rows, counted(["1|-6", "3|6", "4|-6", "7|-6", "9|6"]), "{sql}");
+        }
+    }
+    let newest = "CREATE VIEW f AS SELECT * FROM u WHERE id <> 2;
+                  SELECT a.id, f.id FROM a LEFT JOIN f FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = f.k";
+    let steps: Steps<'_> = &[("u", &[(1, 1, 0)]), ("a", &[(7, 1, 0)]), ("u", &[(2, 1, 0)]), ("a", &[(8, 1, 0)])];
+    assert_eq!(so_far(newest, steps), counted(["7|1", "8|NULL"]));
+}
+
+#[test]
+fn a_delete_without_a_time_and_an_insert_are_an_update_until_the_watermark_passes() {
+    let with_left_at = |ms| {
+        let steps: Steps<'_> = &[
+            ("c", &[(11, 1, 100), (99, 9, 200)]),
+            ("a", &[(1, 2, ms)]),
+            ("c", &[(-11, 1, 100)]),
+            ("c", &[(12, 1, 300), (98, 8, 9000)]),
+            ("a", &[(2, 1, 250), (3, 1, 300), (4, 9, 9000)]),
+        ];
+        so_far(TEMPORAL, steps)
+    };
+    assert_eq!(with_left_at(50), counted(["1|NULL", "2|11", "3|12"]));
+    assert_eq!(with_left_at(200), counted(["1|NULL", "2|NULL", "3|12"]));
+}
+
+#[test]
 fn a_delete_of_a_version_that_was_never_there_fails_unless_lenient() {
     let steps: Steps<'_> = &[("c", &[(-1, 1, 0), (2, 1, 5)]), ("a", &[(3, 1, 9)])];
     let run = |set: &str| play(planned(&(tables() + set + TEMPORAL), 1), &timeline(steps), JobOptions::default());

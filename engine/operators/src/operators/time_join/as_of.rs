@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, Int64Array, TimestampMicrosecondArray, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, TimestampMicrosecondArray, UInt32Array};
 use arrow::datatypes::SchemaRef;
 use tiderace_storage::{Shard, TableId};
 
@@ -186,6 +186,8 @@ impl Joined {
 /// The operator of ASOF joins, temporal joins and temporal probes.
 pub struct AsOfJoin {
     plan: AsOfPlan,
+    /// See [`Self::with_filter`].
+    filter: Option<usize>,
     tables: Tables,
     sides: [Side; 2],
     queue: Queue,
@@ -217,6 +219,7 @@ impl AsOfJoin {
             arrived: tables.point("newest changes", 1, ARRIVED_BYTES),
             parked: tables.ordered("parked rows", 1),
             plan: plan.clone(),
+            filter: None,
             tables,
             numbered: 0,
             due: Due::default(),
@@ -224,6 +227,12 @@ impl AsOfJoin {
             encoded: Rows::default(),
             bytes: Vec::new(),
         })
+    }
+
+    /// Names a BOOLEAN column of the right input. A version for which it isn't true is a tombstone: it only ends the previous one.
+    #[must_use]
+    pub fn with_filter(self, filter: Option<usize>) -> Self {
+        Self { filter, ..self }
     }
 
     fn queue_left(&mut self, arrival: &Arrival, shard: &mut Shard) {
@@ -240,18 +249,20 @@ impl AsOfJoin {
         }
     }
 
-    /// The newest time of a changelog's key, and how many rows it has.
+    /// The newest time of a changelog's key, and how many of its rows pass the filter.
     fn newest_change(&self, entry: Entry<'_>, shard: &mut Shard) -> Option<(i64, i64)> {
         shard.point(self.arrived, ARRIVED_BYTES).get(entry.hash, entry.key).map(|value| (time_of(value), time_of(&value[8..])))
     }
 
     fn queue_right(&mut self, arrival: &Arrival, cx: &mut OpCx<'_>) -> Result<()> {
+        let filter = self.filter.map(|at| arrival.batch.rows.column(at).as_boolean());
         for row in 0..arrival.times.len() {
+            let passes = filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row));
             let mut entry = Entry::arrived(arrival, row, VERSION);
             if let Versions::Changes(consistency) = self.plan.versions {
                 let weight = arrival.batch.weights.get(row);
                 let (newest_us, before) = self.newest_change(entry, cx.shard).unwrap_or((i64::MIN, 0));
-                let rows = before.saturating_add(weight);
+                let rows = if passes { before.saturating_add(weight) } else { before };
                 if rows < 0 {
                     consistency.missing_row(cx.rows, 1)?;
                     continue;
@@ -273,7 +284,7 @@ impl AsOfJoin {
                 }
             }
             self.bytes.clear();
-            if arrival.batch.weights.get(row) > 0 {
+            if passes && arrival.batch.weights.get(row) > 0 {
                 self.bytes.extend_from_slice(&time_bytes(entry.time_us));
                 self.bytes.extend_from_slice(self.encoded.row(row));
             }

@@ -47,9 +47,11 @@ pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, em
 
 /// If the plan keeps the last row of each key by event time, returns the input rows, each a version of its key, in the plan's
 /// columns. The deduplication itself skips versions that are superseded before it emits them.
-pub(in crate::plan) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<Option<Stream>> {
-    let (above, filter) = peel(plan, false);
-    let Some(found) = BoundedRank::of(filter).filter(|found| found.ranks == FIRST) else { return Ok(None) };
+/// Also returns how many of the stream's steps come before the deduplication.
+pub(in crate::plan) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<Option<(Stream, usize)>> {
+    let (steps, _) = peel(plan, true);
+    let Some(lowest) = steps.iter().position(|step| matches!(step, LogicalPlan::Filter(_))) else { return Ok(None) };
+    let Some(found) = BoundedRank::of(steps[lowest]).filter(|found| found.ranks == FIRST) else { return Ok(None) };
     let [order] = found.call.params.order_by.as_slice() else { return Ok(None) };
     let mut stream = builder.build(&found.window.input, &Emission::default())?;
     let at = |expr| plain_column(expr).and_then(|column| stream.schema.maybe_index_of_column(column));
@@ -57,16 +59,21 @@ pub(in crate::plan) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -
     if !is_latest || stream.kind != ChangeKind::Append {
         return Ok(None);
     }
-    let (Some(key), None) = (found.call.params.partition_by.iter().map(at).collect::<Option<Vec<_>>>(), &found.rest) else {
+    let Some(key) = found.call.params.partition_by.iter().map(at).collect::<Option<Vec<_>>>() else {
         return Err(builder.unsupported(
             Code::UnsupportedJoin,
-            "a versioned view must be partitioned by columns, and have no condition beside that on its row number",
-            "compute the key before the deduplication, and put the condition into the join",
+            "a versioned view must be partitioned by columns",
+            "compute the key before the deduplication",
         ));
     };
     stream.unique_keys = vec![key];
+    let steps_before = stream.steps.len();
     let stream = narrowed(builder, stream, vec![lit(1_i64)], &found.window.schema)?;
-    replay(builder, stream, &[found.between, above].concat()).map(Some)
+    let mut stream = replay(builder, stream, &found.between)?;
+    if let Some(rest) = &found.rest {
+        stream = temporal_filter::filter(builder, stream, rest)?;
+    }
+    Ok(Some((replay(builder, stream, &steps[lowest + 1..])?, steps_before)))
 }
 
 /// `[ORDER BY …] LIMIT n OFFSET m`.

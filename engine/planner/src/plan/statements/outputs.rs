@@ -108,6 +108,7 @@ impl Planner<'_> {
             Destination::Shared { name, is_materialized } => {
                 let placed = builder.materialize(stream)?;
                 builder.shared.insert(name.clone(), placed.clone());
+                builder.shared_plans.insert(name.clone(), output.plan.clone());
                 if *is_materialized {
                     let placed = crate::plan::known_rows::checked(builder, placed)?;
                     let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());

@@ -2,22 +2,23 @@
 
 use std::sync::Arc;
 
-use datafusion::logical_expr::Expr;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::bounds::Bounds;
 use super::node::{Kind, TimeJoin};
 use super::sides::{Sides, behind, clock_of, key_position, late_rows, origin, output, position, roles_behind};
-use super::{invalid, length, lookup};
+use super::{invalid, length, lookup, versioned};
 use crate::catalog::ColumnSource;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::operators::time_join::{AsOfJoin, AsOfPlan, Clock, Direction, Untimed, Versions};
 use crate::operators::{Operator, PORT_MAIN};
 use crate::plan::build::Builder;
-use crate::plan::compile::{LogicalStep, is_proctime};
+use crate::plan::compile::{LogicalStep, is_proctime, needs_time};
 use crate::plan::emission::Emission;
 use crate::plan::explain::NodeInfo;
 use crate::plan::join::settings::hinted_us;
+use crate::plan::rank;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 
@@ -29,6 +30,8 @@ struct Pick {
     direction: Direction,
     offsets_us: Vec<i64>,
     versions: Versions,
+    /// The first of the right side's steps that filters versions.
+    first_filter: Option<usize>,
     /// For EXPLAIN.
     told: String,
 }
@@ -44,9 +47,18 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
     let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
     let nodes_before = builder.graph.nodes.len();
-    let versions =
-        if join.kind == Kind::Temporal && !is_processing { crate::plan::rank::versions(builder, &join.right)? } else { None };
-    let right = versions.map_or_else(|| builder.build(&join.right, &Emission::default()), Ok)?;
+    let (mut join, mut versions) = (join.clone(), None);
+    if join.kind == Kind::Temporal && !is_processing {
+        if let Some(right) = versioned::inline_streams(builder, &join.right).map_err(|e| builder.refuse(&e))? {
+            join.right = Arc::new(right);
+        }
+        versions = rank::versions(builder, &join.right)?;
+    }
+    let join = &join;
+    let (right, deduplicated_at) = match versions {
+        Some((right, at)) => (right, Some(at)),
+        None => (builder.build(&join.right, &Emission::default())?, None),
+    };
     let mut sides = Sides::new(builder, [left, right], Some(&join.condition))?;
     sides.find_keys();
     if (is_processing || join.kind == Kind::Broadcast)
@@ -69,7 +81,7 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission
                 "join before what retracts, or write a plain JOIN, which follows changes of both sides",
             ));
         }
-        Kind::Temporal => version(builder, join, &mut sides, is_processing)?,
+        Kind::Temporal => version(builder, join, &mut sides, is_processing, deduplicated_at)?,
         Kind::AsOf | Kind::Nearest | Kind::Probe(_) => event(join, &mut sides)?,
     };
     add(builder, join, &sides, pick, emission)
@@ -87,6 +99,7 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
         direction,
         offsets_us,
         versions: Versions::Events,
+        first_filter: None,
         told,
     };
     let named = |left: usize, right: usize| {
@@ -125,8 +138,14 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
 }
 
 /// The matching rule of a temporal join. Leaves in `sides.keys` only the key of the versions: the other equalities are checked
-/// against the matched version.
-fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_processing: bool) -> Result<Pick> {
+/// against the matched version. For a deduplicated view, `deduplicated_at` is the first step that reads its versions.
+fn version(
+    builder: &Builder<'_>,
+    join: &TimeJoin,
+    sides: &mut Sides,
+    is_processing: bool,
+    deduplicated_at: Option<usize>,
+) -> Result<Pick> {
     let [left, right] = &sides.streams;
     let columns: Vec<Option<usize>> = sides.keys.iter().map(|[_, key]| key_position(key, &right.schema)).collect();
     let joined = || columns.iter().flatten().copied();
@@ -138,6 +157,21 @@ fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_process
     // An operator nets the changes of an epoch, so versions would be missing.
     let has_all_versions = is_processing || right.kind == ChangeKind::Append;
     let derived = right.unique_keys.iter().find(|key| has_all_versions && key.iter().all(|at| columns.contains(&Some(*at))));
+    // No filter needs care if a key has only one version, or if the previous one is retracted and its time doesn't matter.
+    let versioned_at =
+        declared.as_ref().map(|_| 0).or(deduplicated_at).filter(|_| !is_processing || right.kind == ChangeKind::Append);
+    let first_filter =
+        versioned_at.and_then(|first| (first..right.steps.len()).find(|at| matches!(right.steps[*at], LogicalStep::Filter(_))));
+    let reads_clock = |step: &&LogicalPlan| matches!(step, LogicalPlan::Filter(filter) if needs_time(&filter.predicate));
+    if versioned_at.is_some()
+        && builder.infos[right.node.0 as usize].kind == "TemporalFilter"
+        && rank::peel(&join.right, true).0.iter().any(reads_clock)
+    {
+        return Err(invalid(
+            "the right side of FOR SYSTEM_TIME AS OF is filtered by the present time, so versions would be missing",
+            "compare with the left row's time in ON instead",
+        ));
+    }
     let Some(key) = declared.or_else(|| derived.cloned()) else {
         return Err(invalid(
             "the right side of FOR SYSTEM_TIME AS OF has no primary key that ON covers with equalities",
@@ -171,15 +205,23 @@ fn version(builder: &Builder<'_>, join: &TimeJoin, sides: &mut Sides, is_process
         }
     }
     let told = if is_processing { "the newest version" } else { "the version at the left row's time" }.to_owned();
-    Ok(Pick { operator: "TemporalJoin", times, direction: Direction::Backward, offsets_us: vec![0], versions, told })
+    Ok(Pick {
+        operator: "TemporalJoin",
+        times,
+        direction: Direction::Backward,
+        offsets_us: vec![0],
+        versions,
+        first_filter,
+        told,
+    })
 }
 
 /// The source of the upserts that feed `right`, if its tombstones have a time. That time is lost once they become retractions.
 fn upserts(builder: &Builder<'_>, join: &TimeJoin, right: &Stream, time: usize) -> Option<NodeId> {
     let (table, name) = origin(&join.right, time)?;
     let column = builder.tables.planned.get(table)?.def.columns.iter().find(|column| column.field.name() == name)?;
-    let (node, is_filtered) = (right.node.0 as usize, right.steps.iter().any(|step| matches!(step, LogicalStep::Filter(_))));
-    (builder.infos[node].kind == "UpsertNormalize" && matches!(column.source, ColumnSource::Metadata { .. }) && !is_filtered)
+    let node = right.node.0 as usize;
+    (builder.infos[node].kind == "UpsertNormalize" && matches!(column.source, ColumnSource::Metadata { .. }))
         .then(|| builder.graph.nodes[node].inputs[0].from)
 }
 
@@ -206,10 +248,15 @@ fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i
 }
 
 fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, emission: &Emission) -> Result<Stream> {
-    let Pick { operator, times, direction, offsets_us, versions, told } = pick;
+    let Pick { operator, times, direction, offsets_us, versions, first_filter, told } = pick;
     let slack_us = times.map_or(Ok(0), |times| slack_us(builder, sides, times))?;
     let (left, left_edge) = sides.place(builder, 0, times.map(|[left, _]| left))?;
-    let (right, mut right_edge) = sides.place(builder, 1, times.map(|[_, right]| right))?;
+    let right_time = times.map(|[_, right]| right);
+    let (right, mut right_edge) = match first_filter {
+        Some(first) => versioned::place_filtered(builder, sides, first, right_time)?,
+        None => sides.place(builder, 1, right_time)?,
+    };
+    let filter = first_filter.map(|_| right.width);
     if times.is_none() {
         let info = NodeInfo::new("Untimed").kind(sides.streams[1].kind).detail("nobody waits for its watermark");
         let factory: OperatorFactory = Arc::new(|_| Ok(Box::new(Untimed) as Box<dyn Operator>));
@@ -252,7 +299,8 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         }
         None => (info.time("processing time").state("rows of the running epoch", bound), sides.streams[0].roles.clone()),
     };
-    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(AsOfJoin::new(&plan, node)?) as Box<dyn Operator>));
+    let factory: OperatorFactory =
+        Arc::new(move |_| Ok(Box::new(AsOfJoin::new(&plan, node)?.with_filter(filter)) as Box<dyn Operator>));
     builder.operator(operator, factory, vec![left_edge, right_edge], schema.inner().clone(), info);
     Ok(behind(builder, node, schema, roles, sides.shown(kind)))
 }

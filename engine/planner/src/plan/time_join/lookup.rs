@@ -37,6 +37,9 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     if by_key.is_none() && !can_be_held {
         return Ok(None);
     }
+    if by_key.is_none() && !is_broadcast {
+        refuse_implicit_snapshot(builder, &name, &spec.source)?;
+    }
     let (mut options, policy) = read_options(builder, &name, is_broadcast, by_key.is_some())?;
     let chain = compile(&stream.base, &stream.steps).map_err(|e| builder.refuse(&e))?;
     let input = JoinInput { schema: chain.output().clone(), width: sides.width(1), keys, nulls_match: false, time: None };
@@ -113,6 +116,19 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     builder.judged_as.remove(&node);
     builder.graph.nodes[node.0 as usize].policy = builder.policy;
     Ok(Some(behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()))))
+}
+
+/// A database that can't be queried by the join's key would be read once and go stale, so its options must ask for that.
+fn refuse_implicit_snapshot(builder: &Builder<'_>, name: &str, source: &SourceRef) -> Result<()> {
+    let Some(table) = builder.tables.planned.get(name) else { return Ok(()) };
+    let names_cache = table.def.options.iter().any(|(key, _)| key == "lookup.cache" || key.starts_with("lookup.full-cache."));
+    if names_cache || !(0..source.schema().fields().len()).any(|at| matches!(source.lookup(&[at]), Ok(Some(_)))) {
+        return Ok(());
+    }
+    Err(invalid(
+        format!("`{name}` can't be queried by key: ON has no `=` with one of its columns as it is stored"),
+        "apply functions and casts to the other side of `=`; or keep a copy of the table with 'lookup.cache' = 'FULL' and 'lookup.full-cache.periodic-reload.interval'",
+    ))
 }
 
 /// Describes the LOOKUP hint for EXPLAIN.

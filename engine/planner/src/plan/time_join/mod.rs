@@ -13,6 +13,7 @@ mod interval;
 mod lookup;
 mod node;
 mod sides;
+mod versioned;
 
 pub(super) use as_of::plan as plan_node;
 pub(super) use interval::plan;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, DFSchemaRef, JoinType};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
@@ -59,7 +59,10 @@ pub(super) fn position(expr: &Expr, schema: &DFSchema) -> Option<usize> {
 pub(super) fn key_position(expr: &Expr, schema: &DFSchema) -> Option<usize> {
     let Expr::Cast(cast) = expr else { return position(expr, schema) };
     let (from, to) = (cast.expr.get_type(schema).ok()?, cast.field.data_type());
-    let is_exact = (from.is_integer() && to.is_numeric() && !to.is_floating()) || (from.is_string() && to.is_string());
+    let is_exact = match (&from, to) {
+        (DataType::Decimal128(_, from_scale), DataType::Decimal128(_, to_scale)) => from_scale <= to_scale,
+        _ => (from.is_integer() && to.is_numeric() && !to.is_floating()) || (from.is_string() && to.is_string()),
+    };
     position(&cast.expr, schema).filter(|_| is_exact)
 }
 
@@ -80,6 +83,7 @@ pub(super) fn origin(plan: &LogicalPlan, at: usize) -> Option<(&str, &str)> {
 }
 
 /// The inputs of a join, and its condition in parts.
+#[derive(Clone)]
 pub(super) struct Sides {
     pub streams: [Stream; 2],
     /// The columns of both.
