@@ -95,6 +95,7 @@ pub struct SourceStage {
     reported_times: Vec<(SplitId, EventTime)>,
     rows_in: u64,
     bytes_in: u64,
+    is_bounded: bool,
     /// The reader's position after the last rows that were taken; kept if the job has checkpoints.
     position: Option<SharedPosition>,
     changed: Vec<(u64, Value)>,
@@ -181,6 +182,7 @@ impl SourceStage {
             reported_times: Vec::new(),
             rows_in: 0,
             bytes_in: 0,
+            is_bounded: spec.source.is_bounded(),
             position,
             changed: Vec::new(),
         })
@@ -234,7 +236,14 @@ impl SourceStage {
     pub fn bytes_read(&self) -> u64 {
         match &self.input {
             Input::Core(reader) => reader.bytes_read(),
-            Input::Io(io) => io.shared.bytes_read.load(Ordering::Relaxed),
+            Input::Io(io) => {
+                let read = io.shared.bytes_read.load(Ordering::Acquire);
+                match io.ring.peek() {
+                    // Read-ahead is not progress towards the end of the input.
+                    Ok(IoMessage::Events(next)) if self.is_bounded => next.read_before,
+                    _ => read,
+                }
+            }
         }
     }
 
@@ -525,6 +534,8 @@ impl PartialEq for Resume<'_> {
 
 /// The result of a poll.
 struct Polls {
+    /// The reader's `bytes_read` before it read these events.
+    read_before: u64,
     events: Vec<SourceEvent>,
     reported_times: Vec<(SplitId, EventTime)>,
     rows: usize,
@@ -727,7 +738,6 @@ fn read_on(
             }
             io.idle.store(answer == SourcePoll::Idle, Ordering::Relaxed);
             io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
-            io.bytes_read.store(reader.bytes_read(), Ordering::Relaxed);
             io.report_split_name(&*reader);
             let is_empty = events.is_empty() && reported_times.is_empty() && (changed.is_empty() || !polls.follows_checkpoints);
             if !is_empty {
@@ -742,9 +752,16 @@ fn read_on(
                 io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
                 // A change of position without events goes with the next ones, as nothing was delivered in between.
                 let changed = std::mem::take(&mut changed);
-                hand_over(&mut ring, IoMessage::Events(Polls { events, reported_times, rows, bytes, changed }), io, control);
+                let read_before = io.bytes_read.load(Ordering::Relaxed);
+                hand_over(
+                    &mut ring,
+                    IoMessage::Events(Polls { read_before, events, reported_times, rows, bytes, changed }),
+                    io,
+                    control,
+                );
                 control.wake_core(core);
             }
+            io.bytes_read.store(reader.bytes_read(), Ordering::Release);
             match answer {
                 SourcePoll::Finished => ending = Some(Ending::Finished),
                 SourcePoll::Idle if is_empty && asked.elapsed() < Duration::from_millis(1) => {
