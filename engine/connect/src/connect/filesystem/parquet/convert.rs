@@ -1,8 +1,9 @@
 //! Converts a file's columns to the table's types, preserving every value that the target type can hold.
 
+use std::fmt::Write as _;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, make_array, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StringBuilder, StructArray, make_array, new_null_array};
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use arrow::error::ArrowError;
@@ -49,6 +50,8 @@ pub fn fits(from: &DataType, to: &Field) -> bool {
         // Some writers don't annotate their bytes as text.
         (Utf8 | LargeUtf8 | Utf8View | Binary | LargeBinary | BinaryView, Utf8 | LargeUtf8 | Utf8View) => true,
         (Binary | LargeBinary | BinaryView | FixedSizeBinary(_), Binary | LargeBinary | BinaryView) => true,
+        // A UUID.
+        (FixedSizeBinary(16), Utf8 | LargeUtf8 | Utf8View) => true,
         (Date32 | Date64, Date32) | (Time32(_) | Time64(_), Time32(_) | Time64(_)) => true,
         (Timestamp(_, a), Timestamp(_, b)) => a.is_some() == b.is_some() || int96::is_marked(a.as_deref()),
         (from, List(to)) => element(from).is_some_and(|from| fits(from.data_type(), to)),
@@ -86,6 +89,9 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
         (from, to) if from == to => (Arc::clone(given), None),
         (DataType::Null, to) => (new_null_array(to, given.len()), None),
         (DataType::Dictionary(_, value), _) => return convert(&cast(given, value)?, to),
+        (DataType::FixedSizeBinary(16), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => {
+            return convert(&uuids(given), to);
+        }
         (from, DataType::List(child)) if element(from).is_some() => list(given, child)?,
         (DataType::Struct(from), DataType::Struct(fields)) => row(given.as_struct(), from, fields)?,
         (DataType::Map(..), DataType::Map(entries, is_sorted)) => map(given.as_map(), entries, *is_sorted)?,
@@ -111,6 +117,19 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
     }
     let is_whole = slots.iter().all(|slot| *slot == Slot::Whole);
     Ok((column, (!is_whole).then_some(slots)))
+}
+
+/// Formats 16-byte values as hyphenated UUIDs.
+fn uuids(given: &ArrayRef) -> ArrayRef {
+    let mut texts = StringBuilder::with_capacity(given.len(), 36 * given.len());
+    for value in given.as_fixed_size_binary() {
+        for (at, byte) in value.unwrap_or_default().iter().enumerate() {
+            let _infallible = write!(texts, "{}{byte:02x}", if matches!(at, 4 | 6 | 8 | 10) { "-" } else { "" });
+        }
+        // Ends the value written above.
+        texts.append_option(value.map(|_| ""));
+    }
+    Arc::new(texts.finish())
 }
 
 /// Converts the children of lists, rows and maps. A forbidden NULL is replaced by an arbitrary value, since either its row is
@@ -200,6 +219,14 @@ mod tests {
         assert_eq!(slots, Some(vec![Slot::Whole, Slot::Whole, Slot::OutOfRange]));
         let (_, slots) = convert(&given, &list_of(DataType::Int64, false)).unwrap();
         assert_eq!(slots, Some(vec![Slot::Whole, Slot::Whole, Slot::Missing]));
+    }
+
+    #[test]
+    fn uuids_are_read_as_strings() {
+        let values = [None, Some(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff_u128.to_be_bytes())].into_iter();
+        let given: ArrayRef = Arc::new(arrow::array::FixedSizeBinaryArray::try_from_sparse_iter_with_size(values, 16).unwrap());
+        let (texts, _) = convert(&given, &Field::new("u", DataType::Utf8View, true)).unwrap();
+        assert!(texts.as_string_view().iter().eq([None, Some("00112233-4455-6677-8899-aabbccddeeff")]));
     }
 
     #[test]
