@@ -144,7 +144,7 @@ enum Like<'a> {
 }
 
 /// Normalizes a name: `Order-ID ` is `order_id`.
-fn plain(name: &str) -> String {
+pub(crate) fn plain(name: &str) -> String {
     name.trim().to_lowercase().replace([' ', '-'], "_")
 }
 

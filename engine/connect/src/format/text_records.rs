@@ -6,7 +6,7 @@ use arrow::array::RecordBatch;
 
 use super::cells::Cells;
 use super::changelog::{ChangelogEncoder, ChangelogLines, DebeziumEncoder};
-use super::csv::{CsvDecoder, CsvEncoder, CsvReading};
+use super::csv::{CsvDecoder, CsvEncoder, CsvReading, SKIP_LINES};
 use super::debezium::{DebeziumLines, metadata};
 use super::encoding::Charset;
 use super::json::{JsonEncoder, JsonLines};
@@ -31,6 +31,9 @@ fn read(options: &Options) -> Result<Format> {
         if matches!(format.kind, FormatKind::Csv(_)) && options.bool(key)? == Some(true) {
             return Err(options.invalid(key, "is about the lines of a file; here each record is one row"));
         }
+    }
+    if matches!(format.kind, FormatKind::Csv(_)) && options.integer(SKIP_LINES)?.is_some_and(|lines| lines > 0) {
+        return Err(options.invalid(SKIP_LINES, "is about the lines of a file; here each record is one row"));
     }
     if format.kind == FormatKind::Raw
         && options.text(RAW_CHARSET).is_some_and(|name| Charset::named(name) != Some(Charset::UTF_8))

@@ -27,6 +27,16 @@ fn folded(name: &str) -> String {
     lower.chars().map(|c| if c == '-' || c.is_whitespace() { '_' } else { c }).collect()
 }
 
+/// The name of the column whose header cell, at index `at`, is empty.
+pub fn unnamed_column(at: usize) -> String {
+    format!("column{}", at + 1)
+}
+
+/// A line without its line end and byte order mark, which concatenated files have in the middle.
+pub fn bare_line(line: &[u8]) -> &[u8] {
+    super::trim_end(line.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(line))
+}
+
 impl HeaderNames {
     /// For a table with the columns `names`.
     pub fn new(names: Vec<String>) -> Self {
@@ -90,6 +100,8 @@ impl HeaderNames {
 pub struct Start {
     /// The file's delimiter and quote.
     pub marks: Marks,
+    /// Where its header begins.
+    pub header_at: usize,
     /// Where its records begin.
     pub at: usize,
     /// The line number at `at`.
@@ -104,6 +116,8 @@ pub struct Start {
 struct Candidate {
     named: usize,
     header: Vec<String>,
+    /// The number of its cells, including trailing empty ones.
+    width: usize,
     is_spaced: bool,
     /// Where it begins, and on which line.
     at: (usize, u64),
@@ -154,11 +168,26 @@ pub fn find(
          'csv.header' out if it has no header; if it is no file of this table, name the others in 'path', as in '…/*.csv'",
         wanted.join(", ")
     );
-    Some(Start { marks, at: from, line, is_spaced: false, columns: Err(Flaw { code: Code::MissingField, message }) })
+    Some(Start {
+        marks,
+        header_at: from,
+        at: from,
+        line,
+        is_spaced: false,
+        columns: Err(Flaw { code: Code::MissingField, message }),
+    })
 }
 
 impl Candidate {
-    fn start(self, names: &HeaderNames, marks: Marks) -> Start {
+    fn start(mut self, names: &HeaderNames, marks: Marks) -> Start {
+        for at in 0..self.width {
+            let name = unnamed_column(at);
+            let is_unnamed = self.header.get(at).is_none_or(String::is_empty);
+            if is_unnamed && names.exact.contains_key(&name) && !self.header.iter().any(|other| folded(other) == name) {
+                self.header.resize(self.header.len().max(at + 1), String::new());
+                self.header[at] = name;
+            }
+        }
         let columns = match self.rival {
             Some(rival) => Err(Flaw {
                 code: Code::BadRecord,
@@ -171,7 +200,7 @@ impl Candidate {
         };
         // A bad header is refused with all that follows it.
         let (at, line) = if columns.is_ok() { self.next } else { self.at };
-        Start { marks, at, line, is_spaced: self.is_spaced, columns }
+        Start { marks, header_at: self.at.0, at, line, is_spaced: self.is_spaced, columns }
     }
 }
 
@@ -217,6 +246,7 @@ impl Search<'_> {
             let here = (at, line);
             line += memchr::memchr_iter(b'\n', &buffer[at..next]).count().max(1) as u64;
             at = next;
+            let width = cells.len();
             while cells.last().is_some_and(|cell| cell.is_blank(buffer)) {
                 cells.pop();
             }
@@ -237,8 +267,16 @@ impl Search<'_> {
                 _ if named > 0 || self.names.names.is_empty() => {
                     let is_spaced = cells.len() > 1
                         && cells[1..].iter().all(|cell| buffer[..cell.start].ends_with(b" ") || buffer[cell.start] == b' ');
-                    best =
-                        Some(Candidate { named, header, is_spaced, at: here, next: (at, line), has_records: false, rival: None });
+                    best = Some(Candidate {
+                        named,
+                        header,
+                        width,
+                        is_spaced,
+                        at: here,
+                        next: (at, line),
+                        has_records: false,
+                        rival: None,
+                    });
                     if named == self.names.names.len() {
                         break;
                     }

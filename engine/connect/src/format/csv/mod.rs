@@ -22,7 +22,7 @@ use cut::{Cell, Cut, Marks};
 use header::{DELIMITERS, HeaderNames};
 
 pub use encode::CsvEncoder;
-pub use options::{CsvOptions, CsvReading, OPTIONS};
+pub use options::{CsvOptions, CsvReading, OPTIONS, REPEATED_HEADER, SKIP_LINES};
 
 /// The maximum number of delimiter-only rows buffered until it is known whether a record follows; a spreadsheet's row limit.
 const BARE_ROWS_MAX: usize = 1 << 20;
@@ -52,6 +52,8 @@ pub struct CsvDecoder {
     bare: Vec<u64>,
     /// Why the current file's records can't be read.
     bad_header: Option<Flaw>,
+    /// The current file's header, to recognize its repetitions.
+    header_line: Vec<u8>,
     marks: Marks,
     buffer: Vec<u8>,
     cells: Vec<Cell>,
@@ -94,6 +96,7 @@ impl CsvDecoder {
             is_spaced: false,
             bare: Vec::new(),
             bad_header: None,
+            header_line: Vec::new(),
             buffer: Vec::new(),
             cells: Vec::new(),
             scratch: String::new(),
@@ -120,14 +123,15 @@ impl CsvDecoder {
         if buffer.len() < 16 && !is_last {
             return None;
         }
-        let (mut marks, mut at, mut line) = (Marks::of(&self.options), 0, 1);
+        let (mut marks, mut at, mut line) = (Marks::of(&self.options), 0, self.line);
         if let Some((delimiter, next)) = header::separator_line(buffer).filter(|(delimiter, _)| *delimiter != marks.quote) {
-            (marks.delimiter, at, line) = (delimiter, next, 2);
+            (marks.delimiter, at, line) = (delimiter, next, line + 1);
         }
         let mut columns: Vec<Option<usize>> = (0..self.needed.len()).map(Some).collect();
         if self.options.header {
             let start = header::find(&self.names, marks, buffer, at, line, is_last, self.record_bytes_max)?;
             (marks, at, line, self.is_spaced) = (start.marks, start.at, start.line, start.is_spaced);
+            self.header_line = header::bare_line(&buffer[start.header_at..start.at]).to_vec();
             match start.columns {
                 Ok(named) => columns = named,
                 Err(flaw) => self.bad_header = Some(flaw),
@@ -145,6 +149,18 @@ impl CsvDecoder {
 
     /// Takes whole records from the buffer; with `is_last` all of it.
     fn records(&mut self, is_last: bool) {
+        if self.line <= self.reading.skip_lines {
+            let mut at = 0;
+            while self.line <= self.reading.skip_lines {
+                let Some(end) = memchr::memchr(b'\n', &self.buffer[at..]) else {
+                    self.buffer.clear();
+                    return;
+                };
+                at += end + 1;
+                self.line += 1;
+            }
+            self.buffer.drain(..at);
+        }
         let buffer = std::mem::take(&mut self.buffer);
         let mut at = 0;
         if !self.has_begun {
@@ -271,6 +287,10 @@ impl CsvDecoder {
     /// Decodes a record already split into cells; false if it is malformed and only its first line is rejected.
     fn record(&mut self, buffer: &[u8], record: &[u8], has_newlines: bool) -> bool {
         if std::mem::take(&mut self.passes_over) {
+            self.header_line = header::bare_line(record).to_vec();
+            return true;
+        }
+        if self.reading.ignores_repeated_header && header::bare_line(record) == self.header_line {
             return true;
         }
         if let Some(Flaw { code, message }) = &self.bad_header {

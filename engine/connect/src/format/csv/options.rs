@@ -34,7 +34,16 @@ pub struct CsvReading {
     pub ignores_first: bool,
     /// Lines that begin with `#` are skipped.
     pub allows_comments: bool,
+    /// Lines equal to the header are skipped.
+    pub ignores_repeated_header: bool,
+    /// The number of lines skipped at the start of each file.
+    pub skip_lines: u64,
 }
+
+/// The option for [`CsvReading::ignores_repeated_header`].
+pub const REPEATED_HEADER: &str = "csv.ignore-repeated-header";
+/// The option for [`CsvReading::skip_lines`].
+pub const SKIP_LINES: &str = "csv.skip-lines";
 
 const fn flag(key: &'static str, default: Option<&'static str>, doc: &'static str) -> OptionSpec {
     OptionSpec { key, kind: OptionType::Bool, default, required: false, doc }
@@ -86,6 +95,14 @@ pub const OPTIONS: &[OptionSpec] = &[
     flag("csv.empty-string-as-null", Some("false"), "Whether an empty cell is NULL in STRING columns too. For sources."),
     flag("csv.ignore-first-line", Some("false"), "Whether the first record of each file is skipped. For sources."),
     flag("csv.allow-comments", Some("false"), "Whether lines that begin with '#' are skipped. For sources."),
+    flag(REPEATED_HEADER, Some("false"), "Whether lines equal to the header are skipped, as in concatenated files. For sources."),
+    OptionSpec {
+        key: SKIP_LINES,
+        kind: OptionType::Integer,
+        default: Some("0"),
+        required: false,
+        doc: "How many lines are skipped at the start of each file, before any header. For sources.",
+    },
 ];
 
 impl CsvOptions {
@@ -122,6 +139,9 @@ impl CsvReading {
     /// Reads the options that only sources have.
     pub fn read(options: &Options) -> Result<Self> {
         let is_set = |key: &str| options.bool(key).map(Option::unwrap_or_default);
+        if is_set(REPEATED_HEADER)? && !is_set("csv.header")? && !is_set("csv.ignore-first-line")? {
+            return Err(options.invalid(REPEATED_HEADER, "needs 'csv.header' or 'csv.ignore-first-line'"));
+        }
         Ok(Self {
             refuses_trailing_comma: options.bool("csv.allow-trailing-comma")? == Some(false),
             fails_on_missing: options.bool("csv.fail-on-missing-columns")?,
@@ -130,6 +150,8 @@ impl CsvReading {
             empty_is_null: is_set("csv.empty-string-as-null")?,
             ignores_first: is_set("csv.ignore-first-line")?,
             allows_comments: is_set("csv.allow-comments")?,
+            ignores_repeated_header: is_set(REPEATED_HEADER)?,
+            skip_lines: options.integer(SKIP_LINES)?.unwrap_or(0),
         })
     }
 }

@@ -243,6 +243,9 @@ fn flinks_options_say_what_is_read() {
         (CsvReading { trims: true, ..plain }, "1, a \n2,\" b\"\n", "(1, a), (2,  b)", 0),
         (CsvReading { empty_is_null: true, ..plain }, "1,\n2,\"\"\n", "(1, NULL), (2, NULL)", 0),
         (CsvReading { ignores_first: true, ..plain }, "x,y\n2,b\n", "(2, b)", 0),
+        (CsvReading { skip_lines: 2, ..plain }, "\"x\n\n2,b\n", "(2, b)", 0),
+        (CsvReading { skip_lines: 9, ..plain }, "1,a\n2,b", "", 0),
+        (CsvReading { ignores_first: true, ignores_repeated_header: true, ..plain }, "x,y\n2,b\nx,y\n", "(2, b)", 0),
         (CsvReading { allows_comments: true, ..plain }, "# one\n1,a\n#two", "(1, a)", 0),
     ] {
         assert_eq!(read(reading, input), (wanted.to_owned(), bad), "{reading:?}");
