@@ -1,12 +1,14 @@
-//! Infers the delimiter, header and column types of a CSV file.
+//! Infers the delimiter and header of a CSV file, and samples its cells.
 
 use super::given::Given;
+use super::header::{Record, has_rival, is_value, names_years, table_start};
 use super::kind::Kind;
-use super::texts::{NullWords, Texts};
+use super::texts::Texts;
 use super::{Column, Sample};
 use crate::error::Result;
 use crate::format::csv::cut::{Cell, Cut, Marks};
-use crate::format::csv::header::{DELIMITERS, separator_line};
+use crate::format::csv::header::{DELIMITERS, bare_line, separator_line, unnamed_column};
+use crate::format::csv::{REPEATED_HEADER, SKIP_LINES};
 
 /// The number of records used to detect the delimiter.
 const JUDGED_RECORDS_MAX: usize = 500;
@@ -14,8 +16,6 @@ const JUDGED_RECORDS_MAX: usize = 500;
 const HEADER_RECORDS_MAX: usize = 30;
 /// The maximum number of columns.
 const COLUMNS_MAX: usize = 10_000;
-/// The maximum number of columns that get a note.
-const NOTES_MAX: usize = 5;
 
 /// The inference result for one file.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Found {
     pub options: Vec<(String, String)>,
     /// Whether columns are found by the names that the file gives them.
     pub has_names: bool,
-    /// Why columns that look like numbers or times are texts.
+    /// Guesses about the layout that the user should know of.
     pub notes: Vec<String>,
 }
 
@@ -35,8 +35,8 @@ fn texts<'t>(text: &'t str, cells: &[Cell]) -> Vec<&'t str> {
     cells.iter().map(|cell| text.get(cell.start..cell.end).unwrap_or_default().trim()).collect()
 }
 
-/// Up to `most` records from the start of `text`, without blank lines; and where each begins.
-fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) -> Vec<(usize, Vec<&str>)> {
+/// Up to `most` records from the start of `text`, without blank lines.
+fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) -> Vec<Record<'_>> {
     let (mut at, mut cells, mut found) = (from, Vec::new(), Vec::new());
     while at < text.len() && found.len() < most {
         let next = match marks.cut(text.as_bytes(), at, is_last, &mut cells) {
@@ -49,7 +49,7 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
         };
         let record = texts(text, &cells);
         if record.iter().any(|cell| !cell.is_empty()) {
-            found.push((at, record));
+            found.push(Record { range: at..next, cells: record });
         }
         at = next;
     }
@@ -57,8 +57,8 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
 }
 
 /// Returns the number of records with the most common cell count, the total number, and that cell count.
-fn evenness(records: &[(usize, Vec<&str>)]) -> (usize, usize, usize) {
-    let mut counts: Vec<usize> = records.iter().map(|(_, cells)| cells.len()).collect();
+fn evenness(records: &[Record<'_>]) -> (usize, usize, usize) {
+    let mut counts: Vec<usize> = records.iter().map(|record| record.cells.len()).collect();
     counts.sort_unstable();
     let runs = counts.chunk_by(|a, b| a == b).map(|run| (run.len(), run[0]));
     let (most, width) = runs.filter(|(_, width)| *width > 1).max().unwrap_or((0, 1));
@@ -68,6 +68,15 @@ fn evenness(records: &[(usize, Vec<&str>)]) -> (usize, usize, usize) {
 /// Inspects a file. `None` if its lines don't have several cells and nothing else indicates CSV.
 pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Option<Found>> {
     let Sample { path, content, mut text, bytes } = sample;
+    let skip = given.get(SKIP_LINES).and_then(|lines| lines.parse::<usize>().ok());
+    let mut to_skip = skip.unwrap_or(0);
+    while to_skip > 0 && !text.is_empty() {
+        let length: usize = text.split_inclusive('\n').take(to_skip).map(str::len).sum();
+        to_skip -= text.drain(..length).filter(|c| *c == '\n').count();
+        content.read(path, length, &mut text)?;
+    }
+    let mut notes = Vec::new();
+    let mut note = |note: &str| notes.push(format!("'{}': {note}", path.display()));
     let character =
         |key: &str| given.get(key).map(|text| if text == "\\t" { b'\t' } else { text.bytes().next().unwrap_or(b',') });
     let quote = character("csv.quote-character").unwrap_or(b'"');
@@ -80,6 +89,10 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     };
     let delimiter = match character("csv.field-delimiter").or(separator.map(|(delimiter, _)| delimiter)) {
         Some(delimiter) => delimiter,
+        None if is_one_number_column(&text) => {
+            note("read as one column with decimal commas, since the header has one name");
+            b';'
+        }
         None => {
             let best = DELIMITERS
                 .iter()
@@ -103,16 +116,24 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         options.push(("csv.field-delimiter".to_owned(), shown));
     }
     let start = records(marks, &text, from, is_last, HEADER_RECORDS_MAX);
-    let candidate = header_place(&start);
-    let header: Vec<String> = candidate.map_or_else(Vec::new, |at| start[at].1.iter().map(|cell| (*cell).to_owned()).collect());
-    let below = candidate.map_or(from, |at| start.get(at + 1).map_or(text.len(), |(begin, _)| *begin));
-    let above: Vec<Vec<String>> = start
-        .iter()
-        .take(candidate.map_or(0, |at| at + 1))
-        .map(|(_, cells)| cells.iter().map(|cell| (*cell).to_owned()).collect())
-        .collect();
-    drop(start);
-    let mut columns = Cells { texts: vec![Texts::default(); header.len()], repeats: vec![false; header.len()], header: &header };
+    let candidate = if skip.is_some() { 0 } else { table_start(&start) };
+    let above: Vec<Vec<String>> =
+        start.iter().take(candidate + 1).map(|record| record.cells.iter().map(|cell| (*cell).to_owned()).collect()).collect();
+    let header = above.last().cloned().unwrap_or_default();
+    let range = start.get(candidate).map_or(from..from, |record| record.range.clone());
+    let (below, line) = (range.end, text[..range.start].matches('\n').count() + 1);
+    let is_doubtful = skip.is_none() && has_rival(&start[candidate..]);
+    let has_index = start.get(candidate + 1).is_some_and(|row| matches!(row.cells[0], "0" | "1"));
+    let has_years = names_years(&start[candidate..]);
+    let mut columns = Cells {
+        texts: vec![Texts::default(); header.len()],
+        overlong: Vec::new(),
+        repeats_name: false,
+        repeats_line: false,
+        header: &header,
+        header_line: bare_line(&text.as_bytes()[range]).to_vec(),
+        null_literal: given.get("csv.null-literal"),
+    };
     text.drain(..below);
     loop {
         let used = columns.read(marks, &text, content.is_at_end());
@@ -124,11 +145,36 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     }
     let is_header = match given.get("csv.header") {
         Some(word) => word.eq_ignore_ascii_case("true"),
-        None => columns.are_below_a_header(),
+        None if columns.are_below_a_header(has_index) => true,
+        None if has_years => {
+            note("the line of years is read as the header; if it is a row: read_csv(…, header = false)");
+            true
+        }
+        None => {
+            if header.iter().any(|cell| Texts::one(cell).is_word()) {
+                note("no header was found; if the first line is one: read_csv(…, header = true)");
+            }
+            false
+        }
     };
-    let Cells { texts: mut below, .. } = columns;
+    let Cells { texts: mut below, overlong, repeats_line, .. } = columns;
     let mut names = header;
+    if is_header && candidate > 0 {
+        note(&format!("line {line} is the header, and the lines above it are skipped; to choose another: read_csv(…, skip = N)"));
+    }
+    if is_header && is_doubtful {
+        note(&format!("line {line} is read as the header; if it is a title: read_csv(…, skip = {line})"));
+    }
+    if is_header && repeats_line {
+        note("lines that repeat the header are skipped");
+    }
+    // Below a header, the decoder rejects overlong records.
     if !is_header {
+        if !overlong.is_empty() {
+            note("some lines have more cells than the first; a value that contains the delimiter must be quoted");
+        }
+        below.resize_with(below.len().max(overlong.len()), Texts::default);
+        below.iter_mut().zip(overlong).for_each(|(texts, more)| texts.merge(more));
         for record in &above {
             below.resize_with(below.len().max(record.len()), Texts::default);
             record.iter().zip(&mut below).for_each(|(cell, texts)| texts.add(cell));
@@ -141,64 +187,40 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         below.pop();
     }
     names.resize(below.len(), String::new());
-    let are_names_good = names.iter().enumerate().all(|(at, name)| !name.is_empty() && !names[..at].contains(name));
-    let has_names = is_header && (are_names_good || candidate != Some(0) || separator.is_some());
+    let are_names_good = names.iter().enumerate().all(|(at, name)| name.is_empty() || !names[..at].contains(name));
+    let has_names = is_header && (are_names_good || candidate > 0 || separator.is_some());
     if has_names {
         options.push(("csv.header".to_owned(), "true".to_owned()));
     } else if is_header {
         // Columns are matched by position.
         options.push(("csv.ignore-first-line".to_owned(), "true".to_owned()));
     }
-    let nulls = null_word(&below);
-    match nulls.single() {
-        Some(word) => {
-            options.push(("csv.null-literal".to_owned(), word.to_owned()));
-            options.push(("csv.empty-string-as-null".to_owned(), "true".to_owned()));
-        }
-        None => options.push(("csv.null-literal".to_owned(), String::new())),
+    // Concatenated files may repeat their header beyond the sample.
+    if is_header && (repeats_line || (names.len() > 1 && !content.is_at_end())) {
+        options.push((REPEATED_HEADER.to_owned(), "true".to_owned()));
     }
-    let kinds = below.iter().map(|texts| texts.kind(nulls));
-    let columns: Vec<Column> = unique(names).into_iter().zip(kinds).map(|(name, kind)| Column { name, kind }).collect();
-    if !is_named_csv && matches!(&columns[..], [Column { kind: Kind::Text | Kind::Unknown, .. }]) {
+    if !is_named_csv && matches!(&below[..], [lone] if !lone.is_typed()) {
         return Ok(None);
     }
-    let notes = columns.iter().zip(&below).filter_map(|(Column { name, .. }, texts)| {
-        let (path, odd) = (path.display(), texts.odd_one(nulls)?);
-        Some(format!("'{path}': `{name}` is read as text because of the cell {odd:?}; TRY_CAST makes NULL of such cells"))
-    });
-    let notes = notes.take(NOTES_MAX).collect();
+    let columns =
+        unique(names).into_iter().zip(below).map(|(name, texts)| Column { name, kind: Kind::Cells(Box::new(texts)) }).collect();
     Ok(Some(Found { columns, options, has_names, notes }))
 }
 
-/// The index of the header line, if any: the first of the fullest lines. Titles above it have fewer cells.
-fn header_place(records: &[(usize, Vec<&str>)]) -> Option<usize> {
-    let filled = |at: usize| records[at].1.iter().filter(|cell| !cell.is_empty()).count();
-    let most = (0..records.len()).map(filled).max()?;
-    let first = (0..records.len()).find(|at| filled(*at) == most)?;
-    // A column of row numbers has no name.
-    let is_index = |at: usize| {
-        let cells = &records[at].1;
-        cells.len() == most && cells[0].is_empty() && filled(at) + 1 == most
-    };
-    Some(if first > 0 && is_index(first - 1) { first - 1 } else { first })
-}
-
-/// The single NULL marker that occurs in otherwise typed columns and never as a real value.
-fn null_word(columns: &[Texts]) -> NullWords {
-    let is_text = |texts: &&Texts| texts.kind(texts.null_words()) == Kind::Text || texts.is_blank();
-    let all = |wanted: bool| {
-        let words = columns.iter().filter(|texts| is_text(texts) == wanted).map(Texts::null_words);
-        words.fold(NullWords::default(), NullWords::and)
-    };
-    let words = all(false);
-    if words.single().is_some() && !words.meets(all(true)) { words } else { NullWords::default() }
+/// Whether a file is one named column of numbers with commas, which would otherwise be split in two.
+fn is_one_number_column(text: &str) -> bool {
+    let mut lines = text.lines().filter(|line| !line.trim().is_empty()).take(JUDGED_RECORDS_MAX);
+    let has_name = lines.next().is_some_and(|name| !name.bytes().any(|byte| DELIMITERS.contains(&byte)) && !is_value(name));
+    let mut numbers = Texts::default();
+    lines.for_each(|line| numbers.add(line));
+    has_name && numbers.decimal_mark() == Some(',')
 }
 
 /// Replaces missing and duplicate names with unique ones.
 fn unique(names: Vec<String>) -> Vec<String> {
     let mut given: Vec<String> = Vec::with_capacity(names.len());
     for (at, name) in names.iter().enumerate() {
-        let base = if name.is_empty() { format!("column{}", at + 1) } else { name.clone() };
+        let base = if name.is_empty() { unnamed_column(at) } else { name.clone() };
         let is_taken = |name: &String, given: &[String]| given.contains(name) || names[at + 1..].contains(name);
         let mut own = base.clone();
         let mut number = 1;
@@ -214,9 +236,15 @@ fn unique(names: Vec<String>) -> Vec<String> {
 /// The cells below the line that may be the header.
 struct Cells<'h> {
     texts: Vec<Texts>,
-    /// Whether the header's text recurs below it.
-    repeats: Vec<bool>,
+    /// The cells of records that are longer than the header.
+    overlong: Vec<Texts>,
+    /// Whether a cell of the header recurs in its column.
+    repeats_name: bool,
+    /// Whether the whole header recurs.
+    repeats_line: bool,
     header: &'h [String],
+    header_line: Vec<u8>,
+    null_literal: Option<&'h str>,
 }
 
 impl Cells<'_> {
@@ -234,16 +262,20 @@ impl Cells<'_> {
                 }
             };
             // A lone text is a title or a total.
-            if cells.len() > 1 || self.header.len() <= 1 {
-                let width = cells.len().min(COLUMNS_MAX);
-                if self.texts.len() < width {
-                    self.texts.resize_with(width, Texts::default);
+            let is_record = cells.len() > 1 || self.header.len() <= 1;
+            if bare_line(&text.as_bytes()[at..next]) == self.header_line {
+                self.repeats_line = true;
+            } else if is_record {
+                let is_overlong = cells.iter().skip(self.header.len()).any(|cell| !cell.is_blank(text.as_bytes()));
+                if is_overlong {
+                    self.overlong.resize_with(self.overlong.len().max(cells.len().min(COLUMNS_MAX)), Texts::default);
                 }
-                for (at, cell) in cells.iter().take(width).enumerate() {
-                    let cell = text.get(cell.start..cell.end).unwrap_or_default();
-                    self.texts[at].add(cell);
-                    if let Some(repeats) = self.repeats.get_mut(at) {
-                        *repeats |= self.header[at] == cell;
+                let columns = if is_overlong { &mut self.overlong } else { &mut self.texts };
+                for (at, (cell, texts)) in cells.iter().zip(columns).enumerate() {
+                    let value = text.get(cell.start..cell.end).unwrap_or_default();
+                    if !value.is_empty() && (cell.is_quoted || self.null_literal != Some(value)) {
+                        texts.add(value);
+                        self.repeats_name |= self.header.get(at).is_some_and(|name| name == value);
                     }
                 }
             }
@@ -254,11 +286,11 @@ impl Cells<'_> {
 
     /// Whether the first line looks like a header for the lines below. If all cells are text, it counts as the header unless it
     /// looks like a record.
-    fn are_below_a_header(&self) -> bool {
+    fn are_below_a_header(&self, has_index: bool) -> bool {
         let mut is_typed = false;
-        for (name, texts) in self.header.iter().zip(&self.texts) {
-            let kind = texts.kind(texts.null_words());
-            if matches!(kind, Kind::Text | Kind::Unknown) {
+        for (at, (name, texts)) in self.header.iter().zip(&self.texts).enumerate() {
+            // An index column has no name.
+            if !texts.is_typed() || (has_index && at == 0 && name.is_empty()) {
                 continue;
             }
             is_typed = true;
@@ -266,11 +298,11 @@ impl Cells<'_> {
                 return true;
             }
         }
-        let is_value = |name: &String| !name.is_empty() && Texts::one(name).kind(NullWords::default()) != Kind::Text;
-        let is_twice = |at: usize| self.header[..at].contains(&self.header[at]);
+        let is_twice = |at: usize| !self.header[at].is_empty() && self.header[..at].contains(&self.header[at]);
         !is_typed
-            && !self.repeats.iter().any(|repeats| *repeats)
-            && !self.header.iter().any(is_value)
+            && !self.repeats_name
+            && !self.repeats_line
+            && !self.header.iter().any(|name| is_value(name))
             && !(0..self.header.len()).any(is_twice)
     }
 }

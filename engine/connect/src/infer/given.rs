@@ -8,6 +8,10 @@ pub struct Given {
     options: BTreeMap<String, String>,
     /// Scan whole files instead of a sample.
     pub looks_at_all: bool,
+    pub(super) is_all_text: bool,
+    pub(super) has_file_name: bool,
+    /// Column names and their SQL types.
+    pub(super) types: Vec<(String, String)>,
 }
 
 impl Given {
@@ -22,6 +26,25 @@ impl Given {
     #[must_use]
     pub fn looking_at_all(mut self, yes: bool) -> Self {
         self.looks_at_all |= yes;
+        self
+    }
+
+    /// Sets whether CSV columns are STRING, except those with a given type.
+    #[must_use]
+    pub fn with_all_text(self, is_all_text: bool) -> Self {
+        Self { is_all_text, ..self }
+    }
+
+    /// Sets whether to add a column `filename` with the path of each row's file.
+    #[must_use]
+    pub fn with_file_name(self, has_file_name: bool) -> Self {
+        Self { has_file_name, ..self }
+    }
+
+    /// Sets the SQL type of a column.
+    #[must_use]
+    pub fn with_type(mut self, column: &str, sql_type: &str) -> Self {
+        self.types.push((column.to_owned(), sql_type.to_owned()));
         self
     }
 

@@ -2,18 +2,10 @@
 
 use std::fmt;
 
+use super::dates::Patterns;
 use super::name::quoted;
-
-/// A date format that decoders can't parse directly.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DateOrder {
-    /// `31.12.2025`
-    Dotted,
-    /// `31/12/2025`
-    DayFirst,
-    /// `12/31/2025`
-    MonthFirst,
-}
+use super::texts::Texts;
+use crate::format::names::plain;
 
 /// The inferred type of a column.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,8 +30,10 @@ pub enum Kind {
     Instant,
     /// Anything.
     Text,
-    /// A date in a local format.
-    LocalDate(DateOrder),
+    /// CSV cells, whose type is chosen once all files have been sampled.
+    Cells(Box<Texts>),
+    /// A date or timestamp in a local format.
+    LocalTime(Patterns),
     /// A number in a local format: `1.234,50` or `1,234.50`.
     LocalNumber {
         /// True for `1.234,50`.
@@ -60,6 +54,10 @@ impl Kind {
     pub fn or(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unknown, kind) | (kind, Self::Unknown) => kind,
+            (Self::Cells(mut one), Self::Cells(two)) => {
+                one.merge(*two);
+                Self::Cells(one)
+            }
             (one, two) if one == two => one,
             (Self::Integer, Self::Double) | (Self::Double, Self::Integer) => Self::Double,
             (Self::Integer, Self::Decimal(digits)) | (Self::Decimal(digits), Self::Integer) => Self::Decimal(digits),
@@ -75,15 +73,9 @@ impl Kind {
 
     /// An expression that converts the text in `column`; `None`: the reader does it.
     pub fn conversion(&self, column: &str) -> Option<String> {
-        let column = quoted(column);
-        let date = |separator: char, day: u8, month: u8| {
-            let part = |at: u8, width: u8| format!("LPAD(SPLIT_INDEX({column}, '{separator}', {at}), {width}, '0')");
-            format!("CAST({} || '-' || {} || '-' || {} AS DATE)", part(2, 4), part(month, 2), part(day, 2))
-        };
+        let column = format!("NULLIF(TRIM({}), '')", quoted(column));
         Some(match self {
-            Self::LocalDate(DateOrder::Dotted) => date('.', 0, 1),
-            Self::LocalDate(DateOrder::DayFirst) => date('/', 0, 1),
-            Self::LocalDate(DateOrder::MonthFirst) => date('/', 1, 0),
+            Self::LocalTime(patterns) => patterns.conversion(&column)?,
             Self::LocalNumber { has_decimal_comma: true } => {
                 format!("CAST(REPLACE(REPLACE({column}, '.', ''), ',', '.') AS DOUBLE)")
             }
@@ -93,10 +85,15 @@ impl Kind {
     }
 }
 
-/// The union of both field lists, in order of appearance.
+/// The union of both field lists, in order of appearance. As in the decoders, `Order ID` matches `order_id` unless one list has both.
 pub fn joined(mut one: Vec<(String, Kind)>, two: Vec<(String, Kind)>) -> Vec<(String, Kind)> {
-    for (name, kind) in two {
-        match one.iter_mut().find(|(known, _)| *known == name) {
+    let plain_names = |fields: &[(String, Kind)]| fields.iter().map(|(name, _)| plain(name)).collect::<Vec<_>>();
+    let (in_one, in_two) = (plain_names(&one), plain_names(&two));
+    for ((name, kind), key) in two.into_iter().zip(&in_two) {
+        let is_unique = |keys: &[String]| keys.iter().filter(|other| *other == key).count() == 1;
+        let similar = || in_one.iter().position(|other| other == key).filter(|_| is_unique(&in_one) && is_unique(&in_two));
+        let at = one.iter().position(|(known, _)| *known == name).or_else(similar);
+        match at.and_then(|at| one.get_mut(at)) {
             Some((_, known)) => *known = std::mem::replace(known, Kind::Unknown).or(kind),
             None => one.push((name, kind)),
         }
@@ -107,7 +104,7 @@ pub fn joined(mut one: Vec<(String, Kind)>, two: Vec<(String, Kind)>) -> Vec<(St
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown | Self::Text | Self::LocalDate(_) | Self::LocalNumber { .. } => f.write_str("STRING"),
+            Self::Unknown | Self::Text | Self::Cells(_) | Self::LocalTime(_) | Self::LocalNumber { .. } => f.write_str("STRING"),
             Self::Boolean => f.write_str("BOOLEAN"),
             Self::Integer => f.write_str("BIGINT"),
             Self::Decimal(digits) => write!(f, "DECIMAL(38, {digits})"),

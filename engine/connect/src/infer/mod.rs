@@ -8,7 +8,10 @@
 
 mod content;
 mod csv;
+mod csv_types;
+mod dates;
 mod given;
+mod header;
 mod json;
 mod kind;
 mod name;
@@ -28,6 +31,7 @@ use self::texts::{NullWords, Texts};
 use crate::connect::filesystem::listing::{FileInfo, Pattern};
 use crate::connect::filesystem::partition;
 use crate::error::{Code, Diagnostic, Result};
+use crate::format::csv::REPEATED_HEADER;
 
 /// The total sample size over all files, uncompressed.
 const SAMPLE_BYTES: usize = 2 << 20;
@@ -35,6 +39,10 @@ const SAMPLE_BYTES: usize = 2 << 20;
 const SAMPLE_BYTES_MIN: usize = 64 << 10;
 /// The maximum number of files sampled.
 const SAMPLE_FILES_MAX: usize = 64;
+/// The maximum number of notes about individual files.
+const FILE_NOTES_MAX: usize = 5;
+/// The optional column with the path of a row's file.
+const FILE_NAME: &str = "filename";
 /// How Hive names the folder of rows without a value.
 const HIVE_DEFAULT_NAME: &str = "__HIVE_DEFAULT_PARTITION__";
 
@@ -55,6 +63,7 @@ struct Sample<'a> {
 }
 
 /// The inference result for one file.
+#[derive(Default)]
 struct Inspection {
     format: &'static str,
     columns: Vec<Column>,
@@ -64,6 +73,8 @@ struct Inspection {
     /// Unsupported columns.
     left_out: Vec<String>,
     notes: Vec<String>,
+    /// Whether a text file continues beyond its sample.
+    is_partial: bool,
 }
 
 /// Infers a table from `path`: a file, a folder or a glob.
@@ -94,7 +105,15 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
                 );
                 return Err(Diagnostic::new(Code::NoColumns, message).hint("name those of one format, as in 'folder/*.csv'"));
             }
-            Some((first, at)) => Some((both(first, inspection), at)),
+            Some((mut first, at)) => {
+                if first.has_names != inspection.has_names && first.notes.len() < FILE_NOTES_MAX {
+                    let (at, other) = (at.display(), file.path.display());
+                    first
+                        .notes
+                        .push(format!("only one of '{at}' and '{other}' seems to have a header; both are read like the first"));
+                }
+                Some((both(first, inspection), at))
+            }
         };
     }
     let (mut inspection, _) = table.unwrap_or_else(|| unreachable!("there is a file"));
@@ -103,6 +122,11 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
         let what = if files.len() == 1 { "is empty" } else { "has empty files only" };
         return Err(Diagnostic::new(Code::NoColumns, format!("'{path}' {what}: there is nothing to find columns by"))
             .hint("declare its columns by CREATE TABLE"));
+    }
+    let is_partial = inspection.is_partial || chosen.len() < files.iter().filter(|file| file.size > 0).count();
+    let is_ambiguous = inspection.format == "csv" && csv_types::choose(&mut inspection, path, given);
+    if is_ambiguous && is_partial {
+        return find(path, &given.clone().looking_at_all(true));
     }
     if inspection.has_names {
         inspection.columns.retain(|column| !partitions.iter().any(|(other, _)| other.name == column.name));
@@ -116,17 +140,44 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
             inspection.options.push((key.to_owned(), value.to_owned()));
         }
     }
+    let partitioned_by = partitions.iter().map(|(column, _)| column.name.clone()).collect();
+    inspection.columns.extend(partitions.into_iter().map(|(column, _)| column));
     Ok(FoundTable {
         path: path.to_owned(),
         format: inspection.format,
-        partitioned_by: partitions.iter().map(|(column, _)| column.name.clone()).collect(),
-        columns: inspection.columns.into_iter().chain(partitions.into_iter().map(|(column, _)| column)).collect(),
+        partitioned_by,
+        is_partial,
+        columns: with_given(inspection.columns, path, given)?,
         options: inspection.options,
         left_out: inspection.left_out,
         notes: inspection.notes,
         files: files.len(),
         files_seen: chosen.len(),
     })
+}
+
+/// Applies the user's column types and adds the file name column.
+fn with_given(mut columns: Vec<Column>, path: &str, given: &Given) -> Result<Vec<Column>> {
+    let position = |columns: &[Column], name: &str| {
+        let exact = columns.iter().position(|column| column.name == name);
+        exact.or_else(|| columns.iter().position(|column| column.name.eq_ignore_ascii_case(name)))
+    };
+    for (name, sql_type) in &given.types {
+        let Some(at) = position(&columns, name) else {
+            let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+            return Err(Diagnostic::new(Code::UnknownColumn, format!("'{path}' has no column `{name}`"))
+                .hint(format!("its columns are {}", names.join(", "))));
+        };
+        columns[at].kind = Kind::Declared(sql_type.clone());
+    }
+    if given.has_file_name {
+        if position(&columns, FILE_NAME).is_some() {
+            return Err(Diagnostic::new(Code::InvalidArgument, format!("'{path}' already has a column `{FILE_NAME}`"))
+                .hint("declare the table, with a column such as: origin STRING METADATA FROM 'file.path'"));
+        }
+        columns.push(Column { name: FILE_NAME.to_owned(), kind: Kind::Declared("STRING METADATA FROM 'file.path'".to_owned()) });
+    }
+    Ok(columns)
 }
 
 /// Picks the files to sample, including the first and the last. Empty files are a last resort.
@@ -143,14 +194,7 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
     let mut content = match content::open(path, given)? {
         Opened::Parquet => {
             let (columns, left_out) = parquet::inspect(path)?;
-            return Ok(Inspection {
-                format: "parquet",
-                columns,
-                options: Vec::new(),
-                has_names: true,
-                left_out,
-                notes: Vec::new(),
-            });
+            return Ok(Inspection { format: "parquet", columns, has_names: true, left_out, ..Inspection::default() });
         }
         Opened::Text(content) => content,
     };
@@ -176,15 +220,9 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
         None => "",
     };
     if text.trim().is_empty() {
-        return Ok(Inspection {
-            format: "csv",
-            columns: Vec::new(),
-            options,
-            has_names: false,
-            left_out: Vec::new(),
-            notes: Vec::new(),
-        });
+        return Ok(Inspection { format: "csv", options, ..Inspection::default() });
     }
+    let is_partial = !given.looks_at_all && !content.is_at_end();
     let sample = Sample { path, content: &mut content, text, bytes };
     if format == "json" {
         let columns = json::inspect(sample, given)?;
@@ -192,7 +230,7 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
             let message = format!("file '{}' has no JSON object at its start, whose fields would be columns", path.display());
             return Err(Diagnostic::new(Code::NoColumns, message));
         }
-        return Ok(Inspection { format, columns, options, has_names: true, left_out: Vec::new(), notes: Vec::new() });
+        return Ok(Inspection { format, columns, options, has_names: true, is_partial, ..Inspection::default() });
     }
     let found = if format == "raw" { None } else { csv::inspect(sample, given, is_named_csv || format == "csv")? };
     Ok(match found {
@@ -204,12 +242,13 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
                 options,
                 has_names: found.has_names,
                 notes: found.notes,
+                is_partial,
                 left_out: Vec::new(),
             }
         }
         None => {
             let columns = vec![Column { name: "line".to_owned(), kind: Kind::Text }];
-            Inspection { format: "raw", columns, options, has_names: false, left_out: Vec::new(), notes: Vec::new() }
+            Inspection { format: "raw", columns, options, ..Inspection::default() }
         }
     })
 }
@@ -236,13 +275,14 @@ fn both(mut one: Inspection, two: Inspection) -> Inspection {
         }
     }
     for (key, value) in two.options {
-        if key == "encoding" && one.options.iter().all(|(known, _)| *known != key) {
+        if (key == "encoding" || (key == REPEATED_HEADER && one.has_names)) && one.options.iter().all(|(known, _)| *known != key)
+        {
             one.options.push((key, value));
         }
     }
-    if one.notes.is_empty() {
-        one.notes = two.notes;
-    }
+    one.notes.extend(two.notes);
+    one.notes.truncate(FILE_NOTES_MAX);
+    one.is_partial |= two.is_partial;
     one.left_out.extend(two.left_out.into_iter().filter(|name| !one.left_out.contains(name)).collect::<Vec<_>>());
     one
 }

@@ -18,6 +18,7 @@ pub struct FoundTable {
     pub(super) notes: Vec<String>,
     pub(super) files: usize,
     pub(super) files_seen: usize,
+    pub(super) is_partial: bool,
 }
 
 impl FoundTable {
@@ -25,6 +26,12 @@ impl FoundTable {
     #[must_use]
     pub fn name(&self) -> String {
         of_path(&self.path)
+    }
+
+    /// Whether JSON records or whole files outside the sample may have more columns.
+    #[must_use]
+    pub fn may_lack_columns(&self) -> bool {
+        self.is_partial && (self.format == "json" || self.files_seen < self.files)
     }
 
     /// Its columns' names.

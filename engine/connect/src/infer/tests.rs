@@ -50,7 +50,7 @@ fn a_csv_file_tells_its_header_delimiter_and_types() {
         "csv csv.field-delimiter=; csv.header=true csv.null-literal=",
     );
     // As pandas writes the number of a row.
-    assert_found("a.csv", ",x\n0,5\n1,6\n", "column1 BIGINT, x BIGINT", "csv csv.ignore-first-line=true csv.null-literal=");
+    assert_found("a.csv", ",x\n0,5\n1,6\n", "column1 BIGINT, x BIGINT", "csv csv.header=true csv.null-literal=");
     assert_found("a.csv", "x,x\n1,a\n", "x BIGINT, x_1 STRING", "csv csv.ignore-first-line=true csv.null-literal=");
     assert_found(
         "a.csv",

@@ -3,7 +3,8 @@
 use crate::format::scalar;
 use crate::types::TIME_DIGITS_MAX;
 
-use super::kind::{DateOrder, Kind};
+use super::dates::{self, Patterns};
+use super::kind::Kind;
 
 /// Bit flags for the types that a text can be parsed as.
 struct TypeFlags;
@@ -20,17 +21,11 @@ impl TypeFlags {
     const TIME: u16 = 1 << 5;
     const TIMESTAMP: u16 = 1 << 6;
     const INSTANT: u16 = 1 << 7;
-    /// `31.12.2025`
-    const DOTTED_DATE: u16 = 1 << 8;
-    /// `31/12/2025`
-    const DAY_FIRST: u16 = 1 << 9;
-    /// `12/31/2025`
-    const MONTH_FIRST: u16 = 1 << 10;
     /// `1.234,50`
-    const DECIMAL_COMMA: u16 = 1 << 11;
+    const DECIMAL_COMMA: u16 = 1 << 8;
     /// `1,234.50`
-    const GROUPED: u16 = 1 << 12;
-    const ALL: u16 = (1 << 13) - 1;
+    const GROUPED: u16 = 1 << 9;
+    const ALL: u16 = (1 << 10) - 1;
 }
 
 /// Common NULL markers.
@@ -59,10 +54,14 @@ impl NullWords {
 }
 
 /// The texts of a column so far.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Texts {
     /// The readings common to all texts, ignoring NULL markers.
     common: u16,
+    patterns: Patterns,
+    /// `+49` is a dialling code, unless the column also has negative numbers or fractions.
+    has_plus: bool,
+    has_minus_or_fraction: bool,
     /// Whether any text was neither blank nor a NULL marker.
     has_any: bool,
     words: NullWords,
@@ -73,12 +72,21 @@ pub struct Texts {
     typed: usize,
     untyped: usize,
     first_untyped: Option<String>,
+    /// How many of the untyped ones look like values all the same: `$5`, `12%`, `1/31/26`.
+    formatted: usize,
+    /// Whether some text is digits with a leading zero.
+    has_code: bool,
 }
 
 impl Default for Texts {
     fn default() -> Self {
         Self {
             common: TypeFlags::ALL,
+            patterns: Patterns::ANY,
+            has_plus: false,
+            has_minus_or_fraction: false,
+            formatted: 0,
+            has_code: false,
             has_any: false,
             words: NullWords::default(),
             whole_digits: 0,
@@ -107,11 +115,17 @@ impl Texts {
         // Once it is plainly a column of texts, no cell is parsed.
         if self.untyped <= self.typed + 100 {
             let (readings, whole, fraction) = readings(text);
+            self.patterns = self.patterns.narrowed(text);
+            self.has_plus |= text.starts_with('+');
+            self.has_minus_or_fraction |= text.bytes().any(|byte| matches!(byte, b'-' | b'.' | b','));
             // A postal code with a leading zero is no mistake.
-            if readings != 0 {
+            if readings != 0 || !self.patterns.is_empty() || !Patterns::ANY.narrowed(text).is_empty() {
                 self.typed += 1;
-            } else if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+            } else if text.bytes().all(|byte| byte.is_ascii_digit()) {
+                self.has_code = true;
+            } else {
                 self.untyped += 1;
+                self.formatted += usize::from(is_formatted(text));
                 self.first_untyped.get_or_insert_with(|| text.chars().take(40).collect());
             }
             self.common &= readings;
@@ -120,10 +134,87 @@ impl Texts {
         }
     }
 
+    /// Adds the texts of the same column in another file.
+    pub fn merge(&mut self, other: Self) {
+        self.common &= other.common;
+        self.patterns = self.patterns.merged(other.patterns);
+        self.has_plus |= other.has_plus;
+        self.has_minus_or_fraction |= other.has_minus_or_fraction;
+        self.has_any |= other.has_any;
+        self.words = self.words.and(other.words);
+        self.whole_digits = self.whole_digits.max(other.whole_digits);
+        self.fraction_digits = self.fraction_digits.max(other.fraction_digits);
+        self.typed += other.typed;
+        self.untyped += other.untyped;
+        self.formatted += other.formatted;
+        self.has_code |= other.has_code;
+        self.first_untyped = self.first_untyped.take().or(other.first_untyped);
+    }
+
+    /// Whether all texts but NULL markers have a reading in common, even an ambiguous one.
+    pub fn is_typed(&self) -> bool {
+        self.has_any && (self.common != 0 || !self.patterns.is_empty())
+    }
+
+    /// Whether some text is neither a value, nor digits, nor a NULL marker.
+    pub fn is_word(&self) -> bool {
+        self.untyped > self.formatted
+    }
+
+    /// Whether the texts are dates whose day and month could be swapped.
+    pub fn has_ambiguous_dates(&self) -> bool {
+        self.has_any && self.patterns.is_ambiguous()
+    }
+
+    /// The decimal separator, if the texts are numbers that allow only one.
+    pub fn decimal_mark(&self) -> Option<char> {
+        match self.common & (TypeFlags::DECIMAL_COMMA | TypeFlags::GROUPED) {
+            TypeFlags::DECIMAL_COMMA => Some(','),
+            TypeFlags::GROUPED => Some('.'),
+            _ => None,
+        }
+    }
+
+    /// The separator in numbers such as `1.234` or `1,234`, if it could mark either decimals or thousands.
+    pub fn ambiguous_mark(&self, nulls: NullWords) -> Option<char> {
+        let both = TypeFlags::DECIMAL_COMMA | TypeFlags::GROUPED;
+        if self.common & both != both || self.words.0 & !nulls.0 != 0 {
+            return None;
+        }
+        if self.common & TypeFlags::DECIMAL == 0 { Some(',') } else { (self.fraction_digits > 0).then_some('.') }
+    }
+
+    /// Why texts that look like numbers or times are a STRING, to follow "because".
+    pub fn why_text(&self, nulls: NullWords) -> Option<String> {
+        if self.kind(nulls) != Kind::Text {
+            return None;
+        }
+        if let Some(cell) = self.first_untyped.as_ref().filter(|_| !self.is_word()) {
+            return Some(format!(
+                "of cells like {cell:?}; convert them with REPLACE and CAST, or with TO_TIMESTAMP and a pattern"
+            ));
+        }
+        if let Some(cell) = self.odd_one(nulls) {
+            return Some(format!("of the cell {cell:?}; TRY_CAST makes NULL of such cells"));
+        }
+        let reason = if self.typed == 0 || self.untyped > 0 || self.has_code {
+            return None;
+        } else if self.has_ambiguous_dates() {
+            "day and month can't be told apart; TO_DATE and TO_TIMESTAMP take a pattern such as 'd/M/yyyy'"
+        } else if self.ambiguous_mark(nulls).is_some() {
+            "its commas may mark decimals or thousands; convert it with REPLACE and CAST"
+        } else if self.common != 0 {
+            "its numbers may be codes; CAST converts them"
+        } else {
+            "its numbers or times are written in several ways"
+        };
+        Some(reason.to_owned())
+    }
+
     /// The first of the few cells that turn a column of numbers or times into a text column, where `nulls` are NULL.
     pub fn odd_one(&self, nulls: NullWords) -> Option<&str> {
         let word = NULL_WORDS.get((self.words.0 & !nulls.0).trailing_zeros() as usize).copied();
-        self.first_untyped.as_deref().or(word).filter(|_| self.typed >= 2 * self.untyped.max(1))
+        self.first_untyped.as_deref().or(word).filter(|_| self.typed >= (2 * self.untyped).max(1))
     }
 
     /// One text alone.
@@ -141,7 +232,7 @@ impl Texts {
     /// Whether adding `text` would leave the type unchanged.
     pub fn would_take(&self, text: &str) -> bool {
         let text = text.trim();
-        text.is_empty() || self.common == 0 || readings(text).0 & self.common != 0
+        text.is_empty() || readings(text).0 & self.common != 0 || !self.patterns.narrowed(text).is_empty()
     }
 
     /// The NULL markers seen.
@@ -168,7 +259,9 @@ impl Texts {
 
     fn of(&self, common: u16) -> Kind {
         let has = |reading: u16| common & reading != 0;
-        if has(TypeFlags::BOOLEAN) {
+        if self.has_plus && !self.has_minus_or_fraction {
+            Kind::Text
+        } else if has(TypeFlags::BOOLEAN) {
             Kind::Boolean
         } else if has(TypeFlags::INTEGER) {
             Kind::Integer
@@ -184,16 +277,9 @@ impl Texts {
             Kind::Timestamp
         } else if has(TypeFlags::INSTANT) {
             Kind::Instant
-        } else if has(TypeFlags::DOTTED_DATE) {
-            Kind::LocalDate(DateOrder::Dotted)
+        } else if !self.patterns.is_empty() && !self.patterns.is_ambiguous() {
+            Kind::LocalTime(self.patterns)
         } else {
-            match (has(TypeFlags::DAY_FIRST), has(TypeFlags::MONTH_FIRST)) {
-                (true, false) => return Kind::LocalDate(DateOrder::DayFirst),
-                (false, true) => return Kind::LocalDate(DateOrder::MonthFirst),
-                // 01/02/2025 is ambiguous.
-                (true, true) => return Kind::Text,
-                (false, false) => {}
-            }
             match (has(TypeFlags::DECIMAL_COMMA), has(TypeFlags::GROUPED)) {
                 (true, false) => Kind::LocalNumber { has_decimal_comma: true },
                 (false, true) => Kind::LocalNumber { has_decimal_comma: false },
@@ -212,6 +298,12 @@ fn readings(text: &str) -> (u16, usize, usize) {
             (TypeFlags::BOOLEAN, 0, 0)
         }
         b'N' | b'I' if matches!(text, "NaN" | "Infinity") => (TypeFlags::DOUBLE, 0, 0),
+        // A longer run of digits is a telephone number.
+        b'+' if bytes.get(1).is_some_and(u8::is_ascii_digit)
+            && bytes.split(|byte| !byte.is_ascii_digit()).all(|run| run.len() < 8) =>
+        {
+            number(&text[1..]).unwrap_or_else(|| (local(&text[1..]), 0, 0))
+        }
         b'0'..=b'9' | b'-' | b'.' if bytes.len() <= 64 => {
             if text == "-Infinity" {
                 return (TypeFlags::DOUBLE, 0, 0);
@@ -223,6 +315,14 @@ fn readings(text: &str) -> (u16, usize, usize) {
         }
         _ => (0, 0, 0),
     }
+}
+
+/// Whether `text` is an amount, a percentage or an incomplete time.
+fn is_formatted(text: &str) -> bool {
+    let number = text.trim_matches(['$', '€', '£', '¥', '₹', '%', '(', ')', '-', ' ', '\u{a0}']);
+    let is_amount = number.starts_with(|c: char| c.is_ascii_digit())
+        && (local(number) != 0 || local(&number.replace([' ', '\u{a0}', '\u{202f}'], ".")) & TypeFlags::DECIMAL_COMMA != 0);
+    is_amount || dates::is_incomplete(text)
 }
 
 /// Parses a number by JSON's grammar, allowing a missing digit next to the point. A leading zero, or a bare `E` between digits,
@@ -256,7 +356,7 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
         if whole.len() <= 18 || text.parse::<i64>().is_ok() {
             readings |= TypeFlags::INTEGER;
         }
-    } else if whole.len() <= 3 && fraction.len() == 3 {
+    } else if (1..=3).contains(&whole.len()) && whole != "0" && fraction.len() == 3 {
         readings |= TypeFlags::DECIMAL_COMMA;
     }
     if mantissa.contains('.') {
@@ -300,24 +400,8 @@ fn fraction_digits(text: &str) -> usize {
     text.rsplit_once('.').map_or(0, |(_, fraction)| fraction.trim_end_matches('0').len())
 }
 
-/// The readings of locale-specific dates and numbers.
+/// The readings of locale-specific numbers.
 fn local(text: &str) -> u16 {
-    let parts: Vec<&str> = text.split(['.', '/']).collect();
-    if let [first, second, year] = parts[..]
-        && year.len() == 4
-        && (1..=2).contains(&first.len())
-        && (1..=2).contains(&second.len())
-    {
-        let is_date = |day: &str, month: &str| scalar::parse_date(&format!("{year}-{month:0>2}-{day:0>2}")).is_ok();
-        return match (text.matches('.').count(), text.matches('/').count()) {
-            (2, 0) if is_date(first, second) => TypeFlags::DOTTED_DATE,
-            (0, 2) => {
-                let day_first = if is_date(first, second) { TypeFlags::DAY_FIRST } else { 0 };
-                day_first | if is_date(second, first) { TypeFlags::MONTH_FIRST } else { 0 }
-            }
-            _ => 0,
-        };
-    }
     let digits = text.strip_prefix('-').unwrap_or(text);
     let has_form = |group: char, point: char| {
         let (whole, fraction) = digits.split_once(point).unwrap_or((digits, ""));
@@ -329,7 +413,7 @@ fn local(text: &str) -> u16 {
             part.len() == 3 && part.bytes().all(|byte| byte.is_ascii_digit())
         });
         let is_first = !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_digit()) && (!is_grouped || first.len() <= 3);
-        let is_name = first.len() > 1 && first.starts_with('0');
+        let is_name = (first.len() > 1 || is_grouped) && first.starts_with('0');
         are_groups && is_first && !is_name && fraction.bytes().all(|byte| byte.is_ascii_digit()) && !digits.ends_with(point)
     };
     let comma = if has_form('.', ',') { TypeFlags::DECIMAL_COMMA } else { 0 };
@@ -365,10 +449,9 @@ mod tests {
             (&["12:30"], Kind::Text),
             (&["2025-01-01 12:00:00", "2025-01-01T12:00:00.123456"], Kind::Timestamp),
             (&["2025-01-01T12:00:00Z", "2025-01-01 12:00:00+02:00"], Kind::Instant),
-            (&["2025-01-01", "2025-01-01 12:00:00"], Kind::Text),
-            (&["31.12.2025", "1.2.2025"], Kind::LocalDate(DateOrder::Dotted)),
-            (&["31/12/2025", "01/02/2025"], Kind::LocalDate(DateOrder::DayFirst)),
-            (&["12/31/2025", "01/02/2025"], Kind::LocalDate(DateOrder::MonthFirst)),
+            (&["+49", "+1"], Kind::Text),
+            (&["+49", "-1"], Kind::Integer),
+            (&["31/12/2025", "12/31/2025"], Kind::Text),
             (&["01/02/2025"], Kind::Text),
             (&["2,5", "1.234,50", "7", "-3"], Kind::LocalNumber { has_decimal_comma: true }),
             (&["2.5", "1,234.50", "7"], Kind::LocalNumber { has_decimal_comma: false }),

@@ -24,6 +24,11 @@ fn begins_clause(parser: &Parser<'_>) -> bool {
 }
 
 impl Dialect for TideraceDialect {
+    // For `read_csv(…, types = {'id': 'INT'})`.
+    fn supports_dictionary_syntax(&self) -> bool {
+        true
+    }
+
     fn dialect(&self) -> TypeId {
         TypeId::of::<PostgreSqlDialect>()
     }

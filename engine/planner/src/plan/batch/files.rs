@@ -71,7 +71,7 @@ impl BatchSession {
     fn start(&self, query: &Query, span: Span, reading: &Arc<Reading>, notes: Vec<String>) -> Result<Answer> {
         let (runtime, context, statement, found) = self.prepare(query, reading)?;
         let plan = planned(&runtime, &context, statement);
-        let plan = plan.map_err(|error| diagnose(&error, span))?;
+        let plan = plan.map_err(|error| reading.explained(diagnose(&error, span), &found))?;
         let stream = runtime.block_on(async {
             let plan = interruptible(context.state().create_physical_plan(&plan).await?)?;
             execute_stream(plan, context.task_ctx())
@@ -271,10 +271,15 @@ impl Read<'_> {
         let function = match def.options.text("format") {
             Some("csv") => "read_csv",
             Some("json") => "read_json",
+            Some("parquet") => "read_parquet",
             _ => "read_text",
         };
-        let again =
-            (!looks_at_all).then(|| Found { looks_at_all: format!("{function}({}, sample_size = -1)", literal(written)), path });
+        let full_scan = format!("{function}({}, sample_size = -1)", literal(written));
+        if found.may_lack_columns() {
+            self.reading.suggest_full_scan(&full_scan);
+        }
+        let may_lack_keys = found.may_lack_columns() && function == "read_json";
+        let again = (!looks_at_all).then_some(Found { looks_at_all: full_scan, path, may_lack_keys });
         let table = Table::new(&def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(&name, table.found(again));
         match found.query(&key) {
@@ -426,6 +431,16 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             }
             continue;
         }
+        let is_csv = format == Some("csv");
+        if is_csv && matches!(key.as_deref(), Some("types" | "dtypes" | "column_types")) {
+            let Expr::Dictionary(types) = value else { return Err(wrong("write types = {'column': 'TYPE', …}".to_owned())) };
+            for field in types {
+                let sql_type = constant(&field.value).filter(|text| is_type(text));
+                let sql_type = sql_type.ok_or_else(|| wrong(format!("{} is not a type name in quotes", field.value)))?;
+                given = given.with_type(&field.key.value, &sql_type);
+            }
+            continue;
+        }
         let Some(text) = constant(value) else { return Err(wrong(format!("{value} is no constant"))) };
         given = match key.as_deref() {
             None if path.is_none() => {
@@ -439,14 +454,17 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             Some("encoding") => given.with("encoding", &text),
             Some("compression") => given.with("compression", &text),
             Some("ignore_errors") => given.with("on_error", if text == "true" { "skip" } else { "fail" }),
+            Some("skip") if is_csv && text.parse::<u32>().is_ok() => given.with("csv.skip-lines", &text),
+            Some("all_varchar") if is_csv && text.parse::<bool>().is_ok() => given.with_all_text(text == "true"),
+            Some("filename") if text.parse::<bool>().is_ok() => given.with_file_name(text == "true"),
             Some("sample_size") if text == "-1" => given.looking_at_all(true),
             // Already the default.
             Some("auto_detect" | "union_by_name" | "hive_partitioning") if text == "true" => given,
             other => {
                 let what = other.map_or_else(|| text.clone(), |key| format!("{key} = {text}"));
                 return Err(wrong(format!("{what} can't be done")).hint(
-                    "there are: header, delim, quote, nullstr, encoding, compression, ignore_errors, sample_size = -1. \
-                     For all else declare the table: tiderace schema FILE prints a CREATE TABLE to change",
+                    "there are: header, delim, quote, nullstr, skip, types, all_varchar, filename, encoding, compression, ignore_errors, \
+                     sample_size = -1. For all else declare the table: tiderace schema FILE prints a CREATE TABLE to change",
                 ));
             }
         };
@@ -455,6 +473,12 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
         Some(path) => Ok(Some((path, given))),
         None => Err(wrong("the file's name is missing".to_owned())),
     }
+}
+
+/// Whether `text` is the type of a physical column.
+fn is_type(text: &str) -> bool {
+    let def = definition(&format!("CREATE TABLE t (c {text}) WITH ('connector' = 'filesystem', 'path' = 't', 'format' = 'csv')"));
+    def.is_ok_and(|def| matches!(&def.columns[..], [column] if matches!(column.source, ColumnSource::Physical)))
 }
 
 /// The text of a constant.

@@ -17,6 +17,8 @@ pub struct Reading {
     left_out: Mutex<BTreeMap<Code, u64>>,
     /// A file whose later rows don't match the schema inferred from its start.
     misjudged: Mutex<Option<String>>,
+    /// The FROM item that finds all columns of a file whose sample may lack some.
+    full_scan: Mutex<Option<String>>,
 }
 
 impl Reading {
@@ -62,6 +64,19 @@ impl Reading {
     pub(super) fn leave_out(&self, rejected: &[Rejected]) {
         let mut left_out = self.left_out.lock().unwrap_or_else(PoisonError::into_inner);
         rejected.iter().for_each(|bad| *left_out.entry(bad.code).or_default() += 1);
+    }
+
+    pub(super) fn suggest_full_scan(&self, item: &str) {
+        *self.full_scan.lock().unwrap_or_else(PoisonError::into_inner) = Some(item.to_owned());
+    }
+
+    /// Adds the notes of schema inference to a planning error, since they often name its cause.
+    pub(super) fn explained(&self, mut error: Diagnostic, notes: &[String]) -> Diagnostic {
+        let item = self.full_scan.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let item = item.filter(|_| error.code == Code::UnknownColumn);
+        let full_scan = item.map(|item| format!("the columns were inferred from a sample; to find all: FROM {item}"));
+        let lines: Vec<String> = notes.iter().cloned().chain(error.hint.take()).chain(full_scan).collect();
+        if lines.is_empty() { error } else { error.hint(lines.join("\n")) }
     }
 
     pub(super) fn misjudge(&self, path: &str) {

@@ -67,6 +67,8 @@ pub(super) struct Found {
     pub path: String,
     /// The FROM item that infers the schema from the whole file.
     pub looks_at_all: String,
+    /// Whether JSON records outside the sample may have more keys.
+    pub may_lack_keys: bool,
 }
 
 impl Table {
@@ -119,7 +121,11 @@ impl Table {
     fn source(&self, columns: &[usize]) -> Result<SourceRef> {
         let make = crate::connect::connector(self.connector).and_then(|connector| connector.source);
         let make = make.ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is no source", self.name)))?;
-        let options = Options::new(self.options.iter().map(|(key, value)| (key.clone(), value.clone(), None)));
+        // A query for all columns must not silently omit a key that the sample lacked.
+        let is_strict =
+            !self.skips && columns.len() >= self.physical && self.found.as_ref().is_some_and(|found| found.may_lack_keys);
+        let strict = is_strict.then(|| ("json.fail-on-unknown-field".to_owned(), "true".to_owned()));
+        let options = Options::new(self.options.iter().chain(&strict).map(|(key, value)| (key.clone(), value.clone(), None)));
         let metadata = columns.iter().enumerate().filter(|(_, column)| **column >= self.physical);
         let source = make(&TableSpec {
             name: &self.name,

@@ -104,6 +104,70 @@ fn local_spellings_are_dates_and_numbers() {
 }
 
 #[test]
+fn untidy_files_are_read_like_clean_ones_or_the_cause_is_named() {
+    // The files of a folder, separated by `~`; their rows or part of the error; part of the notes.
+    let cases = [
+        ("name,city,\nAnn,Rome,\nCy,Paris,call\nDi,Bern,\n", "Ann|Rome|\nCy|Paris|call\nDi|Bern|", ""),
+        ("name,city\nAnn,Rome\nCy,Paris, TX\n", "3 cells for 2 columns", ""),
+        ("city,n\nParis, TX,1\nRome,2\n", "3 cells for 2 columns", ""),
+        ("id,amount,\n1,2,3\n4,5,6\n", "1|2|3\n4|5|6", ""),
+        ("Sales,,\nby,Ann,\n\n,a,b\n0,x,2\n", "0|x|2", "line 4 is the header"),
+        ("Date,2024-05-01\n\nid,n\n1,2\n", "1|2", "line 3 is the header"),
+        ("Report,Sales,\na,b,c\nx,y,z\n", "a|b|c\nx|y|z", "skip = 1"),
+        ("Title,,\na,b,c\nx,,\n", "x||", "line 2 is the header"),
+        (",Q1,Q2\nk,a,b\nx,1,2\n", "x|1|2", "line 2 is the header"),
+        (",Ann\n2,Bob\n", "|Ann\n2|Bob", "no header"),
+        (",name\n0,Bob\n", "0|Bob", ""),
+        ("country,2023,2024\nDE,10,20\n", "DE|10|20", "line of years"),
+        ("DE,2023,2024\nFR,2001,2009\n", "DE|2023|2024\nFR|2001|2009", "no header"),
+        ("a,b\n1,2\n\u{feff}a,b\r\n3,4\n", "1|2\n3|4", "repeat the header"),
+        ("n;p;q\n1.234;1,5;1,250\n", "1234.0|1.5|1.25", "`.` between thousands"),
+        ("n;p\n0.234;1,5\n", "0.234|1.5", ""),
+        ("n\n\"1,234\"\n900\n", "1234.0\n900.0", "`,` between thousands"),
+        ("preis\n1,50\n2\n", "1.5\n2.0", "one column"),
+        ("n,i,phone\n+9.5,+1,+4930123456\n-3.2,-1,\n", "9.5|1|+4930123456\n-3.2|-1|", ""),
+        ("t\n1/31/2026 1:05 PM\n10/1/2025\n", "2026-01-31T13:05:00\n2025-10-01T00:00:00", ""),
+        ("a,b\n\"\",5-JAN-2026\n\"May 3, 2026\",\n", "|2026-01-05\n2026-05-03|", ""),
+        ("d\n01/02/2026\n", "01/02/2026", "day and month"),
+        ("n\n$5\n", "$5", "cells like"),
+        ("d,n\n31/01/2026,1\n~N,D\n2,01/02/2026\n", "2026-01-31|1\n2026-02-01|2", ""),
+        ("k;n\na;1.234,50\n~k;n\nb;2.000\nc;NA\n", "a|1234.5\nb|2000.0\nc|", ""),
+        ("d\n31/01/2026\n~d\n01/31/2026\n", "31/01/2026\n01/31/2026", "several ways"),
+    ];
+    let wrong = cases.into_iter().filter_map(|(texts, wanted, note)| {
+        let dir = folder(&["a.csv", "b.csv"].into_iter().zip(texts.split('~')).collect::<Vec<_>>());
+        let answer = ask(dir.path(), "FROM '@'");
+        let notes = crate::infer::find(dir.path().to_str().unwrap(), &Default::default()).unwrap().notes().concat();
+        let is_right = answer.as_ref().map_or_else(|error| error.message.contains(wanted), |rows| rows.trim_end() == wanted);
+        (!is_right || !notes.contains(note) || notes.is_empty() != note.is_empty()).then_some((texts, answer, notes))
+    });
+    assert_eq!(wrong.collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn errors_name_what_inference_missed() {
+    let late = format!("{{\"s\": \"{}\"}}\n", "x".repeat(1000)).repeat(2500) + "{\"err\": \"boom\"}\n";
+    let dir = folder(&[("late.jsonl", &late), ("na.csv", "name,n\nx,9\nNA,NA\ny,100\n")]);
+    assert_eq!(ask(dir.path(), "FROM '@/late.jsonl' WHERE s IS NULL").unwrap(), "|boom\n");
+    for (sql, part) in
+        [("SELECT err FROM '@/late.jsonl'", "sample_size = -1"), ("SELECT sum(n) FROM '@/na.csv'", "`n` is read as text")]
+    {
+        assert!(ask(dir.path(), sql).unwrap_err().hint.unwrap().contains(part), "{sql}");
+    }
+}
+
+#[test]
+fn options_of_read_csv_override_inference() {
+    assert_answers(&[
+        ("SELECT column1 FROM read_csv(#, skip = 2)", "2\n3"),
+        ("SELECT max(amount) FROM read_csv(#, all_varchar = true)", "4"),
+        ("SELECT sum(amount) FROM read_csv(#, types = {'amount': 'DECIMAL(9, 2)'})", "6.50"),
+        ("FROM read_csv(#, types = {'id': 'INT, x INT'})", "read_csv: 'INT, x INT' is not a type name in quotes"),
+        ("SELECT DISTINCT right(filename, 6) FROM read_csv(#, filename = true)", "/o.csv"),
+    ]);
+}
+
+#[test]
 fn tables_and_views_are_asked_beside_files() {
     let dir = folder(&[("a.csv", "x;1\ny;2\n"), ("b.csv", "n\n2\n3\n")]);
     let session = &mut session();
