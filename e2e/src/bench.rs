@@ -1,7 +1,8 @@
-//! One operator and a thousand jobs on a real API server, with pods that are only said to run: what the operator costs, and how soon it acts.
+//! Measures the resource use and latency of one operator with a thousand jobs, on a real API server with simulated pods.
 //!
-//! The cluster has no node, and its scheduler is held. This program plays the kubelet (says that pods are ready, ends pods that check plans) and the workers (answers
-//! the admin API over mTLS with each job's own certificate, on one loopback address a pod). The operator is a process of this machine.
+//! The cluster has no nodes and its scheduler is paused. This program simulates the kubelet (marks pods ready, completes
+//! plan-check pods) and the workers (serves the admin API over mTLS with each job's certificate, on one loopback address per
+//! pod). The operator is a local process.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -31,12 +32,12 @@ use crate::wait::{secs, until};
 
 const NAMESPACE: &str = "e2e-scale";
 const HEALTH_PORT: u16 = 28080;
-/// Jobs are applied so many at a time.
+/// Number of jobs applied concurrently.
 const PARALLEL: usize = 16;
-/// For so long the steady state is measured.
+/// How long the steady state is measured.
 const STEADY: Duration = secs(60);
 
-/// What was measured.
+/// The measurements.
 #[derive(Debug, serde::Serialize)]
 pub struct Figures {
     /// Jobs.
@@ -47,22 +48,22 @@ pub struct Figures {
     pub memory_mib: f64,
     /// Share of a core in the steady state, percent.
     pub steady_cpu_percent: f64,
-    /// Writes to the API server in the steady state, a second, Lease included.
+    /// API server writes per second in the steady state, including the Lease.
     pub steady_writes_per_s: f64,
-    /// Writes to objects of jobs while a restarted operator looked at all of them anew.
+    /// Writes to job objects while a restarted operator reconciled all jobs.
     pub resync_writes: f64,
-    /// How long that took.
+    /// Duration of that reconciliation.
     pub resync_s: f64,
     /// From a change of a job until the operator has observed it, milliseconds, the median and the worst of twenty.
     pub reaction_ms: (u128, u128),
 }
 
-/// A process that ends with this value.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It was started here; that it has ended already is all right.
+        // The child may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -80,7 +81,7 @@ impl Process {
     }
 }
 
-/// Certificates by the name that a client asks for.
+/// Certificates by the server name that the client requests.
 #[derive(Debug, Default)]
 struct Certificates(Mutex<HashMap<String, Arc<CertifiedKey>>>);
 
@@ -90,10 +91,10 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// What the fake workers know of their pods: job and epoch, by the pod's address.
+/// The job and epoch of each fake worker, by pod address.
 type Workers = Arc<Mutex<HashMap<Ipv4Addr, (String, u64)>>>;
 
-/// Runs it all and prints the figures.
+/// Runs the benchmark and prints the results.
 pub async fn run(jobs: usize) -> Result<Figures> {
     let cluster = Cluster::up(0).await?;
     let figures = measure(&cluster, jobs).await;
@@ -117,7 +118,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
         cluster.kubectl(&["get", "streamingjobs", "-n", NAMESPACE]).await.map(drop)
     })
     .await?;
-    // Without a node it would say again and again of pods that run here that they can't be scheduled.
+    // With no nodes, the scheduler would keep marking the simulated pods unschedulable.
     cluster.on_node("control", &["pkill", "-STOP", "-f", "^[^ ]*kube-scheduler"]).await.context("stopping the scheduler")?;
     let workers = Workers::default();
     let certificates = Arc::new(Certificates::default());
@@ -135,7 +136,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
         let all_ready_s = start.elapsed().as_secs_f64();
         println!("  {jobs} jobs are ready after {all_ready_s:.0} s");
 
-        // The steady state begins when what the last starts left behind is done.
+        // Let the work left over from the last job starts finish first.
         let mut before = writes().await?;
         until("the operator comes to rest", secs(120), async || {
             tokio::time::sleep(secs(5)).await; // an interval that is measured, not a wait for something
@@ -156,7 +157,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
         let reaction_ms = reactions(cluster, jobs).await?;
         until_ready(cluster, jobs).await?;
 
-        // An operator that starts looks at every job.
+        // On startup, the operator reconciles every job.
         drop(operator);
         let _operator = start_operator(cluster).await?;
         let start = Instant::now();
@@ -215,14 +216,14 @@ async fn start_operator(cluster: &Cluster) -> Result<Process> {
     Ok(operator)
 }
 
-/// Sum of a counter of the operator over all series whose labels hold `part`.
+/// Sums an operator counter over all series whose labels contain `part`.
 async fn metric_sum(name: &str, part: &str) -> Result<f64> {
     let text = http_get("127.0.0.1", HEALTH_PORT, "/metrics").await?;
     let series = text.lines().filter(|l| l.starts_with(name) && l.contains(part));
     Ok(series.filter_map(|l| l.rsplit_once(' ')?.1.parse::<f64>().ok()).sum())
 }
 
-/// Requests of the operator that change something.
+/// Counts the operator's write requests.
 async fn writes() -> Result<f64> {
     let mut sum = 0.0;
     for verb in
@@ -274,7 +275,7 @@ fn is_ready(job: &Value) -> bool {
         && crate::job::condition(job, "Ready").is_some_and(|c| c.status == "True")
 }
 
-/// Changes some jobs, one after the other, and sees how soon the operator has looked.
+/// Changes some jobs in turn and measures how soon the operator observes each change.
 async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
     let api = api(cluster);
     let mut times = Vec::new();
@@ -303,11 +304,11 @@ async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
     Ok((times[times.len() / 2], times[times.len() - 1]))
 }
 
-/// Says of every pod what a kubelet would: workers run and are ready, checks of plans have succeeded, deleted pods are gone.
+/// Simulates the kubelet: marks workers ready and plan checks succeeded, and removes deleted pods.
 async fn play_kubelet(client: Client, workers: Workers) -> Result<()> {
     let pods: Api<Pod> = Api::namespaced(client, NAMESPACE);
     let stream = watcher(pods.clone(), watcher::Config::default()).default_backoff().applied_objects();
-    // Pods that have an address, by uid: an event may tell of a time before that.
+    // Uids of the pods that have an address; a watch event may predate the assignment.
     let seen = RefCell::new(HashSet::new());
     stream
         .for_each_concurrent(PARALLEL, |pod| {
@@ -349,7 +350,7 @@ async fn tend(pods: &Api<Pod>, workers: &Workers, seen: &RefCell<HashSet<String>
     for _ in 0..5 {
         match pods.patch_status(&name, &PatchParams::default(), &patch).await {
             Ok(_) => return,
-            // A check that nobody waits for any more is deleted before it is said to have ended.
+            // A plan check that is no longer needed may be deleted before it is marked complete.
             Err(kube::Error::Api(status)) if status.code == 404 => return,
             Err(error) => eprintln!("bench: status of {name}: {error}"),
         }
@@ -377,7 +378,7 @@ fn pod_status(pod: &Pod, address: Ipv4Addr, is_check: bool) -> Value {
     })
 }
 
-/// Keeps the workers' certificates, which the operator makes, by the name that it asks for.
+/// Tracks the worker certificates that the operator issues, by server name.
 async fn follow_certificates(client: Client, certificates: Arc<Certificates>) -> Result<()> {
     let provider = rustls::crypto::ring::default_provider();
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
@@ -398,7 +399,7 @@ async fn follow_certificates(client: Client, certificates: Arc<Certificates>) ->
     Ok(())
 }
 
-/// Answers as the worker of whichever pod the address belongs to. Clients aren't asked who they are: what is measured is the operator.
+/// Responds as the worker of the pod that owns the address. Clients aren't authenticated: only the operator is measured.
 async fn play_workers(certificates: Arc<Certificates>, workers: Workers) -> Result<()> {
     let mut config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -431,7 +432,7 @@ async fn play_workers(certificates: Arc<Certificates>, workers: Workers) -> Resu
     }
 }
 
-/// Answers on the plain port as a worker that runs: `/readyz`, and `/metrics` with rows that move.
+/// Simulates a running worker's plain port: `/readyz`, and `/metrics` with increasing row counts.
 async fn play_probes() -> Result<()> {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, WORKER_HEALTH_PORT)).await?;
     loop {
@@ -458,7 +459,7 @@ async fn play_probes() -> Result<()> {
     }
 }
 
-/// A thousand a second, for every job.
+/// A thousand rows per second for every job.
 fn rows_by_now() -> i64 {
     jiff::Timestamp::now().as_millisecond() % 100_000_000_000
 }

@@ -1,4 +1,5 @@
-//! What is made from the charts and checked in: `deploy/tiderace.yaml`, which installs everything without Helm; and what the charts are made from.
+//! Renders the charts into the checked-in `deploy/tiderace.yaml`, which installs everything without Helm, and checks the charts
+//! against their sources.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +15,7 @@ pub const RENDERED: &str = "deploy/tiderace.yaml";
 const HEAD: &str = "# Tiderace without Helm: kubectl apply --server-side -f deploy/tiderace.yaml\n\
     # Generated from charts/ with their default values; `make update` writes it anew.\n";
 
-/// The text of [`RENDERED`] as it has to be.
+/// The expected contents of [`RENDERED`].
 pub fn rendered(root: &Path) -> Result<String> {
     let template = |chart: &str, values: &[&str]| {
         let mut command = Command::new(root.join("e2e/cluster/tidecluster"));
@@ -25,7 +26,7 @@ pub fn rendered(root: &Path) -> Result<String> {
     let mut text = format!(
         "{HEAD}apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {OPERATOR_NAMESPACE}\n  labels:\n    pod-security.kubernetes.io/enforce: restricted\n"
     );
-    // Nothing here is Helm's: a label that says so would have it refuse, or take over, what it didn't make.
+    // Helm's ownership labels would make it reject, or adopt, objects that it didn't create.
     let body = template("tiderace-crds", &["--set", "keep=false"])? + &template("tiderace", &[])?;
     for line in body.lines() {
         if !line.starts_with("# Source: ") && line.trim() != "app.kubernetes.io/managed-by: Helm" {
@@ -36,7 +37,7 @@ pub fn rendered(root: &Path) -> Result<String> {
     Ok(text)
 }
 
-/// Compares [`RENDERED`] with the charts, or writes it anew.
+/// Compares [`RENDERED`] with the charts, or regenerates it.
 pub fn check_rendered(root: &Path, update: bool) -> Result<()> {
     let wanted = rendered(root)?;
     let path = root.join(RENDERED);
@@ -80,7 +81,7 @@ mod tests {
         }
     }
 
-    /// The chart's roles are made from the operator's own table of rights.
+    /// The chart's roles are generated from the operator's permission table.
     #[test]
     fn rights_of_the_chart_are_up_to_date() {
         let path = checkout().join("charts/tiderace/files/rbac.yaml");

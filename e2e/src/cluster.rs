@@ -1,4 +1,4 @@
-//! The test cluster: what `e2e/cluster/tidecluster` does, and a client of its API server.
+//! The test cluster: a wrapper around `e2e/cluster/tidecluster`, and an API server client.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,14 +14,14 @@ pub struct Cluster {
     client: Client,
 }
 
-/// Where the checkout is: the folder above this crate's, as it was built.
+/// The repository root: this crate's parent directory at build time.
 #[must_use]
 pub fn checkout() -> PathBuf {
     let crate_folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     crate_folder.parent().unwrap_or(crate_folder).to_path_buf()
 }
 
-/// Folder for what outlives a run and is not part of the sources: images, dumps of failures.
+/// Directory for artifacts that outlive a run: images and failure dumps.
 pub fn cache() -> Result<PathBuf> {
     let base = match std::env::var_os("XDG_CACHE_HOME") {
         Some(folder) if !folder.is_empty() => PathBuf::from(folder),
@@ -30,12 +30,12 @@ pub fn cache() -> Result<PathBuf> {
     Ok(base.join("tiderace-e2e"))
 }
 
-/// Runs a program to its end and gives its stdout; an error holds its stderr.
+/// Runs a program to completion and returns its stdout; an error contains its stderr.
 pub fn output(command: &mut Command) -> Result<String> {
     output_with_input(command, "")
 }
 
-/// The same, with text for its stdin.
+/// Runs a program to completion with the given text on stdin.
 pub fn output_with_input(command: &mut Command, input: &str) -> Result<String> {
     use std::io::Write as _;
     let mut child = command
@@ -46,7 +46,7 @@ pub fn output_with_input(command: &mut Command, input: &str) -> Result<String> {
         .with_context(|| format!("{command:?} can't be started"))?;
     let mut stdin = child.stdin.take().context("no stdin")?;
     let text = input.to_owned();
-    // Written by a thread of its own: a program that answers before it has read all would block both.
+    // Write from a separate thread: a program that prints before reading all its input would deadlock with us.
     let writer = std::thread::spawn(move || stdin.write_all(text.as_bytes()));
     let done = child.wait_with_output()?;
     let _ = writer.join(); // a program that doesn't read its input to the end says so itself, or doesn't mind
@@ -99,20 +99,20 @@ fn tidecluster(root: &Path, arguments: &[&str]) -> Command {
 }
 
 impl Cluster {
-    /// Starts the cluster with that many nodes, or what is missing of it.
+    /// Starts a cluster with the given number of nodes, or only its missing parts.
     pub async fn up(nodes: usize) -> Result<Self> {
         let root = checkout();
         output(&mut tidecluster(&root, &["up", "--nodes", &nodes.to_string()])).context("the cluster can't be started")?;
         Self::connect().await
     }
 
-    /// The cluster that runs already.
+    /// Connects to the running cluster.
     pub async fn connect() -> Result<Self> {
         let root = checkout();
         let path = output(&mut tidecluster(&root, &["kubeconfig"]))?;
         let kubeconfig = Kubeconfig::read_from(path.trim()).context("no cluster is running")?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-        // Scenarios that take the API server away want to see that soon.
+        // Scenarios that stop the API server need requests to fail quickly.
         config.connect_timeout = Some(std::time::Duration::from_secs(5));
         config.read_timeout = Some(std::time::Duration::from_secs(60));
         Ok(Self { root, client: Client::try_from(config)? })
@@ -135,12 +135,12 @@ impl Cluster {
         &self.root
     }
 
-    /// Runs `tidecluster ARG…`. It blocks a thread of the runtime's pool for blocking work.
+    /// Runs `tidecluster ARG…` on the runtime's blocking pool.
     pub async fn run(&self, arguments: &[&str]) -> Result<String> {
         self.run_with_input(arguments, String::new()).await
     }
 
-    /// The same, with text for its stdin.
+    /// Runs `tidecluster ARG…` with the given text on stdin.
     pub async fn run_with_input(&self, arguments: &[&str], input: String) -> Result<String> {
         let mut command = tidecluster(&self.root, arguments);
         tokio::task::spawn_blocking(move || output_with_input(&mut command, &input)).await?
@@ -173,7 +173,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends a signal, `-STOP` say, to the same.
+    /// Sends a signal, such as `-STOP`, to a pod's processes whose name begins with `name`.
     pub fn signal_in_pod(&self, pod_uid: &str, name: &str, signal: &str) -> Result<()> {
         let pids = pod_processes(pod_uid, name)?;
         ensure!(!pids.is_empty(), "no process {name} in the pod {pod_uid}");
@@ -193,7 +193,7 @@ pub fn pod_processes(pod_uid: &str, name: &str) -> Result<Vec<u32>> {
     for entry in std::fs::read_dir("/proc")? {
         let folder = entry?.path();
         let Some(pid) = folder.file_name().and_then(|n| n.to_str()).and_then(|n| n.parse().ok()) else { continue };
-        // Processes end while they are looked at: what can't be read is gone.
+        // Processes may exit during the scan; skip unreadable ones.
         let read = |file: &str| std::fs::read_to_string(folder.join(file)).unwrap_or_default();
         if read("comm").starts_with(name) && read("cgroup").contains(pod_uid) {
             found.push(pid);

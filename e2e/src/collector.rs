@@ -1,4 +1,5 @@
-//! A collector of spans for a test: takes OTLP over HTTP in JSON (`POST /v1/traces`), as an OpenTelemetry collector does, and keeps what comes.
+//! A span collector for tests. Accepts OTLP/JSON over HTTP (`POST /v1/traces`), like an OpenTelemetry collector, and stores the
+//! spans.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,31 +12,31 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::wait::secs;
 
-/// The largest head and body of a request.
+/// Size limits for a request's head and body.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// Spans that are kept; a test that gets more fails.
+/// Maximum number of stored spans; exceeding it fails the test.
 const SPANS_MAX: usize = 100_000;
 
-/// One span as it came.
+/// A received span.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Span {
-    /// What the process says of itself: `service.name`, …
+    /// Resource attributes: `service.name`, …
     pub resource: BTreeMap<String, String>,
     /// Its name.
     pub name: String,
     /// Its attributes, as text.
     pub attributes: BTreeMap<String, String>,
-    /// The trace that it is in.
+    /// The trace id.
     pub trace: String,
-    /// Its own id.
+    /// The span id.
     pub id: String,
-    /// Its parent's.
+    /// The parent span's id.
     pub parent: Option<String>,
 }
 
 impl Span {
-    /// Whether it is of that service and name, and has all these attributes.
+    /// Whether the span has the given service, name and attributes.
     #[must_use]
     pub fn is(&self, service: &str, name: &str, attributes: &[(&str, &str)]) -> bool {
         self.resource.get("service.name").is_some_and(|of| of == service)
@@ -44,15 +45,15 @@ impl Span {
     }
 }
 
-/// What came so far.
+/// Everything received so far.
 #[derive(Default)]
 struct Received {
     spans: Vec<Span>,
-    /// Requests that no collector would take.
+    /// Requests that a real collector would reject.
     wrong: Vec<String>,
 }
 
-/// It listens as long as this lives.
+/// A collector that listens until dropped.
 pub struct Collector {
     address: std::net::SocketAddr,
     received: Rc<RefCell<Received>>,
@@ -73,7 +74,7 @@ impl Collector {
         let received = Rc::<RefCell<Received>>::default();
         let to = Rc::clone(&received);
         let serving = tokio::task::spawn_local(async move {
-            // Connections end with this task: they are futures of its own.
+            // This task owns the connection futures, so they end with it.
             let mut open = futures::stream::FuturesUnordered::new();
             loop {
                 tokio::select! {
@@ -85,13 +86,13 @@ impl Collector {
         Ok(Self { address, received, serving })
     }
 
-    /// What is given to those who send: `http://HOST:PORT`.
+    /// The endpoint for exporters: `http://HOST:PORT`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// The first span like that; an error says what there is of that service.
+    /// Returns the first matching span; the error lists the service's spans.
     pub fn find(&self, service: &str, name: &str, attributes: &[(&str, &str)]) -> Result<Span> {
         let received = self.received.borrow();
         ensure!(received.wrong.is_empty(), "requests that aren't OTLP: {:?}", received.wrong);
@@ -107,7 +108,7 @@ impl Collector {
         })
     }
 
-    /// The span that another one is inside of.
+    /// Returns a span's parent.
     pub fn parent(&self, of: &Span) -> Result<Span> {
         let id = of.parent.as_deref().with_context(|| format!("{of:?} has no parent"))?;
         let received = self.received.borrow();
@@ -117,7 +118,7 @@ impl Collector {
         Ok(found)
     }
 
-    /// How many came.
+    /// Number of spans received.
     #[must_use]
     pub fn count(&self) -> usize {
         self.received.borrow().spans.len()
@@ -146,12 +147,12 @@ async fn serve(mut stream: TcpStream, to: Rc<RefCell<Received>>) {
     };
     let head =
         format!("HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{{}}");
-    // Who has gone needs no answer.
+    // The client may have disconnected.
     let _ = stream.write_all(head.as_bytes()).await;
     let _ = stream.shutdown().await;
 }
 
-/// The body of a request, whose head must be that of OTLP.
+/// Reads the body of a request, which must have a valid OTLP head.
 async fn request(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let end = loop {
@@ -185,7 +186,7 @@ fn list<'a>(value: &'a Value, key: &str) -> Result<&'a Vec<Value>> {
     value[key].as_array().with_context(|| format!("no list {key} in {value}"))
 }
 
-/// All spans of a body, each looked at by the rules of OTLP's JSON.
+/// Parses all spans in a body and validates them as OTLP/JSON.
 fn spans(body: &[u8]) -> Result<Vec<Span>> {
     let body: Value = serde_json::from_slice(body)?;
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! What a failed scenario leaves behind for whoever looks into it: objects, events, logs.
+//! Diagnostics saved when a scenario fails: objects, events and logs.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::space::Space;
 /// How many lines of a log go into a dump.
 const LOG_LINES_MAX: i64 = 2000;
 
-/// Writes all that is in the scenario's namespace, and the operator's log, to a folder outside the checkout; gives the folder.
+/// Dumps the scenario's namespace and the operator's log to a folder outside the checkout, and returns its path.
 pub async fn write(space: &Space) -> Result<PathBuf> {
     let folder = cache()?.join("failures").join(space.name());
     if folder.exists() {
@@ -44,7 +44,7 @@ pub async fn write(space: &Space) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// The jobs of the namespace in short, for the terminal.
+/// Summarizes the namespace's jobs for the terminal.
 pub async fn summary(space: &Space) -> String {
     let mut text = String::new();
     for what in [&["get", "streamingjobs,pods", "-o", "wide"][..], &["events"]] {
@@ -73,7 +73,7 @@ async fn logs(cluster: &Cluster, namespace: &str) -> Vec<(String, String)> {
     found
 }
 
-/// What a command said, well or ill.
+/// A command's output or error.
 fn said(outcome: Result<String>) -> String {
     outcome.unwrap_or_else(|error| format!("{error:#}\n"))
 }

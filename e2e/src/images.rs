@@ -1,5 +1,6 @@
-//! What makes the images, looked at without a container engine: the Dockerfile names nothing that isn't there, and `images/build` gives the same bytes
-//! twice, with a bill of materials. That containerd takes the archives (`ctr images import`) is part of every run of the scenarios.
+//! Tests the image build without a container engine: everything the Dockerfile references exists, and `images/build` is
+//! reproducible and includes a bill of materials. Every scenario run checks that containerd accepts the archives (`ctr images
+//! import`).
 
 #[cfg(test)]
 mod tests {
@@ -15,7 +16,7 @@ mod tests {
         std::fs::read_to_string(checkout().join(name)).unwrap()
     }
 
-    /// Instructions with their continued lines in one.
+    /// The instructions, with continuation lines joined.
     fn instructions(dockerfile: &str) -> Vec<(String, String)> {
         let joined = dockerfile.lines().filter(|line| !line.trim_start().starts_with('#')).collect::<Vec<_>>().join("\n");
         let joined = joined.replace("\\\n", " ");

@@ -1,4 +1,4 @@
-//! The product in the cluster: images from the binaries beside this one, charts from the checkout.
+//! Installs the product in the cluster: images from the binaries next to this one, charts from the checkout.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,16 +18,16 @@ pub const OPERATOR_NAMESPACE: &str = "tiderace-system";
 pub const RELEASE: &str = "tiderace";
 /// Name of the operator's Deployment and Lease.
 pub const OPERATOR: &str = "tiderace-operator";
-/// Label that a namespace must have for the webhook to be asked about its jobs: most scenarios want to see what the operator says by itself.
+/// Namespace label that enables the webhook. Most scenarios omit it to test the operator's own validation.
 pub const WEBHOOK_LABEL: &str = "tiderace.dev/validate";
 /// The worker's image.
 pub const WORKER_IMAGE: &str = "localhost/tiderace:e2e";
-/// Tag of the images that scenarios start with, and of those that "the next version" has: the same under another name.
+/// The image tag that scenarios start with. The "next version" is the same image under another tag.
 pub const TAG: &str = "e2e";
 /// See [`TAG`].
 pub const NEXT_TAG: &str = "e2e-next";
 
-/// Builds the images of worker and operator from the binaries of this build, and gives them to all nodes.
+/// Builds the worker and operator images from this build's binaries and loads them on all nodes.
 pub async fn load_images(cluster: &Cluster) -> Result<()> {
     let programs = std::env::current_exe()?.parent().context("this program is in no folder")?.to_path_buf();
     let archives = tokio::task::spawn_blocking(move || build_images(&programs)).await??;
@@ -44,7 +44,7 @@ fn build_images(programs: &Path) -> Result<Vec<PathBuf>> {
         let binary = programs.join(program);
         let found = std::fs::metadata(&binary)
             .with_context(|| format!("{} is missing: cargo build --workspace --bins", binary.display()))?;
-        // The cache is shared by all folders that programs are built in.
+        // All build directories share the cache.
         let made_of = format!("{} {} {:?}", binary.display(), found.len(), found.modified()?);
         let folder = cache()?.join("images");
         let (archive, note) = (folder.join(format!("{program}.tar")), folder.join(format!("{program}.made-of")));
@@ -59,7 +59,7 @@ fn build_images(programs: &Path) -> Result<Vec<PathBuf>> {
     Ok(archives)
 }
 
-/// Gives the images their other name, [`NEXT_TAG`], on every node.
+/// Tags the images with [`NEXT_TAG`] on every node.
 pub async fn tag_next_images(cluster: &Cluster) -> Result<()> {
     let nodes = Api::<k8s_openapi::api::core::v1::Node>::all(cluster.client()).list(&ListParams::default()).await?;
     for node in nodes {
@@ -77,7 +77,7 @@ pub async fn charts(cluster: &Cluster, tag: &str, values: &[&str]) -> Result<()>
     operator(cluster, tag, values).await
 }
 
-/// Installs or upgrades the definitions.
+/// Installs or upgrades the CRDs.
 pub async fn crds(cluster: &Cluster) -> Result<()> {
     let chart = cluster.root().join("charts/tiderace-crds").display().to_string();
     cluster
@@ -114,7 +114,7 @@ pub async fn operator(cluster: &Cluster, tag: &str, values: &[&str]) -> Result<(
     Ok(())
 }
 
-/// The values that most scenarios run with: a webhook that is asked about some namespaces only.
+/// The Helm values for most scenarios: the webhook covers only some namespaces.
 #[must_use]
 pub fn usual_values() -> Vec<&'static str> {
     vec![
@@ -131,7 +131,7 @@ pub async fn operator_pods(cluster: &Cluster) -> Result<Vec<Pod>> {
     Ok(list.items.into_iter().filter(|p| p.metadata.deletion_timestamp.is_none()).collect())
 }
 
-/// The pod that leads, by the Lease.
+/// The leader's pod, according to the Lease.
 pub async fn leader(cluster: &Cluster) -> Result<Pod> {
     let leases = Api::<k8s_openapi::api::coordination::v1::Lease>::namespaced(cluster.client(), OPERATOR_NAMESPACE);
     let lease = leases.get(OPERATOR).await?;
@@ -142,7 +142,7 @@ pub async fn leader(cluster: &Cluster) -> Result<Pod> {
         .with_context(|| format!("the Lease's holder is {holder:?}, which is no pod"))
 }
 
-/// Sets how many operators run, and waits until so many are ready and no other is left.
+/// Scales the operator and waits until exactly that many pods exist and are ready.
 pub async fn scale_operator(cluster: &Cluster, replicas: i32) -> Result<()> {
     let api = Api::<Deployment>::namespaced(cluster.client(), OPERATOR_NAMESPACE);
     let patch = serde_json::json!({"spec": {"replicas": replicas}});

@@ -16,11 +16,11 @@ use crate::wait::{secs, until};
 pub const API_VERSION: &str = "tiderace.dev/v1alpha1";
 const KIND: &str = "StreamingJob";
 
-/// Within this a job whose image is there must be Ready. The issue asks for ten seconds on a machine that has time; here several jobs start at once, from
-/// binaries that are not optimized.
+/// Deadline for a job to become Ready when its image is present. The target is ten seconds on an idle machine, but here several
+/// jobs start at once from unoptimized binaries.
 pub const READY: Duration = secs(90);
 
-/// A job by its name.
+/// A handle to a named job.
 #[derive(Clone)]
 pub struct Job {
     space: Space,
@@ -32,15 +32,15 @@ pub struct Job {
 pub struct Condition {
     /// `True`, `False` or `Unknown`.
     pub status: String,
-    /// One word.
+    /// A one-word reason.
     pub reason: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
-    /// The generation it was judged from.
+    /// The observed generation.
     pub observed_generation: i64,
 }
 
-/// Statements that write a row every 100 ms, numbered from `first`: the numbers tell a run from another, and whether rows flow.
+/// SQL that writes a row every 100 ms, numbered from `first`. The numbers identify the run and show progress.
 #[must_use]
 pub fn endless(first: u64) -> String {
     let last = first + 1_000_000_000; // three years' worth
@@ -102,22 +102,22 @@ impl Job {
         &self.name
     }
 
-    /// As the API server has it.
+    /// Fetches the job from the API server.
     pub async fn get(&self) -> Result<Value> {
         self.space.get(API_VERSION, KIND, &self.name).await
     }
 
-    /// Changes it by a merge patch of its spec.
+    /// Applies a merge patch to the spec.
     pub async fn patch(&self, spec: Value) -> Result<Value> {
         self.space.merge(API_VERSION, KIND, &self.name, &json!({"spec": spec})).await
     }
 
-    /// Asks for its deletion.
+    /// Requests the job's deletion.
     pub async fn delete(&self) -> Result<()> {
         self.space.delete_object(API_VERSION, KIND, &self.name).await
     }
 
-    /// Waits until it is gone, and all that it owned; volume claims may stay.
+    /// Waits until the job and everything it owned are gone; volume claims may remain.
     pub async fn gone(&self, within: Duration) -> Result<()> {
         until(format!("the job {} is gone", self.name), within, async || {
             let left = self.space.api(API_VERSION, KIND).get_opt(&self.name).await?;
@@ -146,7 +146,7 @@ impl Job {
         format!("tiderace.dev/job={}", self.name)
     }
 
-    /// Waits until a look at the job is content with it.
+    /// Waits until the job passes the given check.
     pub async fn until<T>(&self, what: &str, within: Duration, mut look: impl FnMut(&Value) -> Result<T>) -> Result<T> {
         until(format!("the job {} {what}", self.name), within, async || {
             let job = self.get().await?;
@@ -155,12 +155,12 @@ impl Job {
         .await
     }
 
-    /// Waits until it is Ready for this reason, as `kubectl wait` and kstatus judge: by what was observed of its newest generation.
+    /// Waits until the job is Ready with this reason for its latest generation, like `kubectl wait` and kstatus.
     pub async fn ready(&self, reason: &str) -> Result<Value> {
         self.ready_within(reason, READY).await
     }
 
-    /// The same with another deadline.
+    /// Waits until the job is Ready, with a custom deadline.
     pub async fn ready_within(&self, reason: &str, within: Duration) -> Result<Value> {
         self.until(&format!("is Ready: {reason}"), within, |job| {
             let ready = settled(job, "Ready")?;
@@ -192,7 +192,7 @@ impl Job {
         Ok(list.items.into_iter().filter(|p| p.metadata.deletion_timestamp.is_none() && is_worker(p)).collect())
     }
 
-    /// Its worker, which must be one.
+    /// The job's worker pod; there must be exactly one.
     pub async fn worker(&self) -> Result<Pod> {
         let mut pods = self.pods().await?;
         ensure!(pods.len() == 1, "the job {} has {} worker pods", self.name, pods.len());
@@ -229,7 +229,7 @@ impl Job {
         .await
     }
 
-    /// Waits until its worker has written rows after this moment: it is alive.
+    /// Waits for the worker to write new rows, which shows that it is alive.
     pub async fn writes_on(&self) -> Result<()> {
         let before = self.numbers().await.unwrap_or_default().last().copied();
         until(format!("the job {} goes on writing rows", self.name), READY, async || {
@@ -247,13 +247,13 @@ impl Job {
         http_get(&address, HEALTH_PORT, path).await
     }
 
-    /// How often the worker's container was started anew.
+    /// The restart count of the worker's container.
     pub async fn restarts(&self) -> Result<i32> {
         let statuses = self.worker().await?.status.and_then(|s| s.container_statuses).unwrap_or_default();
         Ok(statuses.iter().map(|c| c.restart_count).sum())
     }
 
-    /// What tells whether a pod is the same and wasn't restarted: uid, restarts, start.
+    /// The pod's uid, restart count and start time, for detecting a replacement or restart.
     pub async fn incarnation(&self) -> Result<(String, i32, String)> {
         let pod = self.worker().await?;
         let uid = pod.uid().context("no uid")?;
@@ -262,21 +262,21 @@ impl Job {
         Ok((uid, container.restart_count, container.container_id.unwrap_or_default()))
     }
 
-    /// Runs `tiderace` with these arguments in its worker's container, as `kubectl exec` does; what it printed.
+    /// Runs `tiderace` in the worker's container, like `kubectl exec`, and returns its output.
     pub async fn exec(&self, arguments: &[&str]) -> Result<String> {
         let pod = self.worker().await?.name_any();
         let program = ["-n", self.space.name(), "exec", &pod, "-c", "worker", "--", "tiderace"];
         self.space.cluster().kubectl(&[&program, arguments].concat()).await
     }
 
-    /// How kstatus sees it.
+    /// The job's status according to kstatus.
     pub async fn kstatus(&self) -> Result<String> {
         let job = self.get().await?;
         kstatus(&self.space, &job).await
     }
 }
 
-/// Whether the pod is one of the StatefulSet, and not one that checks a plan.
+/// Whether the pod belongs to the StatefulSet rather than to a plan check.
 fn is_worker(pod: &Pod) -> bool {
     pod.owner_references().iter().any(|o| o.kind == "StatefulSet")
 }
@@ -309,7 +309,7 @@ pub fn condition(job: &Value, kind: &str) -> Option<Condition> {
     })
 }
 
-/// The condition of a type, when it was judged from the object's newest generation.
+/// The condition of the given type, if it reflects the object's latest generation.
 pub fn settled(job: &Value, kind: &str) -> Result<Condition> {
     let generation = job.pointer("/metadata/generation").and_then(Value::as_i64).context("no generation")?;
     let observed = job.pointer("/status/observedGeneration").and_then(Value::as_i64);
@@ -323,7 +323,7 @@ pub fn settled(job: &Value, kind: &str) -> Result<Condition> {
     Ok(condition)
 }
 
-/// A plain `GET`, HTTP/1.1 without keeping the connection.
+/// A plain HTTP/1.1 `GET` without keep-alive.
 pub async fn http_get(address: &str, port: u16, path: &str) -> Result<String> {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let exchange = async {

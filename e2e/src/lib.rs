@@ -9,8 +9,8 @@
 //!                                              └ failed: dump of objects, events and logs
 //! ```
 //!
-//! What a scenario waits for is a condition with a deadline ([`wait::until`]), never a time. Jobs are read as plain JSON, as users and GitOps tools see them.
-//! It does not test SQL: that is done without a cluster.
+//! Scenarios wait for conditions with a deadline ([`wait::until`]), never for a fixed time. Jobs are read as plain JSON, as users
+//! and GitOps tools see them. SQL is tested elsewhere, without a cluster.
 
 pub mod bench;
 pub mod charts;

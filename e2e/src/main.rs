@@ -67,9 +67,9 @@ enum Order {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // Only fails where one is installed already.
+    // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // Scenarios are tasks of this thread: they wait most of the time.
+    // Scenarios mostly wait, so they all run on this thread.
     match tokio::task::LocalSet::new().run_until(run(Arguments::parse().command)).await {
         Ok(code) => code,
         Err(error) => {
@@ -136,7 +136,7 @@ async fn up(nodes: usize) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Says why nothing can run here, and whether that is a failure: in CI it is.
+/// Reports why no cluster can run here. In CI this is a failure.
 fn skipped() -> Option<ExitCode> {
     let why = cluster::obstacle()?;
     let ci = std::env::var_os("CI").is_some_and(|ci| !ci.is_empty());

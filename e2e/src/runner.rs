@@ -1,4 +1,4 @@
-//! Runs scenarios: those that share the cluster side by side, the others one at a time, and says what came of each.
+//! Runs scenarios and reports their results. Those that can share the cluster run concurrently, the others one at a time.
 
 use std::time::{Duration, Instant};
 
@@ -11,25 +11,25 @@ use crate::dump;
 use crate::space::Space;
 use crate::wait::secs;
 
-/// A scenario that takes longer has failed.
+/// Time limit for one scenario.
 const SCENARIO_MAX: Duration = secs(420);
 
 /// One test.
 #[derive(Clone, Copy)]
 pub struct Scenario {
-    /// Its name, and after `e2e-` that of its namespace.
+    /// The scenario's name. Its namespace has the same name, prefixed with `e2e-`.
     pub name: &'static str,
-    /// Whether it breaks what others need: the operator, a node, the API server.
+    /// Whether it disrupts shared components: the operator, a node, the API server.
     pub alone: bool,
-    /// What it does.
+    /// The test body.
     pub run: fn(Space) -> LocalBoxFuture<'static, Result<()>>,
 }
 
 /// What to run, and how.
 pub struct Plan {
-    /// Parts of names; none: all.
+    /// Substrings of scenario names; empty selects all.
     pub filters: Vec<String>,
-    /// How many at the same time.
+    /// Number of concurrent scenarios.
     pub parallel: usize,
     /// Whether namespaces of failed scenarios stay.
     pub keep: bool,
@@ -46,7 +46,7 @@ pub fn chosen<'a>(scenarios: &'a [Scenario], filters: &'a [String]) -> impl Iter
     scenarios.iter().copied().filter(move |s| filters.is_empty() || filters.iter().any(|f| s.name.contains(f.as_str())))
 }
 
-/// Runs them all; an error when one failed.
+/// Runs the scenarios; returns an error if any failed.
 pub async fn run(cluster: &Cluster, scenarios: &[Scenario], plan: &Plan) -> Result<()> {
     let start = Instant::now();
     let (alone, shared): (Vec<_>, Vec<_>) = chosen(scenarios, &plan.filters).partition(|s| s.alone);
@@ -66,7 +66,7 @@ pub async fn run(cluster: &Cluster, scenarios: &[Scenario], plan: &Plan) -> Resu
     if failed.is_empty() { Ok(()) } else { Err(anyhow!("{} scenarios failed", failed.len())) }
 }
 
-/// The beginning of an error, for a list; all of it stands above.
+/// Shortens an error for the summary; it was printed in full earlier.
 fn first_words(error: &str) -> String {
     const CHARACTERS_MAX: usize = 160;
     error.lines().next().unwrap_or_default().chars().take(CHARACTERS_MAX).collect()
@@ -85,7 +85,7 @@ async fn run_one(cluster: &Cluster, scenario: Scenario, keep: bool) -> Outcome {
 
 async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<()> {
     let space = Space::create(cluster, scenario.name).await?;
-    // A task of its own: a panic fails the scenario and not the run.
+    // Use a separate task so that a panic fails only this scenario.
     let task = tokio::task::spawn_local((scenario.run)(space.clone()));
     let abort = task.abort_handle();
     let outcome = match tokio::time::timeout(SCENARIO_MAX, task).await {
@@ -105,7 +105,7 @@ async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<()
                 Err(error) => println!("--- {}: the dump failed: {error:#}", scenario.name),
             }
             if !keep {
-                // The scenario's own error is the one to tell.
+                // The scenario's own error takes precedence.
                 let _ = space.delete().await;
             }
             Err(error)

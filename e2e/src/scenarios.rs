@@ -1,4 +1,4 @@
-//! What is tested. Each function is given a namespace of its own and says by an error what isn't as it should be.
+//! The scenarios. Each function gets its own namespace and returns an error if a check fails.
 
 use crate::runner::Scenario;
 
@@ -18,7 +18,7 @@ mod rules;
 mod storage;
 mod tracing;
 
-/// A scenario beside others.
+/// A scenario that can run concurrently with others.
 macro_rules! shared {
     ($module:ident :: $function:ident) => {
         Scenario { name: stringify!($function), alone: false, run: |space| Box::pin($module::$function(space)) }
@@ -32,7 +32,7 @@ macro_rules! alone {
     };
 }
 
-/// All scenarios, the long ones first: what runs side by side then ends together.
+/// All scenarios, longest first, so that concurrent ones finish at about the same time.
 pub const ALL: &[Scenario] = &[
     shared!(faults::failing_job_uses_up_its_restarts),
     shared!(observability::dashboards_and_alerts_tell_the_truth),

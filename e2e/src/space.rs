@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::wait::{secs, until};
 
-/// The field manager of what scenarios apply.
+/// The field manager that scenarios use.
 pub const MANAGER: &str = "e2e";
 
 /// A namespace under the "restricted" Pod Security Standard, made for one scenario.
@@ -20,7 +20,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Makes the namespace; one that a former run left behind goes first.
+    /// Creates the namespace, first deleting any left by an earlier run.
     pub async fn create(cluster: &Cluster, scenario: &str) -> Result<Self> {
         let name = format!("e2e-{}", scenario.replace('_', "-"));
         let namespaces: Api<Namespace> = Api::all(cluster.client());
@@ -102,7 +102,7 @@ impl Space {
         list.items.into_iter().map(|o| serde_json::to_value(o).map_err(Into::into)).collect()
     }
 
-    /// Asks for an object's deletion.
+    /// Requests an object's deletion.
     pub async fn delete_object(&self, api_version: &str, kind: &str, name: &str) -> Result<()> {
         self.api(api_version, kind).delete(name, &DeleteParams::default()).await?;
         Ok(())
@@ -137,7 +137,7 @@ impl Space {
     }
 }
 
-/// What the API calls objects of a kind.
+/// The API resource for a kind.
 #[must_use]
 pub fn resource(api_version: &str, kind: &str) -> ApiResource {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));

@@ -1,5 +1,6 @@
-//! Chaos by chance: jobs are changed, suspended, deleted and made again while workers, operators, the API server, controllers and nodes are killed, in an
-//! order that a seed gives. All the while no job may have two workers; at the end each must be as its manifest says.
+//! Randomized chaos test: jobs are changed, suspended, deleted and recreated while workers, operators, the API server,
+//! controllers and nodes are killed, in a seeded order. No job may ever have two workers, and each must end up matching its
+//! manifest.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,14 +19,14 @@ use crate::space::Space;
 use crate::wait::{secs, until};
 
 const JOBS: usize = 4;
-/// How often the machine's processes are looked at.
+/// Interval between scans of the process table.
 const LOOK: Duration = Duration::from_millis(150);
-/// A node is away for so long at most.
+/// Maximum duration of a node outage.
 const NODE_AWAY: Duration = secs(45);
-/// How long the cluster and the jobs have at the end.
+/// Time allowed for the cluster and jobs to converge at the end.
 const CALM: Duration = secs(300);
 
-/// Numbers by a seed: SplitMix64 (Steele, Lea, Flood 2014).
+/// A seeded random number generator: SplitMix64 (Steele, Lea, Flood 2014).
 struct Chance(u64);
 
 impl Chance {
@@ -42,7 +43,7 @@ impl Chance {
     }
 }
 
-/// What a job is to be at the end.
+/// A job's expected final state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wanted {
     Running(u64),
@@ -54,13 +55,13 @@ struct Storm {
     space: Space,
     chance: Chance,
     wanted: Vec<Wanted>,
-    /// The node that is away, since when, and how it comes back.
+    /// The node that is down, since when, and how to restore it.
     away: Option<(String, Instant, &'static str)>,
     next_first: u64,
     start: Instant,
 }
 
-/// Raises the storm for so long; an error when something is not as it must be.
+/// Runs the chaos test for the given duration; returns an error if a check fails.
 pub async fn run(cluster: &Cluster, minutes: u64, seed: u64) -> Result<()> {
     println!("chaos: {minutes} minutes, --seed {seed}");
     let space = Space::create(cluster, "storm").await?;
@@ -94,7 +95,7 @@ pub async fn run(cluster: &Cluster, minutes: u64, seed: u64) -> Result<()> {
     space.delete().await
 }
 
-/// Looks at the machine's processes: a worker is known by its program and its pod's name.
+/// Scans the process table, identifying workers by program and pod name.
 #[derive(Default)]
 struct Watch {
     looks: Cell<u64>,
@@ -108,7 +109,7 @@ impl Watch {
                 Ok(found) => {
                     self.looks.set(self.looks.get() + 1);
                     for (pod, pids) in found.iter().filter(|(_, pids)| pids.len() > 1) {
-                        // A process that ends while the next one begins may be seen half: look again before it is told.
+                        // A scan can race with one process exiting and the next starting, so rescan before reporting.
                         let again = workers().ok().and_then(|found| found.get(pod).cloned()).unwrap_or_default();
                         let both: Vec<_> = pids.iter().filter(|pid| again.contains(pid)).collect();
                         if both.len() > 1 {
@@ -136,7 +137,7 @@ fn workers() -> Result<BTreeMap<String, Vec<u32>>> {
     for entry in std::fs::read_dir("/proc")? {
         let folder = entry?.path();
         let Some(pid) = folder.file_name().and_then(|n| n.to_str()).and_then(|n| n.parse().ok()) else { continue };
-        // Processes end while they are looked at: what can't be read is gone.
+        // Processes may exit during the scan; skip unreadable ones.
         let read = |file: &str| std::fs::read(folder.join(file)).unwrap_or_default();
         if read("comm") != b"tiderace\n" || !read("cmdline").split(|b| *b == 0).any(|word| word == b"serve") {
             continue;
@@ -191,7 +192,7 @@ impl Storm {
         Ok(())
     }
 
-    /// What a user does, again and again while the API server is away.
+    /// Performs a user action, retrying while the API server is down.
     async fn user(&self, what: &str, act: impl AsyncFn() -> Result<()>) -> Result<()> {
         until(what.to_owned(), secs(120), async || act().await).await
     }
@@ -211,7 +212,7 @@ impl Storm {
 
     async fn change(&mut self, at: usize) -> Result<()> {
         if self.wanted[at] == Wanted::Gone {
-            // One that is still on its way out takes no new manifest.
+            // A job that is still terminating can't accept a new manifest.
             return match self.space.api(API_VERSION, "StreamingJob").get_opt(&Self::name(at)).await {
                 Ok(None) => self.make(at).await,
                 Ok(Some(_)) | Err(_) => Ok(()),
@@ -258,7 +259,7 @@ impl Storm {
         Ok(())
     }
 
-    /// Breakage is tried once: what isn't there can't be broken.
+    /// Fault injection isn't retried: the target may not exist.
     fn tried(&self, what: &str, outcome: Result<()>) {
         match outcome {
             Ok(()) => self.say(what),
@@ -293,7 +294,7 @@ impl Storm {
         let all = ["kube-apiserver", "kube-apiserver", "kube-controller", "kube-scheduler", "etcd"];
         let which = all[self.chance.below(all.len())];
         self.say(&format!("{which} is killed"));
-        // The kernel keeps 15 characters of a name; that one has ended already is all right.
+        // The kernel truncates process names to 15 characters. The process may already have exited.
         let _ = self.space.cluster().on_node("control", &["pkill", "-KILL", "-f", &format!("^[^ ]*{which}")]).await;
         Ok(())
     }
@@ -349,7 +350,7 @@ impl Storm {
         self.tried(&format!("the {kind} {object} is deleted"), outcome);
     }
 
-    /// Nothing is broken any more: every job becomes what its manifest says.
+    /// Ends all faults and waits for every job to match its manifest.
     async fn calm(&mut self) -> Result<()> {
         self.say("calm");
         let cluster = self.space.cluster().clone();

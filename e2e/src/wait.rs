@@ -1,19 +1,19 @@
-//! Waiting for what must become true.
+//! Polling for conditions.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-/// How long to pause between two looks.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Looks until `look` gives a value, and gives that. An error means "not yet": the API server may be away, the object not there.
-/// After `within` it gives up and says what was waited for, and why the last look was not enough.
+/// Polls `look` until it returns a value. An error means "not yet": the API server may be down, or the object missing. After
+/// `within`, fails with the awaited condition and the last error.
 pub async fn until<T>(what: impl Display, within: Duration, mut look: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     loop {
-        // A look that hangs (a cut-off API server) must not outlive the deadline by much.
+        // A hanging poll (an unreachable API server) must not overrun the deadline by much.
         let last = match tokio::time::timeout(within.max(Duration::from_secs(5)), look()).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,
@@ -26,7 +26,7 @@ pub async fn until<T>(what: impl Display, within: Duration, mut look: impl Async
     }
 }
 
-/// Seconds, shorter.
+/// Shorthand for `Duration::from_secs`.
 #[must_use]
 pub const fn secs(count: u64) -> Duration {
     Duration::from_secs(count)

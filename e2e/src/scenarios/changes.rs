@@ -1,4 +1,4 @@
-//! Changes of a running job, right and wrong, by its user and by others.
+//! Valid and invalid changes to a running job, by its user and by others.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -8,7 +8,7 @@ use crate::job::{API_VERSION, Job, condition, endless, manifest, settled, with};
 use crate::space::Space;
 use crate::wait::{secs, until};
 
-/// New statements: the worker is replaced, and there are never two that write.
+/// New SQL replaces the worker, and two workers never write at once.
 pub async fn changed_sql_replaces_the_worker(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("changes", &endless(1))).await?;
     job.ready("Running").await?;
@@ -23,7 +23,7 @@ pub async fn changed_sql_replaces_the_worker(space: Space) -> Result<()> {
     ensure!(numbers.iter().all(|n| *n >= 1_000_000), "rows of the old statements: {:?}", numbers.first());
     let epoch = |job: &serde_json::Value| job.pointer("/status/deployed/epoch").and_then(serde_json::Value::as_u64);
     ensure!(epoch(&after) > epoch(&before), "the epoch went from {:?} to {:?}", epoch(&before), epoch(&after));
-    // More memory: the same way.
+    // So does a memory increase.
     job.patch(json!({"resources": {"memory": "320Mi"}})).await?;
     job.ready("Running").await?;
     ensure!(job.incarnation().await?.0 != new_pod, "other resources need another pod");
@@ -48,7 +48,7 @@ pub async fn bad_sql_leaves_the_old_running(space: Space) -> Result<()> {
     job.writes_on().await?;
     ensure!(job.incarnation().await? == before, "the pod was touched: {:?}, was {before:?}", job.incarnation().await?);
 
-    // Back to what runs: healthy, and still the same pod.
+    // Revert to the running SQL: healthy, and still the same pod.
     job.patch(json!({"sql": {"inline": endless(1)}})).await?;
     job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "going back restarted the pod");
@@ -61,13 +61,13 @@ pub async fn bad_sql_leaves_the_old_running(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// The webhook says at `kubectl apply` what is wrong and where.
+/// The webhook reports an error and its location at `kubectl apply`.
 pub async fn webhook_refuses_bad_sql(space: Space) -> Result<()> {
     let namespaces = kube::Api::<k8s_openapi::api::core::v1::Namespace>::all(space.client());
     let label = json!({"metadata": {"labels": {WEBHOOK_LABEL: "yes"}}});
     namespaces.patch(space.name(), &kube::api::PatchParams::default(), &kube::api::Patch::Merge(&label)).await?;
     let bad = manifest("typo", "CREATE TABLE numbers (n BIGINT) WITH (connector = 'datagen');\nSELECT nope FROM numbers;");
-    // failurePolicy is Ignore: until the webhook's certificate is known everywhere a bad job gets in. It must not stay so.
+    // failurePolicy is Ignore, so invalid jobs are admitted, but only until the webhook's certificate has propagated.
     let refusal = until("the webhook refuses a bad job", secs(60), async || match space.apply(&bad).await {
         Ok(_) => {
             space.delete_object(API_VERSION, "StreamingJob", "typo").await?;
@@ -82,7 +82,7 @@ pub async fn webhook_refuses_bad_sql(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// What comes later is refused in the open and not ignored: several workers, upgrades that keep state.
+/// Unimplemented features are rejected rather than ignored: multiple workers, stateful upgrades.
 pub async fn what_is_not_there_yet_is_refused(space: Space) -> Result<()> {
     for (name, pointer, value, word) in
         [("wide", "/replicas", json!(2), "replicas"), ("stateful", "/upgrade/mode", json!("Savepoint"), "Savepoint")]
@@ -103,7 +103,7 @@ pub async fn what_is_not_there_yet_is_refused(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Other managers: the same values are no conflict, other values are; a child that somebody changes is put right.
+/// Other field managers conflict only if their values differ. Changes to a child object are reverted.
 pub async fn other_managers(space: Space) -> Result<()> {
     let wanted = manifest("shared", &endless(1));
     let job = Job::apply(&space, &wanted).await?;
@@ -116,7 +116,7 @@ pub async fn other_managers(space: Space) -> Result<()> {
     let back = job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "a second manager with the same values restarted the pod");
 
-    // The operator writes nothing into what users own.
+    // The operator never writes fields that users own.
     let managers = back.pointer("/metadata/managedFields").cloned().unwrap_or_default();
     for entry in managers.as_array().into_iter().flatten() {
         let manager = entry["manager"].as_str().unwrap_or_default();
@@ -125,7 +125,7 @@ pub async fn other_managers(space: Space) -> Result<()> {
         }
     }
 
-    // A child that somebody bends is put right.
+    // A modified child object is restored.
     let sets = space.list("apps/v1", "StatefulSet", "tiderace.dev/job=shared").await?;
     let name = sets
         .first()

@@ -1,4 +1,4 @@
-//! What breaks more than one job: operator, API server, nodes, namespaces.
+//! Failures that affect several jobs: operator, API server, nodes, namespaces.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -30,7 +30,7 @@ fn node_of(pod: &Pod) -> Result<String> {
     pod.spec.as_ref().and_then(|s| s.node_name.clone()).context("the pod is on no node")
 }
 
-/// Taints of a node that was away are gone: pods can be scheduled there.
+/// Waits until a recovered node's taints are gone, so that pods can be scheduled on it.
 async fn until_schedulable(cluster: &Cluster, name: &str) -> Result<()> {
     until_node(cluster, name, true).await?;
     until(format!("the node {name} takes pods"), secs(60), async || {
@@ -71,7 +71,7 @@ async fn operators_off(cluster: &Cluster, node: &str) -> Result<()> {
     outcome
 }
 
-/// SIGKILL to the leading operator, at rest and in the middle of a change: jobs go on, the change is made, once.
+/// Kills the leading operator, both idle and mid-change. Jobs keep running and the change is applied once.
 pub async fn operator_killed(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &manifest("steady", &endless(1))).await?;
@@ -85,7 +85,7 @@ pub async fn operator_killed(space: Space) -> Result<()> {
     kill().await?;
     job.writes_on().await?;
     ensure!(job.incarnation().await? == before, "the pod was restarted with the operator");
-    // Now each time a little later in the change.
+    // Kill it slightly later in the change each time.
     for round in 1..=3_u64 {
         let first = round * 100_000;
         job.patch(json!({"sql": {"inline": endless(first)}})).await?;
@@ -105,7 +105,7 @@ pub async fn operator_killed(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// SIGKILL to the API server, twice: jobs go on; afterwards changes are acted on.
+/// Kills the API server twice. Jobs keep running, and later changes are applied.
 pub async fn api_server_killed(space: Space) -> Result<()> {
     let cluster = space.cluster();
     let job = Job::apply(&space, &manifest("steady", &endless(1))).await?;
@@ -123,7 +123,7 @@ pub async fn api_server_killed(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// A leader that is paused for longer than its Lease lasts, and then goes on: another has taken over, and the old one does nothing any more.
+/// A leader resumes after its Lease has expired and another operator has taken over. It must not act again.
 pub async fn paused_operator_comes_back(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &manifest("steady", &endless(1))).await?;
@@ -167,7 +167,7 @@ pub async fn paused_operator_comes_back(space: Space) -> Result<()> {
     let leader = install::leader(&cluster).await?;
     ensure!(leader.uid() == new.uid(), "the Lease wandered on");
 
-    // What the old one would have ordered, had it woken between its last look at the clock and its call: the worker has heard the new one's token.
+    // Simulate the old leader pausing between its last clock check and its call. The worker has seen the new token.
     let epoch = epochs.1.context("no epoch")?;
     let refused = stop_order(&space, &job, old_token, epoch).await.err().context("an order of the old leader was taken")?;
     ensure!(refused.contains("409") && refused.contains("TR-7016"), "the order was refused, but: {refused}");
@@ -185,7 +185,7 @@ async fn token(cluster: &Cluster) -> Result<u64> {
     Ok(u64::try_from(spec.lease_transitions.context("the Lease has no transitions")?)?)
 }
 
-/// An order to stop by an operator with that token, over mTLS with the operator's own certificate for the job.
+/// Sends a stop command with the given token, over mTLS with the operator's certificate for the job.
 async fn stop_order(space: &Space, job: &Job, token: u64, epoch: u64) -> Result<(), String> {
     use tiderace_operator::worker_client::{Network, Target, Workers as _};
     let prepared = async {
@@ -234,7 +234,7 @@ pub async fn deleted_while_the_operator_is_down(space: Space) -> Result<()> {
     job.gone(secs(120)).await
 }
 
-/// A namespace with jobs in several states goes, in bounded time, and one of its workers doesn't answer.
+/// A namespace with jobs in several states is deleted in bounded time, even with an unresponsive worker.
 pub async fn namespace_deleted(space: Space) -> Result<()> {
     let running = Job::apply(&space, &manifest("running", &endless(1))).await?;
     let frozen = Job::apply(&space, &manifest("frozen", &endless(1))).await?;
@@ -247,7 +247,7 @@ pub async fn namespace_deleted(space: Space) -> Result<()> {
     space.delete().await
 }
 
-/// `kubectl drain`: the budget lets the only worker go, and it comes up elsewhere.
+/// `kubectl drain`: the disruption budget allows evicting the only worker, which restarts elsewhere.
 pub async fn node_drained(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &manifest("moves", &endless(1))).await?;
@@ -266,8 +266,8 @@ pub async fn node_drained(space: Space) -> Result<()> {
     outcome
 }
 
-/// A power cut of the worker's node. The job says that it isn't running; no second worker is started beside one that may live; when the node is back
-/// (or gone for good) so is the job.
+/// The worker's node loses power. The job reports that it isn't running, and no second worker starts while the first may be
+/// alive. The job recovers when the node returns or is removed for good.
 pub async fn node_killed(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &manifest("unlucky", &endless(1))).await?;
@@ -303,7 +303,7 @@ async fn live_pods(space: &Space, job: &Job) -> Result<usize> {
     Ok(list.items.iter().filter(|p| p.owner_references().iter().any(|o| o.kind == "StatefulSet")).count())
 }
 
-/// The worker's node is cut off and comes back: at no moment do two workers of the job write.
+/// The worker's node is partitioned and rejoins. Two workers of the job never write at once.
 pub async fn node_partitioned(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &manifest("islander", &endless(1))).await?;
@@ -321,11 +321,11 @@ pub async fn node_partitioned(space: Space) -> Result<()> {
             Ok(())
         })
         .await?;
-        // The old process lives on, on its island, so there must be no other.
+        // The old process still runs on the isolated node, so there must be no other.
         let islander = crate::cluster::pod_processes(&uid, "tiderace")?.len();
         let others = other_workers(&space, &job, &uid).await?;
         ensure!(islander == 0 || others == 0, "{islander} workers on the island and {others} elsewhere");
-        // A change while it is away must not start one either.
+        // A change during the partition must not start one either.
         job.patch(json!({"sql": {"inline": endless(7000)}})).await?;
         job.until("has seen the change", secs(90), |job| {
             ensure!(job.pointer("/status/observedGeneration") == job.pointer("/metadata/generation"), "not yet");
@@ -346,7 +346,7 @@ pub async fn node_partitioned(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Processes of workers of the job in other pods than that one.
+/// The job's worker processes outside the given pod.
 async fn other_workers(space: &Space, job: &Job, uid: &str) -> Result<usize> {
     let mut count = 0;
     for pod in job.pods().await? {

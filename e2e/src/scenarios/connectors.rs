@@ -12,7 +12,7 @@ use crate::wait::{secs, until};
 
 const KAFKA: &str = "'connector' = 'kafka', 'properties.bootstrap.servers' = '10.210.0.1:29092'";
 
-/// Those of the demo; they end when this is dropped.
+/// The demo's servers, stopped on drop.
 struct Servers;
 
 impl Servers {
@@ -36,7 +36,7 @@ impl Drop for Servers {
     }
 }
 
-/// Copies a table to a topic. Its source is no topic, so that rows can come while the broker is away.
+/// Copies a table to a topic. The source isn't Kafka, so rows can arrive while the broker is down.
 fn copy(added: u32) -> Value {
     let sql = format!(
         "SET 'checkpoint.directory' = 'checkpoints'; SET 'checkpoint.interval' = '1 s';
@@ -101,7 +101,7 @@ pub async fn topics_outboxes_and_slots(space: Space) -> Result<()> {
     deletion_tells_what_is_left(&space, &servers, &job).await
 }
 
-/// The manifest as it is published: TLS and SCRAM from within the image, by Secrets.
+/// The published manifest: TLS and SCRAM from within the image, configured through Secrets.
 async fn example_sums_orders(space: &Space, servers: &Servers) -> Result<()> {
     let path = checkout().join("examples/kubernetes/orders-from-kafka.yaml").display().to_string();
     space.cluster().kubectl(&["-n", space.name(), "apply", "-f", &path]).await?;
@@ -126,7 +126,7 @@ async fn change_sends_the_old_outbox_first(space: &Space, servers: &Servers, job
     until("a checkpoint names a piece of three rows", secs(60), async || space.cluster().on_node(&node, &grep).await).await?;
     Job::apply(space, &copy(20)).await?;
     says(job, "Reconciling", "the worker brings").await?;
-    // Spares the minute in which it would drain in vain.
+    // Avoids waiting a minute for a drain that can't succeed.
     space.cluster().kubectl(&["-n", space.name(), "delete", "pod", "copy-0", "--grace-period=1", "--wait=false"]).await?;
     says(job, "Reconciling", "a worker is being started").await?;
     servers.run("resume", "").await?;
@@ -146,7 +146,7 @@ async fn deletion_tells_what_is_left(space: &Space, servers: &Servers, job: &Job
     let began = std::time::Instant::now();
     job.delete().await?;
     space.event("copy", &["RowsNotSent"], "2 rows of sink `copies`").await?;
-    // The status has whole seconds.
+    // Status timestamps have one-second resolution.
     ensure!(began.elapsed() >= secs(4), "it waited only {:?}", began.elapsed());
     space.event("copy", &["SlotDropped"], "slot 'copy'").await?;
     job.gone(secs(60)).await?;

@@ -1,4 +1,4 @@
-//! What goes wrong with one job: each cause ends in a condition and an Event that name it, and is over when it is mended.
+//! Failures of a single job. Each is reported by a condition and an Event, and clears once its cause is fixed.
 
 use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
@@ -32,9 +32,9 @@ pub async fn killed_worker_comes_back(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// What went wrong is told with its times, also by the process after the one that met it.
+/// Errors are reported with their timestamps, even after the process restarts.
 pub async fn exceptions_outlive_the_process(space: Space) -> Result<()> {
-    // The third row fails, always; from the fourteenth on the numbers are those of the rows.
+    // The third row always fails; from the fourteenth on, the output equals the row number.
     let sql = format!("SET 'on_error' = 'skip';\n{}", endless(1).replace("SELECT n", "SELECT n + 10 / (3 - n)"));
     let job = Job::apply(&space, &manifest("skips", &sql)).await?;
     job.ready("Running").await?;
@@ -95,7 +95,7 @@ pub async fn deleted_pod_comes_back(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// An image that isn't there. A new job waits for it; a running one goes on with what it has.
+/// A missing image: a new job waits for it, and a running job keeps its current one.
 pub async fn bad_image(space: Space) -> Result<()> {
     let patient = with(manifest("pulls", &endless(1)), "/upgrade", json!({"progressDeadlineSeconds": 10}));
     let job = Job::apply(&space, &with(patient, "/image", json!("localhost/tiderace:no-such-tag"))).await?;
@@ -117,7 +117,7 @@ pub async fn bad_image(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// A job that fails on its rows: restarted with backoff, then given up with its own error.
+/// A job that fails on its rows restarts with backoff, then fails permanently with its own error.
 pub async fn failing_job_uses_up_its_restarts(space: Space) -> Result<()> {
     // 1 / (5 - n) fails on the fifth row, always.
     let sql = "CREATE TABLE numbers (n BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '10', 'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '1000000000');\n\
@@ -139,7 +139,7 @@ pub async fn failing_job_uses_up_its_restarts(space: Space) -> Result<()> {
 pub async fn unschedulable_pod(space: Space) -> Result<()> {
     let patient = with(manifest("large", &endless(1)), "/upgrade", json!({"progressDeadlineSeconds": 10}));
     let job = Job::apply(&space, &with(patient, "/resources/cpu", json!("100"))).await?;
-    // A node may be added: tools that wait go on waiting.
+    // A node may still be added, so tools should keep waiting.
     job.until("says what it waits for", secs(60), |job| {
         let ready = condition(job, "Ready").context("no condition Ready")?;
         ensure!(ready.reason == "PodUnschedulable" || ready.message.contains("cpu"), "Ready is {ready:?}");
@@ -192,7 +192,7 @@ pub async fn missing_secret(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// A storage class that isn't there; its volume is made when it comes.
+/// A missing storage class: the volume is provisioned once the class exists.
 pub async fn missing_storage_class(space: Space) -> Result<()> {
     let class = "e2e-late";
     let classes = kube::Api::<k8s_openapi::api::storage::v1::StorageClass>::all(space.client());

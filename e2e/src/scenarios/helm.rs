@@ -1,4 +1,4 @@
-//! The charts in the life of a cluster: upgraded and uninstalled under running jobs, narrowed to some namespaces, tested.
+//! Chart lifecycle: upgrading and uninstalling with jobs running, restricting to some namespaces, and `helm test`.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
@@ -20,7 +20,7 @@ pub async fn upgrade_restarts_no_worker(space: Space) -> Result<()> {
     install::tag_next_images(&cluster).await?;
     install::charts(&cluster, install::NEXT_TAG, &install::usual_values()).await?;
     let outcome = async {
-        // Proof that the new operator has looked at both: it observes a change that restarts nothing.
+        // A change that needs no restart proves that the new operator has reconciled both jobs.
         for job in [&plain, &stored] {
             job.patch(json!({"ttlSecondsAfterFinished": 3600})).await?;
             job.ready("Running").await?;
@@ -32,7 +32,7 @@ pub async fn upgrade_restarts_no_worker(space: Space) -> Result<()> {
             .helm(&["test", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--timeout=120s"])
             .await
             .context("helm test")?;
-        // A change of the job takes the new image.
+        // Changing the job picks up the new image.
         plain.patch(json!({"sql": {"inline": endless(1000)}})).await?;
         plain.ready("Running").await?;
         let image =
@@ -45,7 +45,8 @@ pub async fn upgrade_restarts_no_worker(space: Space) -> Result<()> {
     outcome
 }
 
-/// Without the operator jobs go on; one that is installed again for this namespace only, with Roles and nothing cluster-wide, takes them over as they are.
+/// Jobs keep running without the operator. An operator reinstalled for this namespace only, with Roles and nothing cluster-wide,
+/// adopts them unchanged.
 pub async fn uninstalled_operator_leaves_jobs_running(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &manifest("alone", &endless(1))).await?;
@@ -71,7 +72,7 @@ pub async fn uninstalled_operator_leaves_jobs_running(space: Space) -> Result<()
             .helm(&["test", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--timeout=120s"])
             .await
             .context("helm test")?;
-        // Other namespaces are none of its business.
+        // The operator ignores other namespaces.
         let other = Space::create(&cluster, "unwatched").await?;
         let ignored = Job::apply(&other, &manifest("ignored", &endless(1))).await?;
         job.patch(json!({"state": "Suspended"})).await?;
@@ -89,8 +90,8 @@ pub async fn uninstalled_operator_leaves_jobs_running(space: Space) -> Result<()
     outcome
 }
 
-/// Values that can't be meant are refused before anything is written, by the name of the value; unusual ones that can are rendered, and the API server
-/// would take what comes out.
+/// Invalid values are rejected by name before anything is written. Unusual but valid ones render to manifests that the API server
+/// accepts.
 pub async fn odd_values_are_refused(space: Space) -> Result<()> {
     const REFUSED: [(&str, &str); 25] = [
         ("replica=2", "replica"),
@@ -135,7 +136,7 @@ pub async fn odd_values_are_refused(space: Space) -> Result<()> {
     let render = async |values: &str| {
         cluster.helm(&["template", "odd", &chart, "-n", install::OPERATOR_NAMESPACE, "--skip-tests", "--set", values]).await
     };
-    // A second operator for the same jobs would be one too many.
+    // Two installations must not manage the same jobs.
     for (namespace, values) in [(space.name(), "replicas=1"), (install::OPERATOR_NAMESPACE, "watchNamespaces={shop}")] {
         let second = cluster.helm(&["install", "second", &chart, "-n", namespace, "--dry-run=server", "--set", values]).await;
         let Err(error) = second else { bail!("a second operator was taken with {values}") };

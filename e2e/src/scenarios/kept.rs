@@ -1,4 +1,4 @@
-//! What people do to jobs and mustn't lose anything by: deleted and applied again, changed and changed back, orphaned, finished.
+//! Nothing may be lost when a job is deleted and reapplied, changed and reverted, orphaned, or finished.
 
 use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
@@ -9,7 +9,7 @@ use crate::job::{API_VERSION, Job, bounded, condition, endless, manifest, settle
 use crate::space::Space;
 use crate::wait::{secs, until};
 
-/// Deleted and applied again on its kept volume, a job runs what it says now.
+/// A job deleted and reapplied on its retained volume runs its new definition.
 pub async fn reapplied_job_runs(space: Space) -> Result<()> {
     let stored = |name: &str, sql: &str| with(manifest(name, sql), "/storage", json!({"size": "1Gi"}));
     let endless_job = Job::apply(&space, &stored("again", &endless(1))).await?;
@@ -33,7 +33,7 @@ pub async fn reapplied_job_runs(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// A claim and a Job of the user's own with the job's label are no business of the operator's.
+/// The operator leaves a user's own claim and Job alone, even if they have the job's label.
 pub async fn labelled_things_of_others_stay(space: Space) -> Result<()> {
     let labels = json!({"tiderace.dev/job": "orders"});
     let theirs = [
@@ -76,7 +76,7 @@ pub async fn labelled_things_of_others_stay(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// A change that can be planned and can't run, taken back: the job goes on where it was.
+/// After reverting a change that plans but can't run, the job resumes where it left off.
 pub async fn change_taken_back_goes_on(space: Space) -> Result<()> {
     let job = |sql: &str| {
         let job = with(manifest("back", sql), "/storage", json!({"size": "1Gi"}));
@@ -106,7 +106,7 @@ pub async fn change_taken_back_goes_on(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Good statements and, before they run, some with a mistake: something runs on.
+/// A valid change followed at once by an invalid one leaves a valid revision running.
 pub async fn two_changes_within_a_second(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("hasty", &endless(1))).await?;
     job.ready("Running").await?;
@@ -123,7 +123,7 @@ pub async fn two_changes_within_a_second(space: Space) -> Result<()> {
     job.writes_on().await
 }
 
-/// What a bounded job printed can be read when it has finished, until its time is up.
+/// A finished bounded job's output stays readable until it expires.
 pub async fn output_of_a_finished_job_stays(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("printed", &bounded(5))).await?;
     let brief = Job::apply(&space, &with(manifest("brief", &bounded(5)), "/podTtlSecondsAfterFinished", json!(0))).await?;
@@ -145,7 +145,7 @@ pub async fn output_of_a_finished_job_stays(space: Space) -> Result<()> {
     job.ready("Finished").await.map(drop)
 }
 
-/// `kubectl delete --cascade=orphan`, then apply: the job is its worker's again.
+/// `kubectl delete --cascade=orphan`, then apply: the job adopts its old worker.
 pub async fn orphaned_job_is_taken_up_again(space: Space) -> Result<()> {
     let wanted = manifest("orphan", &endless(1));
     let job = Job::apply(&space, &wanted).await?;

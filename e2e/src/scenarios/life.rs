@@ -1,4 +1,4 @@
-//! The life of a job: created, run, suspended, finished, deleted.
+//! The job lifecycle: created, running, suspended, finished, deleted.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use crate::job::{Job, bounded, condition, endless, manifest, with};
 use crate::space::Space;
 use crate::wait::{secs, until};
 
-/// What a newcomer does: apply the example, wait, look.
+/// A new user's first steps: apply the example, wait, read the output.
 pub async fn example_writes_rows(space: Space) -> Result<()> {
     let path = space.cluster().root().join("examples/kubernetes/bids-by-channel.yaml");
     let path = path.display().to_string();
@@ -36,7 +36,7 @@ pub async fn example_writes_rows(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Within this a job must be Ready after `kubectl apply`, and Suspended after it was asked, by the operator's own conditions.
+/// Deadline for becoming Ready after `kubectl apply`, or Suspended after a request, measured by the job's conditions.
 const READY_MAX_S: f64 = 10.0;
 const SUSPENDED_MAX_S: f64 = 5.0;
 
@@ -48,7 +48,8 @@ fn ready_since(job: &Value) -> Result<f64> {
     Ok(at.as_second() as f64)
 }
 
-/// How long it takes when the machine does nothing else, and the image is there: three times, as times have whole seconds.
+/// Times startup and suspension on an idle machine with the image present. Runs three times, because timestamps have one-second
+/// resolution.
 pub async fn ready_and_suspended_in_time(space: Space) -> Result<()> {
     let now = || jiff::Timestamp::now().as_millisecond() as f64 / 1000.0;
     let mut worst = (0.0_f64, 0.0_f64, 0.0_f64);
@@ -73,7 +74,7 @@ pub async fn ready_and_suspended_in_time(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Suspended within seconds, its pod gone, healthy; running again when asked; suspended from the start.
+/// A job suspends within seconds (no pod, still healthy), resumes on request, and can be created suspended.
 pub async fn suspend_and_resume(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("pauses", &endless(1))).await?;
     job.ready("Running").await?;
@@ -96,7 +97,7 @@ pub async fn suspend_and_resume(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// All rows, once, then `Finished`: Ready, and not run again.
+/// A bounded job writes each row once, then is Ready with reason `Finished` and doesn't run again.
 pub async fn bounded_job_finishes(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("ends", &bounded(1000))).await?;
     let finished = job.ready("Finished").await?;
@@ -127,13 +128,13 @@ pub async fn bounded_job_finishes(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// `ttlSecondsAfterFinished` removes the job and all it had.
+/// `ttlSecondsAfterFinished` removes the job and everything it owns.
 pub async fn finished_job_goes_after_its_time(space: Space) -> Result<()> {
     let job = Job::apply(&space, &with(manifest("brief", &bounded(10)), "/ttlSecondsAfterFinished", json!(1))).await?;
     job.gone(secs(120)).await
 }
 
-/// `activeDeadlineSeconds` stops a job that would go on.
+/// `activeDeadlineSeconds` stops a job that is still running.
 pub async fn deadline_ends_a_job(space: Space) -> Result<()> {
     let job = Job::apply(&space, &with(manifest("overdue", &endless(1)), "/activeDeadlineSeconds", json!(5))).await?;
     let failed = job.stalled(&["DeadlineExceeded"], "").await?;
@@ -148,7 +149,7 @@ pub async fn deadline_ends_a_job(space: Space) -> Result<()> {
     .await
 }
 
-/// Deletion ends, whatever the job was doing: running, suspended, waiting for an image, refused by the planner, with a dead worker.
+/// Deletion completes in any state: running, suspended, waiting for an image, rejected by the planner, with a dead worker.
 pub async fn deleted_in_each_state(space: Space) -> Result<()> {
     let running = Job::apply(&space, &manifest("running", &endless(1))).await?;
     let suspended = Job::apply(&space, &with(manifest("suspended", &endless(1)), "/state", json!("Suspended"))).await?;
@@ -157,7 +158,7 @@ pub async fn deleted_in_each_state(space: Space) -> Result<()> {
     running.ready("Running").await?;
     suspended.ready("Suspended").await?;
     refused.stalled(&["PlanInvalid"], "TR-").await?;
-    // A worker that answers nobody: deletion is bounded all the same.
+    // Deletion takes bounded time even with an unresponsive worker.
     let pod = running.worker().await?;
     let uid = kube::ResourceExt::uid(&pod).context("no uid")?;
     space.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;

@@ -1,5 +1,5 @@
-//! What the charts work with and don't bring: Prometheus Operator, cert-manager, a seccomp profile of the nodes. Their definitions are small copies
-//! (`e2e/definitions`), and this program plays their controllers where one is needed.
+//! Integrations that the charts don't install: Prometheus Operator, cert-manager, a seccomp profile on the nodes. Their CRDs are
+//! reduced copies (`e2e/definitions`), and this program simulates their controllers where needed.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -20,11 +20,11 @@ async fn definitions(cluster: &Cluster, verb: &[&str], file: &str) -> Result<()>
     cluster.kubectl(&[verb, &["-f", path.as_str()]].concat()).await.map(drop)
 }
 
-/// With Prometheus Operator's definitions in the cluster the chart's and the jobs' objects are taken, and say what they should.
+/// With Prometheus Operator's CRDs installed, the chart's and the jobs' objects are accepted and have the expected content.
 pub async fn monitoring_objects(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let job = Job::apply(&space, &with(manifest("watched", &endless(1)), "/monitoring", json!({"podMonitor": true}))).await?;
-    // Without the kind the job runs, and says what is wrong; it isn't silently unmonitored.
+    // Without the CRD the job runs and reports the problem; it isn't silently unmonitored.
     let ready = job.ready("Running").await?;
     ensure!(condition(&ready, "Warning").is_some_and(|c| c.message.contains("PodMonitor")), "it is {}", ready["status"]);
     definitions(&cluster, &["apply", "--server-side"], "monitoring.yaml").await?;
@@ -89,7 +89,7 @@ pub async fn monitoring_objects(space: Space) -> Result<()> {
     outcome
 }
 
-/// The webhook with certificates that cert-manager makes: this program plays it, from the chart's Certificate object.
+/// The webhook with certificates from cert-manager, which this program simulates using the chart's Certificate object.
 pub async fn webhook_by_cert_manager(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     definitions(&cluster, &["apply", "--server-side"], "cert-manager.yaml").await?;
@@ -105,7 +105,7 @@ pub async fn webhook_by_cert_manager(space: Space) -> Result<()> {
             .await?;
             let names: Vec<String> = serde_json::from_value(certificate["spec"]["dnsNames"].clone())?;
             let (authority, chain, key) = issue(&names)?;
-            // A Secret's type can't be changed; cert-manager leaves that of one that is there, as after a change of mode.
+            // A Secret's type is immutable; cert-manager keeps the type of an existing Secret, e.g. after a change of mode.
             let name = certificate["spec"]["secretName"].as_str().context("no secretName")?;
             let there =
                 cluster.kubectl(&["get", "secret", name, "-n", install::OPERATOR_NAMESPACE, "-o", "jsonpath={.type}"]).await;
@@ -136,13 +136,13 @@ pub async fn webhook_by_cert_manager(space: Space) -> Result<()> {
         )?;
         let from = hook.pointer("/metadata/annotations/cert-manager.io~1inject-ca-from").and_then(Value::as_str);
         ensure!(from == Some(&format!("{namespace}/tiderace-webhook")), "cert-manager would inject from {from:?}");
-        // What cert-manager's injector does.
+        // Simulate cert-manager's injector.
         let bundle = k8s_openapi::ByteString(authority.into_bytes());
         let patch = json!([{"op": "add", "path": "/webhooks/0/clientConfig/caBundle", "value": bundle}]).to_string();
         cluster.kubectl(&["patch", "validatingwebhookconfiguration", "tiderace-webhook", "--type=json", "-p", &patch]).await?;
-        // A kubelet brings a changed Secret into a pod's files within a minute or two, the operator reads them each minute. Until then the
-        // API server takes what it can't have checked (Ignore), and for a spec that it has already taken it asks no more: so each try is
-        // another statement.
+        // The kubelet updates a mounted Secret within a minute or two, and the operator rereads it every minute. Until then the
+        // API server admits jobs unchecked (Ignore). An already admitted spec isn't checked again, so each attempt uses a
+        // different statement.
         let tries = AtomicU32::new(0);
         until("the webhook refuses bad SQL", secs(240), async || {
             let sql = format!("SELECT no_such_function({});", tries.fetch_add(1, Ordering::Relaxed));
@@ -161,7 +161,7 @@ pub async fn webhook_by_cert_manager(space: Space) -> Result<()> {
     outcome
 }
 
-/// An authority, a certificate of it for these names, and its key; PEM.
+/// Returns a CA, a certificate that it signed for these names, and the certificate's key, as PEM.
 fn issue(names: &[String]) -> Result<(String, String, String)> {
     use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
     let key = KeyPair::generate()?;
@@ -175,10 +175,10 @@ fn issue(names: &[String]) -> Result<(String, String, String)> {
     Ok((authority, params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
 }
 
-/// `spec.seccomp`: a profile that isn't on the node is said; one that is lets the worker run, under it.
+/// `spec.seccomp`: a profile missing from the node is reported; once it is present, the worker runs under it.
 pub async fn seccomp_profile_of_the_node(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
-    // Alone in its name: other runs may have left the usual one.
+    // Use a unique name: other runs may have left the usual profile behind.
     let profile = "profiles/e2e-io-uring.json";
     let wanted = with(manifest("filtered", &endless(1)), "/seccomp", json!({"localhostProfile": profile}));
     let nodes: Vec<String> =
@@ -206,8 +206,8 @@ pub async fn seccomp_profile_of_the_node(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// What each profile does to io_uring, asked of the worker's own program in its own pod: the one of `deploy/seccomp` allows it; the same without
-/// io_uring's calls, as newer container runtimes have it by default, refuses it, and the worker's files are read and written by threads.
+/// Probes io_uring from the worker's pod under each profile. The profile in `deploy/seccomp` allows it. Without the io_uring
+/// syscalls (the default in newer container runtimes), the worker falls back to threads for file I/O.
 pub async fn io_uring_by_seccomp_profile(space: Space) -> Result<()> {
     const ALLOWED: &str = "profiles/e2e-with-io-uring.json";
     const REFUSED: &str = "profiles/e2e-without-io-uring.json";
@@ -265,7 +265,7 @@ pub async fn io_uring_by_seccomp_profile(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// What `tiderace inspect device` says in a job's pod of its working directory.
+/// Runs `tiderace inspect device` on the working directory in a job's pod.
 async fn device(job: &Job) -> Result<Value> {
     Ok(serde_json::from_str(&job.exec(&["inspect", "device", tiderace_crds::admin::WORK_DIRECTORY, "--json"]).await?)?)
 }

@@ -18,17 +18,17 @@ use crate::wait::{secs, until};
 
 const PORT: u16 = 29091;
 
-/// Metrics of errors that a healthy cluster may not have had yet: a counter with labels shows when it first counts.
+/// Error metrics that a healthy cluster may lack: a labelled counter appears only after its first increment.
 const SHOWN_AFTER_AN_ERROR: [&str; 1] = ["tiderace_operator_reconcile_errors_total"];
 
-/// A Prometheus server of this scenario, ended with it.
+/// A Prometheus server that stops when the scenario ends.
 struct Prometheus {
     server: Child,
 }
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // It was started here; that it has ended already is all right.
+        // The child may already have exited.
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
@@ -81,7 +81,7 @@ async fn ask(path: &str) -> Result<Value> {
     Ok(answer["data"].clone())
 }
 
-/// The text as part of a URL's query.
+/// Encodes text for a URL query.
 fn encoded(text: &str) -> String {
     text.bytes().fold(String::new(), |mut url, byte| {
         if byte.is_ascii_alphanumeric() {
@@ -93,7 +93,7 @@ fn encoded(text: &str) -> String {
     })
 }
 
-/// Every expression of a dashboard, Grafana's variables put in.
+/// All expressions of a dashboard, with Grafana's variables substituted.
 fn dashboard_expressions(dashboard: &Value) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for panel in dashboard["panels"].as_array().into_iter().flatten() {
@@ -111,7 +111,7 @@ fn dashboard_expressions(dashboard: &Value) -> Vec<(String, String)> {
     found
 }
 
-/// The metrics that an expression names, as they are exported: a histogram by its base.
+/// The exported metrics that an expression references; histograms by their base name.
 fn metrics_in(expression: &str) -> Result<BTreeSet<String>> {
     let name = Regex::new("tiderace_[a-z0-9_]+")?;
     Ok(name.find_iter(expression).map(|m| m.as_str().trim_end_matches("_bucket").to_owned()).collect())
@@ -121,7 +121,7 @@ fn chart_file(root: &Path, name: &str) -> PathBuf {
     root.join("charts/tiderace/files").join(name)
 }
 
-/// Statements of which one row fails, and what becomes of it.
+/// SQL in which one row fails, with the given error handling.
 fn failing_rows(on_error: &str) -> String {
     format!(
         "CREATE TABLE bad (origin STRING, position STRING, code STRING, message STRING, raw STRING) WITH (connector = 'blackhole');\n\
@@ -130,7 +130,7 @@ fn failing_rows(on_error: &str) -> String {
     )
 }
 
-/// Every rule parses, every expression is answered, every metric that one names exists, and an alert fires that has cause to.
+/// Every rule parses, every expression evaluates, every referenced metric exists, and an alert fires when it should.
 pub async fn dashboards_and_alerts_tell_the_truth(space: Space) -> Result<()> {
     let root = space.cluster().root().to_path_buf();
     let rules = chart_file(&root, "alerts.yaml");

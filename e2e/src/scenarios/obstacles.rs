@@ -1,4 +1,4 @@
-//! What a cluster refuses, lacks or has no room for: a job isn't taken down by it, and says what it is.
+//! When the cluster rejects or lacks a resource or has no capacity, a job keeps running and reports the cause.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -11,7 +11,7 @@ use crate::job::{Job, condition, endless, http_get, manifest, with};
 use crate::space::{MANAGER, Space};
 use crate::wait::{secs, until};
 
-/// A PodMonitor that the cluster doesn't know: new jobs start, and running ones can be changed.
+/// Without the PodMonitor CRD, new jobs still start and running ones can be changed.
 pub async fn missing_kind_stops_nothing(space: Space) -> Result<()> {
     let fresh = Job::apply(&space, &with(manifest("fresh", &endless(1)), "/monitoring", json!({"podMonitor": true}))).await?;
     let old = Job::apply(&space, &manifest("old", &endless(1))).await?;
@@ -27,7 +27,7 @@ pub async fn missing_kind_stops_nothing(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// A size that the class can't give: said, taken back, and the job is looked after all the while.
+/// A size that the storage class can't provide is reported and can be reverted; the job is reconciled throughout.
 pub async fn volume_that_cannot_grow(space: Space) -> Result<()> {
     let classes = Api::<StorageClass>::all(space.client());
     let class = json!({
@@ -65,7 +65,7 @@ pub async fn volume_that_cannot_grow(space: Space) -> Result<()> {
     outcome
 }
 
-/// Where the worker fits, the check of its plan does: a namespace that allows as much as the worker asks for.
+/// The plan check fits in a namespace whose limits only just allow the worker.
 pub async fn check_fits_where_the_worker_does(space: Space) -> Result<()> {
     let limits = json!({
         "apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "small"},
@@ -77,7 +77,7 @@ pub async fn check_fits_where_the_worker_does(space: Space) -> Result<()> {
     job.row(1).await.map(drop)
 }
 
-/// An account with a role of the cloud: annotations on the operator's, or one of the user's own.
+/// Cloud roles: through annotations on the ServiceAccount that the operator creates, or through the user's own account.
 pub async fn accounts_of_jobs(space: Space) -> Result<()> {
     space.apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "reader"}})).await?;
     let account = |name: &str, account| with(manifest(name, &endless(1)), "/serviceAccount", account);
@@ -94,7 +94,7 @@ pub async fn accounts_of_jobs(space: Space) -> Result<()> {
     space.get("v1", "ServiceAccount", "reader").await.context("the user's account went with the job").map(drop)
 }
 
-/// The operator's figures are of the jobs that there are: no alert speaks of a deleted one.
+/// The operator's metrics cover only existing jobs, so no alert fires for a deleted one.
 pub async fn metrics_of_a_deleted_job_go(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("gone", &endless(1))).await?;
     job.ready("Running").await?;

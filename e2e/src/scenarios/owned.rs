@@ -1,4 +1,4 @@
-//! What a job owns, and somebody deletes: it comes back at once, and the worker isn't touched.
+//! Deleted objects that a job owns are recreated at once, without disturbing the worker.
 
 use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
@@ -9,7 +9,7 @@ use crate::job::{Job, endless, manifest};
 use crate::space::Space;
 use crate::wait::{secs, until};
 
-/// Every kind that the operator writes for a job, by its name for the job `owner`; the StatefulSet is a case of its own.
+/// Every kind that the operator creates, with its name for the job `owner`. The StatefulSet is tested separately.
 const OWNED: [(&str, &str, &str); 8] = [
     ("v1", "Secret", "owner-worker-tls"),
     ("v1", "Secret", "owner-ca"),
@@ -21,7 +21,7 @@ const OWNED: [(&str, &str, &str); 8] = [
     ("v1", "ConfigMap", ""),
 ];
 
-/// Deletes each, and waits for another of the name: within seconds, by a watch and not by the next whole pass.
+/// Each deleted object is recreated within seconds, triggered by a watch rather than the next resync.
 pub async fn deleted_objects_come_back(space: Space) -> Result<()> {
     let job = Job::apply(&space, &manifest("owner", &endless(1))).await?;
     let ready = job.ready("Running").await?;
@@ -44,7 +44,7 @@ pub async fn deleted_objects_come_back(space: Space) -> Result<()> {
     ensure!(job.incarnation().await? == before, "the worker was restarted");
     job.writes_on().await?;
 
-    // Changed by somebody, not deleted: a policy that lets everybody in.
+    // Modified rather than deleted: a policy that allows all ingress.
     let wanted = space.get("networking.k8s.io/v1", "NetworkPolicy", "owner").await?["spec"].clone();
     space.merge("networking.k8s.io/v1", "NetworkPolicy", "owner", &json!({"spec": {"ingress": [{}]}})).await?;
     until("the NetworkPolicy is as it was", secs(15), async || {
@@ -54,7 +54,7 @@ pub async fn deleted_objects_come_back(space: Space) -> Result<()> {
     })
     .await?;
 
-    // The StatefulSet, with its pods and around them.
+    // Delete the StatefulSet, first with its pods and then orphaning them.
     let sets = Api::<k8s_openapi::api::apps::v1::StatefulSet>::namespaced(space.client(), space.name());
     sets.delete("owner", &DeleteParams::default()).await?;
     until("another worker", secs(90), async || {
@@ -71,7 +71,7 @@ pub async fn deleted_objects_come_back(space: Space) -> Result<()> {
     )
     .await?;
     until("the StatefulSet is there again", secs(30), async || sets.get("owner").await.map(drop).map_err(Into::into)).await?;
-    // First the pod belongs to the old one, then to nobody, until the new one has adopted it.
+    // The pod belongs to the old StatefulSet, is orphaned, and is then adopted by the new one.
     until("the same worker belongs to the new StatefulSet", secs(60), async || {
         let (set, pod) = (sets.get("owner").await?.uid(), job.worker().await?);
         ensure!(pod.owner_references().iter().any(|owner| Some(&owner.uid) == set.as_ref()), "it isn't adopted yet");
@@ -84,8 +84,7 @@ pub async fn deleted_objects_come_back(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Another value in a Secret that the job uses: the running worker keeps what it read at its start, a restart takes the new one. Statements in a
-/// ConfigMap: the job is changed.
+/// A changed Secret takes effect only when the worker restarts. Changed SQL in a ConfigMap updates the job.
 pub async fn changed_secret_and_statements(space: Space) -> Result<()> {
     let secret = |value: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cred"}, "stringData": {"password": value}});
     let statements = |first: u64| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "statements"}, "data": {"job.sql": endless(first)}});
@@ -115,7 +114,7 @@ pub async fn changed_secret_and_statements(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Objects of others by the names that jobs would use: said, and as they were when the jobs are gone.
+/// Foreign objects whose names collide with a job's are reported, and are intact after the job is deleted.
 pub async fn objects_of_others_outlive_the_job(space: Space) -> Result<()> {
     let set = json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "web"},
@@ -148,8 +147,8 @@ pub async fn objects_of_others_outlive_the_job(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// The StatefulSet's template: what somebody changes is put back without a restart, what somebody adds stays, and what the job's own template has no
-/// more goes.
+/// In the StatefulSet's template, external changes are reverted without a restart, external additions are kept, and fields
+/// dropped from the job's template are removed.
 pub async fn template_of_the_stateful_set(space: Space) -> Result<()> {
     let plain = manifest("templated", &endless(1));
     let variable = json!({"spec": {"nodeSelector": {"kubernetes.io/os": "linux"}, "containers": [{"name": "worker", "env": [{"name": "FOO", "value": "bar"}]}]}});

@@ -10,7 +10,7 @@ use crate::job::{Job, endless, manifest};
 use crate::space::Space;
 use crate::wait::{secs, until};
 
-/// Runs the plugin of this build in the scenario's namespace; its end, whatever it is.
+/// Runs this build's plugin in the scenario's namespace and returns the outcome, successful or not.
 async fn plugin(space: &Space, arguments: &[&str], input: Option<String>) -> Result<Output> {
     use std::io::Write as _;
     use std::process::{Command, Stdio};
@@ -31,7 +31,7 @@ async fn plugin(space: &Space, arguments: &[&str], input: Option<String>) -> Res
     .await?
 }
 
-/// What it printed, when it ended with this code.
+/// Checks the plugin's exit code and returns its output.
 async fn printed(space: &Space, arguments: &[&str], input: Option<String>, code: i32) -> Result<String> {
     let output = plugin(space, arguments, input).await?;
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,4 @@
-//! The rules of the definition, on the real API server: it gives the same verdicts as the types do in process.
+//! The CRD's validation rules give the same verdicts on a real API server as the types do in process.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::job::{endless, manifest, with};
 use crate::space::Space;
 
-/// Manifests that must be refused at `kubectl apply`, and a word of the refusal.
+/// Manifests that `kubectl apply` must reject, each with part of the expected message.
 fn refused() -> Vec<(&'static str, Value, &'static str)> {
     let good = manifest("rule", &endless(1));
     let named = |name: &str| manifest(name, &endless(1));
@@ -36,7 +36,7 @@ fn refused() -> Vec<(&'static str, Value, &'static str)> {
     ]
 }
 
-/// Each is refused with a message that helps; what can't change is refused on change.
+/// Each manifest is rejected with a helpful message, as are changes to immutable fields.
 pub async fn api_server_refuses_what_the_rules_refuse(space: Space) -> Result<()> {
     for (what, manifest, word) in refused() {
         let error = space.apply(&manifest).await.err().with_context(|| format!("{what} was taken"))?;

@@ -1,4 +1,4 @@
-//! Volumes of jobs: they grow, and stay or go with the job as its manifest says.
+//! Job volumes: expansion, and retention or deletion according to the manifest.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ async fn claims(space: &Space, job: &str) -> Result<Vec<Value>> {
     space.list("v1", "PersistentVolumeClaim", &format!("tiderace.dev/job={job}")).await
 }
 
-/// A larger `storage.size` grows the claim while the job goes on.
+/// A larger `storage.size` expands the claim while the job keeps running.
 pub async fn volume_grows(space: Space) -> Result<()> {
     let job = Job::apply(&space, &with(manifest("grows", &endless(1)), "/storage", json!({"size": "1Gi"}))).await?;
     job.ready("Running").await?;
@@ -31,7 +31,7 @@ pub async fn volume_grows(space: Space) -> Result<()> {
     ensure!(wanted == Some(json!("2Gi")), "the StatefulSet's template asks for {wanted:?}");
     ensure!(job.incarnation().await? == before, "the pod was restarted for its volume");
     job.writes_on().await?;
-    // Volumes don't shrink: the job runs on with what it has.
+    // Volumes don't shrink: the job keeps running at the current size.
     job.patch(json!({"storage": {"size": "1Gi"}})).await?;
     job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "the pod was restarted for a smaller volume");

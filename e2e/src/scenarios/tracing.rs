@@ -1,4 +1,4 @@
-//! Spans of the operator and of a worker, as a collector near the pods gets them.
+//! Operator and worker spans, as received by a collector.
 
 use anyhow::{Context, Result, ensure};
 use kube::ResourceExt;
@@ -15,8 +15,8 @@ const HOST: &str = "10.210.0.1";
 const OPERATOR: &str = "tiderace-operator";
 const WORKER: &str = "tiderace";
 
-/// With `tracing.endpoint` a collector gets the passes of the operator with their steps, and the stages of the job from its worker; both name the
-/// job, its namespace and the operation. A log that shows warnings alone takes none away, and a collector that is gone stops nobody.
+/// With `tracing.endpoint`, a collector receives the operator's reconcile passes with their steps, and the worker's job stages.
+/// Both name the job, namespace and operation. Logging only warnings drops no spans, and an unavailable collector blocks nothing.
 pub async fn spans_reach_a_collector(space: Space) -> Result<()> {
     let cluster = space.cluster().clone();
     let collector = Collector::start(HOST).await?;
@@ -34,7 +34,7 @@ async fn span(collector: &Collector, service: &str, name: &str, attributes: &[(&
     until(format!("the span {name} of {service}"), secs(60), async || collector.find(service, name, attributes)).await
 }
 
-/// Waits for the span around another; it ends, and comes, later.
+/// Waits for a span's parent, which ends and arrives later.
 async fn around(collector: &Collector, inner: &Span) -> Result<Span> {
     until(format!("the span around {}", inner.name), secs(30), async || collector.parent(inner)).await
 }
