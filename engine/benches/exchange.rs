@@ -1,4 +1,4 @@
-//! Moving rows between cores: hash, cut by destination, hand over. `cargo bench --bench exchange`.
+//! Moving rows between cores: hash, partition by destination, send. `cargo bench --bench exchange`.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ fn kernels(c: &mut Criterion) {
     group.finish();
 }
 
-/// A batch from one thread to another and the answer back, and many in a row.
+/// Sends batches between two threads: a single round trip, and many in a row.
 fn ring(c: &mut Criterion) {
     const MANY: u64 = 10_000;
     let mut group = c.benchmark_group("ring");

@@ -1,4 +1,4 @@
-//! How many rows a second one core brings into groups: Nexmark q17 (eight plain results a group), q15 and q16 (different values).
+//! Aggregation throughput on one core: Nexmark q17 (eight plain aggregates per group), q15 and q16 (distinct values).
 #![allow(clippy::unwrap_used, missing_docs, reason = "benches")]
 
 use std::sync::Arc;
@@ -135,7 +135,7 @@ fn group_update(c: &mut Criterion) {
     for (name, keys, calls, groups) in cases {
         let plan = GroupPlan { keys, calls, input: schema(), append_only: true };
         let batches = batches(groups);
-        // Groups exist, as they do most of the time.
+        // The groups already exist, which is the common case.
         let warm = || {
             let mut run = Run::new(&plan);
             run.update(&batches);

@@ -1,4 +1,4 @@
-//! How fast JSON lines become columns, in bytes of input a second: Nexmark bids with all columns, and with the two that q2 needs.
+//! JSON lines decoding, in input bytes per second: Nexmark bids with all columns, and with the two that q2 needs.
 #![allow(missing_docs, clippy::unwrap_used, reason = "a benchmark")]
 
 use std::fmt::Write as _;

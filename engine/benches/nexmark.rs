@@ -18,7 +18,7 @@ use tiderace_engine::plan::PlanOptions;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What Flink 2.3 does on one core of a 2-core VM of the kind that the goals were set on, million events a second (docs/design).
+/// Flink 2.3's throughput in million events per second, on one core of the 2-core VM type used to set the goals (docs/design).
 const FLINK: &[(&str, f64)] = &[
     ("q0", 1.2),
     ("q1", 1.4),
@@ -43,7 +43,7 @@ const FLINK: &[(&str, f64)] = &[
     ("q22", 0.79),
 ];
 
-/// Their rows may differ from run to run: the windows of q12 are those of the clock, the others leave the order of ties open.
+/// Nondeterministic queries: q12 uses processing time, and the others don't define the order of ties.
 const UNDETERMINED: &[&str] = &["q6", "q9", "q12", "q18", "q19"];
 
 fn main() {
@@ -130,7 +130,7 @@ fn main() {
     }
 }
 
-/// One query in this process.
+/// Runs one query in this process.
 fn run_one(args: &[String]) {
     let [query, events, cores, rows] = args else { panic!("--one QUERY EVENTS CORES full|projected") };
     let cores: usize = cores.parse().expect("a number of cores");
@@ -156,7 +156,7 @@ fn run_one(args: &[String]) {
     measure::run(&sql, &options, &format!("nexmark_{query}"));
 }
 
-/// The query's script, with a digest asked of its sink.
+/// The query's script, with its sink configured to compute a digest.
 fn script(query: &str) -> String {
     let folder: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "examples", "nexmark"].iter().collect();
     let read = |name: &str| std::fs::read_to_string(Path::new(&folder).join(name)).unwrap_or_else(|e| panic!("{name}: {e}"));

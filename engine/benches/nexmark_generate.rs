@@ -1,6 +1,6 @@
-//! What an event of the `nexmark` source costs on one core: full rows, bids alone, and the columns that q17 and q2 read.
+//! Per-event cost of the `nexmark` source on one core: full rows, bids only, and the columns that q17 and q2 read.
 //!
-//! Rates are of all events, also where only bids are built.
+//! Rates count all events, even when only bids are built.
 
 use std::sync::Arc;
 

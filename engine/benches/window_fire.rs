@@ -1,4 +1,4 @@
-//! Windows: how fast rows come into them, how fast a window of many keys fires, and how long one call of the operator holds its core.
+//! Windows: ingest rate, firing rate with many keys, and how long one operator call occupies its core.
 //!
 //! `cargo bench --workspace --bench window_fire`; `FIRE_KEYS=10000000` also prints the longest calls for a window of so many keys.
 
@@ -84,7 +84,7 @@ impl Core {
         core
     }
 
-    /// Closes all windows; the rows that came out, and how long the longest calls took.
+    /// Closes all windows. Returns the rows emitted and the durations of the longest calls.
     fn fire(&mut self) -> (usize, Vec<Duration>) {
         let mark = EpochMark { epoch: Epoch(1), time_us: 0, watermark: Watermark::MAX, last: true };
         let (mut rows, mut calls) = (0, Vec::new());

@@ -1,4 +1,4 @@
-# Bids of an auction house, made up at a thousand events a second, counted by channel every five seconds.
+# Auction bids, generated at a thousand events per second and counted by channel every five seconds.
 #   kubectl apply -f examples/kubernetes/bids-by-channel.yaml
 #   kubectl wait --for=condition=Ready streamingjob/bids-by-channel --timeout=60s
 #   kubectl logs -f -l tiderace.dev/job=bids-by-channel

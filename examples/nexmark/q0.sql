@@ -1,4 +1,4 @@
--- q0: every bid, unchanged. What reading and writing alone cost.
+-- q0: every bid, unchanged. Measures the cost of reading and writing.
 CREATE TABLE nexmark_q0 (
   auction BIGINT,
   bidder BIGINT,

@@ -1,4 +1,4 @@
--- q9: the winning bid of each auction: the highest, of equal ones the earliest.
+-- q9: the winning bid of each auction: the highest, with ties going to the earliest.
 CREATE TABLE nexmark_q9 (
   id BIGINT,
   itemName VARCHAR,
