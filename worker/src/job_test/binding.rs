@@ -16,6 +16,7 @@ use tiderace_engine::sql::closest_name;
 
 use super::cells::{Columns, texts};
 use super::changes::Present;
+use super::decimals;
 use super::document::invalid;
 use super::job::{TestedJob, given_columns};
 use super::sink_rows::{SinkColumns, SinkRow};
@@ -240,30 +241,39 @@ impl BoundWanted {
             places = (0..all.fields().len()).collect();
         }
         let schema = Arc::new(all.project(&places).map_err(|error| vec![invalid(error.to_string(), &wanted.sink.place)])?);
-        let rows = match &wanted.rows {
-            Rows::Inline(inline) if inline.rows.len() > ROWS_MAX => {
-                let message = format!("a sink may be compared with {ROWS_MAX} rows, and here are {}", inline.rows.len());
-                return Err(vec![invalid(message, &wanted.sink.place)]);
-            }
-            Rows::Inline(inline) => {
-                let columns = Columns { schema: schema.clone(), ..whole };
-                let texts = texts(&columns.read(&inline.rows)?).map_err(|problem| vec![problem])?;
-                let rows = texts.into_iter().zip(&inline.rows);
-                rows.map(|(cells, row)| Ok(SinkRow { kind: kind_of(row, wanted)?, cells, moment: 0 })).collect::<Result<Vec<_>>>()
-            }
-            Rows::File(file) => {
-                let read = file.read(folder, sink, &schema, ROWS_MAX).and_then(|read| read.inserted(file));
-                let kind = wanted.is_changes.then_some(RowKind::Insert);
-                read.and_then(|batches| {
-                    let mut rows = Vec::new();
-                    for batch in batches {
-                        rows.extend(texts(&batch)?.into_iter().map(|cells| SinkRow { kind, cells, moment: 0 }));
-                    }
-                    Ok(rows)
-                })
-            }
+        let read = |schema: &SchemaRef| {
+            let rows = match &wanted.rows {
+                Rows::Inline(inline) if inline.rows.len() > ROWS_MAX => {
+                    let message = format!("a sink may be compared with {ROWS_MAX} rows, and here are {}", inline.rows.len());
+                    return Err(vec![invalid(message, &wanted.sink.place)]);
+                }
+                Rows::Inline(inline) => {
+                    let columns = Columns { schema: schema.clone(), ..whole };
+                    let texts = texts(&columns.read(&inline.rows)?).map_err(|problem| vec![problem])?;
+                    let rows = texts.into_iter().zip(&inline.rows);
+                    rows.map(|(cells, row)| Ok(SinkRow { kind: kind_of(row, wanted)?, cells, moment: 0 }))
+                        .collect::<Result<Vec<_>>>()
+                }
+                Rows::File(file) => {
+                    let read = file.read(folder, sink, schema, ROWS_MAX).and_then(|read| read.inserted(file));
+                    let kind = wanted.is_changes.then_some(RowKind::Insert);
+                    read.and_then(|batches| {
+                        let mut rows = Vec::new();
+                        for batch in batches {
+                            rows.extend(texts(&batch)?.into_iter().map(|cells| SinkRow { kind, cells, moment: 0 }));
+                        }
+                        Ok(rows)
+                    })
+                }
+            };
+            rows.map_err(|problem| vec![problem])
         };
-        Ok(Self { sink: sink.clone(), columns: SinkColumns::new(&schema, places), rows: rows.map_err(|problem| vec![problem])? })
+        let mut rows = read(&schema)?;
+        // Typed formats may refuse to read a decimal as a string.
+        if let Some(Ok(written)) = decimals::as_strings(&schema).map(|strings| read(&strings)) {
+            decimals::restore(&mut rows, &written, &schema);
+        }
+        Ok(Self { sink: sink.clone(), columns: SinkColumns::new(&schema, places), rows })
     }
 }
 

@@ -168,7 +168,7 @@ impl Columns<'_> {
 }
 
 /// The type of a ROW's field, or of a MAP's values.
-fn type_of<'t>(kind: &'t DataType, name: &str) -> &'t DataType {
+pub(super) fn type_of<'t>(kind: &'t DataType, name: &str) -> &'t DataType {
     match kind {
         DataType::Struct(fields) => {
             fields.iter().find(|field| field.name().eq_ignore_ascii_case(name)).map_or(&DataType::Null, |field| field.data_type())

@@ -44,7 +44,13 @@ pub(super) struct Entry {
 impl Node {
     /// The tree of the only document of `text`.
     pub fn parse(text: &str) -> Result<Self, Diagnostic> {
-        let mut reader = Reader { text, events: Parser::new_from_str(text), anchors: HashMap::new(), nodes: 0, flow_depth: 0 };
+        Self::parse_with_shared(text, &mut Vec::new())
+    }
+
+    /// As [`Self::parse`]; adds the span of each node that an alias repeats to `shared`.
+    pub fn parse_with_shared(text: &str, shared: &mut Vec<Range<usize>>) -> Result<Self, Diagnostic> {
+        let mut reader =
+            Reader { text, events: Parser::new_from_str(text), anchors: HashMap::new(), shared, nodes: 0, flow_depth: 0 };
         let mut documents = Vec::new();
         while let Some((event, source)) = reader.next()? {
             match event {
@@ -111,6 +117,7 @@ struct Reader<'t> {
     text: &'t str,
     events: Parser<'t, granit_parser::StrInput<'t>>,
     anchors: HashMap<usize, Node>,
+    shared: &'t mut Vec<Range<usize>>,
     nodes: usize,
     /// Bracket depth of the next node.
     flow_depth: usize,
@@ -156,9 +163,14 @@ impl<'t> Reader<'t> {
                 Node { value: Value::Scalar { text: text.into_owned(), is_plain }, place: self.trimmed(start), is_in_flow }
             }
             Event::Alias(id) => {
-                let Some(node) = self.anchors.get(&id).cloned() else {
+                let Some(mut node) = self.anchors.get(&id).cloned() else {
                     return Err(invalid("an alias stands inside of what it names", &start));
                 };
+                self.shared.push(node.place.clone());
+                // The items are written elsewhere, so an update replaces the alias as a whole, like a list in brackets.
+                if let Value::List { is_flow, .. } = &mut node.value {
+                    *is_flow = true;
+                }
                 Node { place: start, is_in_flow, ..node }
             }
             Event::SequenceStart(style, ..) => {

@@ -8,6 +8,8 @@ use tiderace_engine::batch::{DeltaBatch, Weights};
 use tiderace_engine::connect::{CoreInit, Options, Rejected, SourceEvent, SourcePoll, TableSpec, connector, table_options};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::CoreId;
+use tiderace_engine::infer::{self, Given};
+use tiderace_engine::sql::closest_name;
 
 use super::document::invalid;
 use super::test_file::FileRows;
@@ -22,6 +24,25 @@ pub(super) struct Read {
 }
 
 impl FileRows {
+    /// Rejects a name that resembles a column which the file lacks. Other extra columns are common in samples of real data.
+    fn check_names(&self, path: &Path, given: &Given, table: &str, schema: &SchemaRef) -> Result<()> {
+        if given.get("csv.header") == Some("false") {
+            return Ok(());
+        }
+        // The reader reports unreadable files.
+        let Ok(found) = infer::find(&path.display().to_string(), given) else { return Ok(()) };
+        let columns = || schema.fields().iter().map(|field| field.name().as_str());
+        let missing: Vec<&str> =
+            columns().filter(|column| !found.column_names().any(|name| name.eq_ignore_ascii_case(column))).collect();
+        for name in found.column_names().filter(|name| !columns().any(|column| column.eq_ignore_ascii_case(name))) {
+            if let Some(near) = closest_name(name, missing.iter().copied()) {
+                return Err(invalid(format!("'{}': `{table}` has no column `{name}`", self.path), &self.place)
+                    .hint(format!("did you mean `{near}`? If not, add `{near}` to the file, with NULL as its value")));
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the file, whose path is relative to `folder`, as columns of `schema`; at most about `rows_max` rows.
     pub fn read(&self, folder: &Path, table: &str, schema: &SchemaRef, rows_max: usize) -> Result<Read> {
         let at_file = |error: Diagnostic| Diagnostic { span: invalid("", &self.place).span, ..error };
@@ -44,6 +65,10 @@ impl FileRows {
         // Test CSV files have a header by default.
         if format.eq_ignore_ascii_case("csv") && !values.iter().any(|(key, ..)| key == "csv.header") {
             values.push(("csv.header".to_owned(), "true".to_owned(), None));
+        }
+        if ["csv", "json", "parquet"].contains(&format) {
+            let given = values[2..].iter().fold(Given::default(), |given, (key, value, _)| given.with(key, value));
+            self.check_names(&path, &given, table, schema)?;
         }
         let options = Options::new(values);
         let spec = TableSpec {

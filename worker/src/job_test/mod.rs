@@ -12,6 +12,7 @@ mod case_run;
 mod cells;
 mod changes;
 mod comparison;
+mod decimals;
 mod difference_table;
 mod document;
 mod fields;
@@ -205,6 +206,9 @@ impl Tester<'_> {
                 (judged.late, judged.rejected) = (ran.late, ran.rejected);
             }
         }
+        if self.arguments.update && judged.edits_shared_text(text) {
+            judged.fail("not updated: an alias repeats these values elsewhere, so change them by hand".to_owned());
+        }
         let is_updated = self.arguments.update && !judged.failures.is_empty() && !judged.is_beyond_update;
         let outcome = Outcome {
             name: case.name.clone(),
@@ -223,6 +227,8 @@ impl Tester<'_> {
 struct Judged {
     failures: Vec<String>,
     edits: Vec<Edit>,
+    /// Where the edited lists start.
+    lists: Vec<usize>,
     /// No edit can make the case pass.
     is_beyond_update: bool,
     late: u64,
@@ -230,6 +236,17 @@ struct Judged {
 }
 
 impl Judged {
+    /// Whether the edits would also change the meaning of an alias.
+    fn edits_shared_text(&self, text: &str) -> bool {
+        let mut shared = Vec::new();
+        !self.edits.is_empty()
+            && document::Node::parse_with_shared(text, &mut shared).is_ok()
+            && shared.iter().any(|place| {
+                self.lists.iter().any(|start| place.contains(start) || place.end == *start)
+                    || self.edits.iter().any(|edit| edit.place.start < place.end && place.start < edit.place.end)
+            })
+    }
+
     fn fail(&mut self, failure: String) {
         self.failures.push(failure);
         self.is_beyond_update = true;
@@ -247,7 +264,10 @@ impl Judged {
             let differences = Differences { sink, columns, wanted: &bound.rows, came: &came, comparison: &comparison };
             self.failures.push(differences.render(is_terminal));
             match &wanted.rows {
-                Rows::Inline(list) => self.edits.extend(update::edits(text, list, columns, &came, &comparison)),
+                Rows::Inline(list) => {
+                    self.lists.push(list.place.start);
+                    self.edits.extend(update::edits(text, list, columns, &came, &comparison));
+                }
                 Rows::File(_) => self.is_beyond_update = true,
             }
         }

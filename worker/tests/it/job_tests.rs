@@ -382,3 +382,41 @@ fn a_case_has_limits_and_may_expect_a_failure() {
     let out = tiderace(&["test", Path::new(empty.path()).to_str().unwrap()]);
     assert!(out.exit == 2 && out.notes.contains("no test file"), "{}", out.notes);
 }
+
+const COPY: &str = "CREATE TABLE a (id INT, amount DECIMAL(10, 2)) WITH (connector = 'filesystem', path = 'a', format = 'json');
+CREATE MATERIALIZED VIEW b AS SELECT amount FROM a;";
+
+#[test]
+fn expected_decimals_are_not_rounded() {
+    for (rows, exit) in [("[{amount: 1.2500}]", 0), ("[{amount: 1.254}]", 1), ("{file: b.csv}", 1), ("{file: b.json}", 1)] {
+        let jobs = Jobs::new(COPY, &format!("cases: [{{name: x, given: {{a: [{{amount: 1.25}}]}}, expect: {{b: {rows}}}}}]"));
+        jobs.write("b.csv", "amount\n1.254\n");
+        jobs.write("b.json", r#"{"amount": 1.254}"#);
+        let out = jobs.test(&[]);
+        assert_eq!((out.exit, out.rows.contains("1.254")), (exit, exit == 1), "{rows}: {}{}", out.rows, out.notes);
+    }
+}
+
+#[test]
+fn a_misspelt_column_in_a_file_is_an_error() {
+    for (name, text) in [("a.csv", "id,amout\n1,2\n"), ("a.json", r#"{"id": 1, "amout": 2}"#)] {
+        let jobs = Jobs::new(COPY, &format!("cases: [{{name: x, given: {{a: {{file: {name}}}}}, late: 0}}]"));
+        jobs.write(name, text);
+        let out = jobs.test(&[]);
+        assert!(out.exit == 1 && out.notes.contains("did you mean `amount`"), "{}", out.notes);
+        jobs.write(name, &text.replace("amout", "other"));
+        jobs.pass();
+    }
+}
+
+#[test]
+fn an_update_leaves_rows_that_other_cases_share() {
+    let case = |name, amount, rows| format!("- name: {name}\n  given: {{a: [{{amount: {amount}}}]}}\n  expect:\n    b: {rows}\n");
+    let cases = |first, second| format!("cases:\n{}{}", case("x", first, "&w\n      - {amount: 1}"), case("y", second, "*w"));
+    let jobs = Jobs::new(COPY, &cases(1, 2));
+    assert_eq!(jobs.test(&["--update"]).exit, 0);
+    jobs.pass();
+    jobs.write("job.test.yaml", &cases(2, 1));
+    assert_eq!(jobs.test(&["--update"]).exit, 1);
+    assert_eq!(jobs.read("job.test.yaml"), cases(2, 1));
+}
