@@ -17,6 +17,16 @@ const INDENT: &str = "  ";
 /// The line limit of a box; a node's full details appear in the page's table and the box's tooltip.
 const LINES_MAX: usize = 12;
 
+/// The classes of boxes, and their meaning.
+const LEGEND: [(&str, &str); 5] = [
+    ("source", "source"),
+    ("sink", "sink"),
+    ("", "keeps no state"),
+    ("state", "keeps state"),
+    ("unbounded", "keeps state that grows with its input"),
+];
+const ARROW_LEGEND: &str = "thick arrow: rows go to the core that owns their key";
+
 const STYLE: &str = "\
 svg{font:12px ui-monospace,Menlo,Consolas,monospace;background:#fff}
 text{fill:#1f2328;white-space:pre}
@@ -82,6 +92,10 @@ impl Node {
     fn facts(&self) -> Vec<String> {
         let mut facts = vec![self.changelog.clone()];
         facts.extend(self.details.iter().cloned());
+        if self.kind == "Chain" && self.details.is_empty() {
+            let names: Vec<&str> = self.columns.iter().map(|column| column.name.as_str()).collect();
+            facts.push(format!("project {}", names.join(", ")));
+        }
         facts.extend((!self.keys.is_empty()).then(|| format!("keys: {}", self.keys.join(", "))));
         facts.extend(self.time.as_ref().map(|time| format!("time: {time}")));
         facts.extend(self.state.as_ref().map(|state| format!("state: {state}; {}", self.bound)));
@@ -104,7 +118,7 @@ pub(crate) fn svg(explained: &str) -> serde_json::Result<String> {
     Ok(draw(&serde_json::from_str(explained)?))
 }
 
-/// A page with the picture, a legend, and a table of all nodes with their columns.
+/// A page with the picture and a table of all nodes with their columns.
 pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
     let plan: Plan = serde_json::from_str(explained)?;
     let title = escaped(title);
@@ -114,10 +128,8 @@ pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
          body{{font:15px/1.45 system-ui,sans-serif;margin:2rem;color:#1f2328;background:#fff}}\n\
          figure{{margin:0;overflow:auto}}\ntable{{border-collapse:collapse;margin-top:1.5rem}}\n\
          td,th{{border-top:1px solid #d1d9e0;padding:.4rem .8rem;text-align:left;vertical-align:top}}\n\
-         .key span{{padding:.1rem .5rem;border-radius:6px;margin-right:.6rem}}\n</style>\n<h1>{title}</h1>\n\
-         <p class=\"key\"><span style=\"background:#dafbe1\">source</span><span style=\"background:#ddf4ff\">sink</span>\
-         <span style=\"background:#fff8c5\">keeps state</span><span style=\"background:#ffebe9\">keeps state that grows with its input</span>\
-         thick arrow: rows go to the core that owns their key</p>\n<figure>\n{}</figure>\n\
+         </style>\n<h1>{title}</h1>\n\
+         <figure>\n{}</figure>\n\
          <table>\n<tr><th>node<th>what it does<th>columns\n",
         draw(&plan)
     );
@@ -137,7 +149,9 @@ pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
 fn draw(plan: &Plan) -> String {
     let places = arrange(plan);
     let width = places.iter().map(|place| place.x + place.width).max().unwrap_or(0) + GAP_X;
-    let height = places.iter().map(|place| place.y + place.height).max().unwrap_or(0) + GAP_X;
+    let width = width.max(ARROW_LEGEND.len() * CHARACTER + 2 * GAP_X);
+    let legend_y = places.iter().map(|place| place.y + place.height).max().unwrap_or(0) + GAP_X;
+    let height = legend_y + LEGEND.len() * LINE + GAP_X;
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\">\n\
          <style>{STYLE}</style>\n<defs><marker id=\"arrow\" viewBox=\"0 0 8 8\" refX=\"7\" refY=\"4\" markerUnits=\"userSpaceOnUse\" \
@@ -181,6 +195,12 @@ fn draw(plan: &Plan) -> String {
         }
         out.push_str("</g>\n");
     }
+    for (at, (class, meaning)) in LEGEND.iter().enumerate() {
+        let y = legend_y + at * LINE;
+        let _ = writeln!(out, "<g class=\"{class}\"><rect x=\"{GAP_X}\" y=\"{y}\" width=\"24\" height=\"12\"/></g>");
+        let _ = writeln!(out, "<text class=\"quiet\" x=\"{}\" y=\"{}\">{meaning}</text>", GAP_X + 32, y + 10);
+    }
+    let _ = writeln!(out, "<text class=\"quiet\" x=\"{GAP_X}\" y=\"{}\">{ARROW_LEGEND}</text>", height - GAP_X + 10);
     out.push_str("</svg>\n");
     out
 }
@@ -305,7 +325,7 @@ mod tests {
         assert!(is_below(2, 0) && is_below(2, 1) && is_below(3, 2));
         assert!(places[1].x >= places[0].x + places[0].width, "sources overlap");
         let picture = svg(&plan.to_string()).unwrap();
-        assert_eq!(picture.matches("<rect").count(), 4);
+        assert_eq!(picture.matches("<rect").count(), 4 + LEGEND.len());
         assert_eq!(picture.matches("marker-end").count(), 3);
         assert_eq!(picture.matches("class=\"exchange\"").count(), 1);
     }

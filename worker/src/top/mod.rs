@@ -1,5 +1,6 @@
 //! `tiderace top`: the jobs that `tiderace run` runs on this machine, live.
 
+mod keys;
 mod page;
 mod sample;
 mod socket;
@@ -22,7 +23,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// Moves to the top of the screen and clears it.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// Shows jobs until they end; once, if stdout is not a terminal.
+/// Shows jobs until they end or `q` is pressed; once, if stdout is not a terminal.
 pub(crate) fn run(console: &Console, arguments: &TopArgs) -> Exit {
     show(console, arguments).unwrap_or_else(|error| {
         let error = Diagnostic::new(Code::InvalidConfig, format!("running jobs can't be looked for: {error}"));
@@ -37,8 +38,14 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
     if !before.iter().any(|one| is_wanted(&one)) {
         return Ok(console.refuse_alone(not_running(arguments.job.as_deref(), &before)));
     }
+    let is_live = !arguments.once && console.is_stdout_terminal;
+    let keys = is_live.then(keys::Keys::open).flatten();
     loop {
-        std::thread::sleep(INTERVAL);
+        match &keys {
+            Some(keys) if keys.quits_within(INTERVAL) => return Ok(Exit::Success),
+            Some(_) => {}
+            None => std::thread::sleep(INTERVAL),
+        }
         let now = socket::ask_all(&folder)?;
         let page = |now: &Sample| page::render(now, before.iter().find(|then| then.process == now.process).unwrap_or(now));
         let pages = now.iter().filter(is_wanted).map(page).collect::<Vec<_>>().join("\n");
@@ -46,7 +53,7 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
             console.info("the job has ended, or is suspended");
             return Ok(Exit::Success);
         }
-        if arguments.once || !console.is_stdout_terminal {
+        if !is_live {
             return Ok(console.rows(&pages));
         }
         match console.rows(&format!("{CLEAR}{}", fit_to_screen(&pages))) {
