@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use datafusion::common::{Column, DataFusionError, SchemaError};
-use sqlparser::ast::{AccessExpr, Expr, Ident, Select, SelectItem, TableFactor, Visit, VisitMut, VisitorMut};
+use sqlparser::ast::{AccessExpr, BinaryOperator, Expr, Ident, Select, SelectItem, TableFactor, Visit, VisitMut, VisitorMut};
 
 use super::diagnose::{external, schema};
 use crate::error::{Code, Diagnostic};
@@ -63,8 +63,16 @@ pub(super) fn as_written(error: Diagnostic, text: &str) -> Diagnostic {
 /// Adds a span to an error about an unresolved name.
 fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
     let Some(found @ SchemaError::FieldNotFound { field, .. }) = schema_error(&error) else { return error };
-    let mut place = None;
+    let (mut place, mut may_be_string) = (None, false);
+    let is_quoted =
+        |expr: &Expr| matches!(expr, Expr::Identifier(name) if name.quote_style == Some('"') && name.value == field.name);
     let _: ControlFlow<()> = walk::expressions(ast, |expr: &Expr| {
+        may_be_string |= match expr {
+            Expr::BinaryOp { op: BinaryOperator::Eq | BinaryOperator::NotEq, right, .. } => is_quoted(right),
+            Expr::Like { pattern, .. } | Expr::ILike { pattern, .. } => is_quoted(pattern),
+            Expr::InList { list, .. } => list.iter().any(is_quoted),
+            _ => false,
+        };
         let ident = match expr {
             Expr::Identifier(ident) => Some(ident),
             Expr::CompoundIdentifier(idents) => idents.last(),
@@ -90,6 +98,15 @@ fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
         }
     });
     match place {
+        Some(place) if may_be_string => {
+            let error = schema(found).at(place);
+            let hint = format!(
+                "a string takes single quotes: {}. For a column: {}",
+                crate::infer::literal(&field.name),
+                error.hint.as_deref().unwrap_or_default()
+            );
+            external(error.hint(hint))
+        }
         Some(place) => external(schema(found).at(place)),
         None => error,
     }

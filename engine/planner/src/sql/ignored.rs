@@ -11,6 +11,9 @@ use super::tokens::span_of_node;
 use super::walk;
 use crate::error::{Code, Diagnostic, Span};
 
+/// The refusal that doesn't apply to batch queries.
+pub(super) const RECURSIVE: &str = "WITH RECURSIVE can't be run yet";
+
 /// Reports the clauses of `query` that would have no effect, excluding its subqueries.
 pub(super) fn check(query: &Query, errors: &mut Vec<Diagnostic>) {
     let place = span_of_node(query);
@@ -28,7 +31,7 @@ pub(super) fn check(query: &Query, errors: &mut Vec<Diagnostic>) {
         refuse("the pipe operator |> can't be run", "write the clauses of a SELECT, with subqueries or WITH for the steps");
     }
     if query.with.as_ref().is_some_and(|with| with.recursive) {
-        refuse("WITH RECURSIVE can't be run yet", "there is no other way to say it yet");
+        refuse(RECURSIVE, "there is no other way to say it yet");
     }
     body(&query.body, place, errors);
 }

@@ -65,17 +65,17 @@ pub struct Partial {
 
 /// See [`super::parse_partial`].
 pub(super) fn parse_recovering(source: &str, variables: &BTreeMap<String, String>) -> Partial {
-    parse_up_to(source, variables, SHALLOW_MAX, |tokens| tokens)
+    parse_up_to(source, variables, SHALLOW_MAX, false)
 }
 
 /// See [`super::parse_nested`].
 pub(super) fn parse_nested(source: &str, variables: &BTreeMap<String, String>) -> Partial {
-    parse_up_to(source, variables, NESTING_MAX, |tokens| tokens)
+    parse_up_to(source, variables, NESTING_MAX, false)
 }
 
 /// As [`super::parse`], with the [short forms](super::shorthand) of batch queries.
 pub(crate) fn parse_questions(source: &str) -> Result<Script, Diagnostics> {
-    let parsed = parse_up_to(source, &BTreeMap::new(), SHALLOW_MAX, super::shorthand::write_out);
+    let parsed = parse_up_to(source, &BTreeMap::new(), SHALLOW_MAX, true);
     if parsed.errors.is_empty() { Ok(parsed.script) } else { Err(Diagnostics(parsed.errors)) }
 }
 
@@ -90,12 +90,7 @@ pub(crate) fn expression_at(text: &str, place: sqlparser::tokenizer::Span) -> Re
     errors.into_iter().next().map_or(Ok(expr), Err)
 }
 
-fn parse_up_to(
-    source: &str,
-    variables: &BTreeMap<String, String>,
-    nesting: usize,
-    prepare: fn(Vec<TokenWithSpan>) -> Vec<TokenWithSpan>,
-) -> Partial {
+fn parse_up_to(source: &str, variables: &BTreeMap<String, String>, nesting: usize, is_batch: bool) -> Partial {
     let (substituted, mut errors) = text::substitute(source, variables);
     if substituted.text.len() > SCRIPT_BYTES_MAX {
         let message = format!("the job's text is {} bytes long, more than {SCRIPT_BYTES_MAX}", substituted.text.len());
@@ -105,9 +100,10 @@ fn parse_up_to(
     let (parts, more) = split(&substituted);
     errors.extend(more);
     let is_whole = errors.iter().all(|error| error.code == Code::UnknownHint);
-    let mut script = Loop { statements: Vec::new(), errors, broken: Vec::new(), set: None, nesting };
+    let mut script = Loop { statements: Vec::new(), errors, broken: Vec::new(), set: None, nesting, is_batch };
     for part in parts {
-        script.take(StatementTokens { tokens: prepare(part.tokens), span: part.span });
+        let tokens = if is_batch { super::shorthand::write_out(part.tokens) } else { part.tokens };
+        script.take(StatementTokens { tokens, span: part.span });
     }
     script.finish(is_whole)
 }
@@ -156,6 +152,7 @@ struct Loop {
     broken: Vec<String>,
     set: Option<OpenSet>,
     nesting: usize,
+    is_batch: bool,
 }
 
 impl Loop {
@@ -174,7 +171,8 @@ impl Loop {
     fn keep(&mut self, parsed: Parsed<Option<Statement>>, tokens: &[TokenWithSpan], span: Span) {
         match parsed {
             Ok(Some(mut parsed)) => {
-                let errors = rewrite::statement(&mut parsed);
+                let mut errors = rewrite::statement(&mut parsed);
+                errors.retain(|error| !self.is_batch || error.message != super::ignored::RECURSIVE);
                 if !errors.is_empty() {
                     self.errors.extend(errors);
                     return;
@@ -201,6 +199,17 @@ impl Loop {
 
     /// One statement; `None` when it was only the beginning or the end of a set.
     fn statement(&mut self, parser: &mut Parser<'_>, span: Span) -> Parsed<Option<Statement>> {
+        if self.is_batch {
+            for (word, hint) in [
+                ("PIVOT", "write an aggregate with FILTER for each value: sum(x) FILTER (WHERE k = 'a') AS a"),
+                ("UNPIVOT", "write SELECT 'a' AS k, a AS v FROM t UNION ALL SELECT 'b', b FROM t"),
+                ("COPY", "write a file with: tiderace query \"SELECT …\" -o FILE"),
+            ] {
+                if take_word(parser, word) {
+                    return Err(Diagnostic::new(Code::Unsupported, format!("{word} can't be run yet")).hint(hint).into());
+                }
+            }
+        }
         if let Some(explain) = statement::explain_set(parser)? {
             self.open_set(span, Some(explain))?;
         } else if statement::begin_set(parser)? {

@@ -8,6 +8,10 @@ use super::keyword::is_word;
 pub(crate) const DESCRIBE: &str = "describe_query";
 /// The same for `SUMMARIZE`.
 pub(crate) const SUMMARIZE: &str = "summarize_query";
+/// `x IN list` becomes `x IN (elements(list))`.
+pub(crate) const ELEMENTS: &str = "elements";
+/// `CREATE TABLE … AS` becomes a view with this comment.
+pub(crate) const STORED: &str = "\0stored";
 
 const SET_OPERATORS: &[&str] = &["UNION", "INTERSECT", "EXCEPT"];
 const CLAUSES_AFTER_FROM: &[&str] = &["WHERE", "GROUP", "HAVING", "WINDOW", "QUALIFY", "ORDER", "LIMIT", "OFFSET", "FETCH"];
@@ -16,7 +20,7 @@ const CLAUSES_AFTER_FROM: &[&str] = &["WHERE", "GROUP", "HAVING", "WINDOW", "QUA
 pub(super) fn write_out(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     // Hints are comments, and have to stay.
     tokens.retain(|token| !matches!(&token.token, Token::Whitespace(space) if !space.to_string().starts_with("/*+")));
-    select_first(missing_words(about_query(tokens)))
+    select_first(missing_words(operators(table_as(about_query(tokens)))))
 }
 
 fn is_any(token: &Token, words: &[&str]) -> bool {
@@ -45,6 +49,64 @@ fn about_query(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     call.extend_from_slice(&tokens[1..]);
     call.extend(added([Token::RParen, Token::RParen], rest.last().unwrap_or(second)));
     call
+}
+
+/// `CREATE TABLE name AS query`.
+fn table_as(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let skip =
+        |from: usize, words: &[&str]| from + tokens.iter().skip(from).take_while(|token| is_any(&token.token, words)).count();
+    let is = |at: usize, word| tokens.get(at).is_some_and(|token| is_word(&token.token, word));
+    let kind = skip(1, &["OR", "REPLACE", "TEMP", "TEMPORARY"]);
+    let end = skip(kind + 1, &["IF", "NOT", "EXISTS"]) + 1;
+    if is(0, "CREATE") && is(kind, "TABLE") && is(end, "AS") {
+        tokens[kind].token = Token::make_keyword("VIEW");
+        let comment = added([Token::make_keyword("COMMENT"), Token::SingleQuotedString(STORED.to_owned())], &tokens[end]);
+        tokens.splice(end..end, comment);
+    }
+    tokens
+}
+
+/// `a // b`, `a ** b` and `x IN list`.
+fn operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let get = |at: usize| tokens.get(at).map_or(&Token::EOF, |token| &token.token);
+    let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    // For each open bracket, whether IN is an operator inside it.
+    let mut levels = vec![!is_word(get(0), "SHOW")];
+    // The depth of each list after IN that has not ended yet.
+    let mut lists = Vec::new();
+    for (at, token) in tokens.iter().enumerate() {
+        let (previous, next) = (get(at.wrapping_sub(1)), get(at + 1));
+        match (&token.token, out.last_mut()) {
+            // `/` truncates integers already.
+            (Token::Div, _) if *previous == Token::Div && *next != Token::Div => continue,
+            (Token::Mul, Some(last)) if last.token == Token::Mul => {
+                last.token = Token::Caret;
+                continue;
+            }
+            (Token::LParen | Token::LBracket, _) => levels.push(!is_word(previous, "POSITION")),
+            (Token::RParen | Token::RBracket, _) => drop(levels.pop()),
+            _ => {}
+        }
+        out.push(token.clone());
+        let is_operator = levels.last() == Some(&true)
+            && !matches!(previous, Token::Period | Token::Comma)
+            && !is_any(previous, &["AS", "SELECT"]);
+        if is_word(&token.token, "IN")
+            && is_operator
+            && matches!(next, Token::Word(_) | Token::LBracket)
+            && !is_word(next, "UNNEST")
+        {
+            out.extend(added([Token::LParen, Token::make_keyword(ELEMENTS), Token::LParen], token));
+            lists.push(levels.len());
+        } else if lists.last() == Some(&levels.len())
+            && token.token != Token::Period
+            && !matches!(next, Token::Period | Token::LParen | Token::LBracket)
+        {
+            out.extend(added([Token::RParen, Token::RParen], token));
+            lists.pop();
+        }
+    }
+    out
 }
 
 /// `a, FROM`, `ANTI JOIN` without LEFT, `FILTER (…)` without WHERE.

@@ -8,6 +8,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DataFusionError, SchemaError};
+use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
@@ -115,7 +116,10 @@ impl BatchSession {
         for (name, table) in read.tables {
             context.register_table(datafusion::common::TableReference::bare(name), table).map_err(internal)?;
         }
-        Ok((runtime()?, context, Statement::Query(query), read.notes))
+        let runtime = runtime()?;
+        let schema_of = |query| Some(planned(&runtime, &context, Statement::Query(query)).ok()?.schema().clone());
+        super::scopes::rewrite(&mut query, &schema_of, &|name| context.udaf(name).is_ok());
+        Ok((runtime, context, Statement::Query(query), read.notes))
     }
 
     /// The columns of a file: name and type, separated by a tab, one per line.
@@ -230,6 +234,11 @@ impl Read<'_> {
 
     /// A table or view of the catalog.
     fn defined(&mut self, name: &str, alias: TableAlias) -> Result<TableFactor> {
+        if let Some(table) = self.session.stored.get(name) {
+            let key = format!("{name}#{}", self.tables.len() + 1);
+            self.tables.push((key.clone(), table.clone()));
+            return Ok(aliased(&key, alias));
+        }
         if let Some(view) = self.session.views.get(name) {
             let mut query = view.clone();
             self.depth += 1;
@@ -293,8 +302,23 @@ fn place_of(query: &Query) -> Span {
     sql::span_of_node(query).unwrap_or(Span { start: 0, end: 0 })
 }
 
-/// The plan of a statement whose names may differ in case, or be aliases of its select list.
+/// Plans a statement. If that fails, tries a job's name resolution, which also handles `SELECT id, *`.
 fn planned(
+    runtime: &tokio::runtime::Runtime,
+    context: &SessionContext,
+    mut statement: Statement,
+) -> Result<LogicalPlan, DataFusionError> {
+    planned_as_written(runtime, context, statement.clone()).or_else(|error| {
+        if let Statement::Query(query) = &mut statement {
+            let table = |name: &str| runtime.block_on(context.table_provider(datafusion::common::TableReference::bare(name)));
+            crate::plan::star_names::make_with(query, &|name| Some(table(name).ok()?.schema()));
+        }
+        planned_as_written(runtime, context, statement).map_err(|_| error)
+    })
+}
+
+/// The plan of a statement whose names may differ in case, or be aliases of its select list.
+fn planned_as_written(
     runtime: &tokio::runtime::Runtime,
     context: &SessionContext,
     mut statement: Statement,

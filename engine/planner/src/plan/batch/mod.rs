@@ -10,12 +10,18 @@
 
 mod answer;
 mod files;
+mod functions;
 mod merge;
+mod overloads;
 mod present;
+mod printf;
 mod reading;
 mod relations;
+mod scopes;
 mod select_list;
+mod shadowing;
 mod state;
+mod stored;
 mod summary;
 mod synonyms;
 mod table;
@@ -24,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use datafusion::catalog::TableProvider;
 use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use sqlparser::ast::Query;
@@ -35,7 +42,7 @@ pub(super) use state::{logical, runtime, session_state};
 use super::settings::Settings;
 use crate::catalog::Catalog;
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
-use crate::sql::ast::{Emit, ViewKind};
+use crate::sql::ast::{DropKind, Emit, Show, ViewKind};
 use crate::sql::{self, Statement, StatementKind};
 
 /// Options for batch queries.
@@ -61,6 +68,9 @@ pub struct BatchSession {
     catalog: Catalog,
     /// The queries of views, by name.
     views: BTreeMap<String, Box<Query>>,
+    /// The tables of `CREATE TABLE … AS`, by name. The catalog has them as views.
+    stored: BTreeMap<String, Arc<dyn TableProvider>>,
+    notes: Vec<String>,
     /// Files whose schema is inferred from a full scan, because the initial sample was not enough.
     whole_files: BTreeSet<String>,
     environment: Arc<RuntimeEnv>,
@@ -90,6 +100,8 @@ impl BatchSession {
             settings,
             catalog: Catalog::default(),
             views: BTreeMap::new(),
+            stored: BTreeMap::new(),
+            notes: Vec::new(),
             whole_files: BTreeSet::new(),
             environment,
         })
@@ -102,7 +114,24 @@ impl BatchSession {
 
     /// Tables and views, by name.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.catalog.tables().map(|table| table.name.as_str()).chain(self.views.keys().map(String::as_str))
+        self.catalog.tables().map(|table| table.name.as_str()).chain(self.catalog.views().map(|view| view.name.as_str()))
+    }
+
+    /// The functions that batch queries have in addition to those of jobs.
+    pub fn function_names() -> impl Iterator<Item = &'static str> {
+        synonyms::NAMES.split_whitespace()
+    }
+
+    /// Takes the notes of the last statement that read files without returning an [`Answer`].
+    pub fn take_notes(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.notes)
+    }
+
+    /// Drops the queries and rows of a name that was just redefined, and of names that the catalog no longer has.
+    fn forget(&mut self, replaced: &str) {
+        let is_kept = |name: &String| name != replaced && self.catalog.views().any(|view| view.name == *name);
+        self.views.retain(|name, _| is_kept(name));
+        self.stored.retain(|name, _| is_kept(name));
     }
 
     /// The column names of all tables and views.
@@ -137,7 +166,13 @@ impl BatchSession {
                 if let Some(def) = Catalog::default().create_table(create)? {
                     table::check(def, self.settings.lengths)?;
                 }
-                self.catalog.create_table(create)?;
+                if let Some(name) = self.catalog.create_table(create)?.map(|table| table.name.clone()) {
+                    self.forget(&name);
+                }
+                Reply::Done
+            }
+            StatementKind::CreateView(create) if create.comment.as_deref() == Some(sql::shorthand::STORED) => {
+                self.store(create, reading)?;
                 Reply::Done
             }
             StatementKind::CreateView(create) if create.kind == ViewKind::View => {
@@ -154,6 +189,7 @@ impl BatchSession {
                 }
                 let schema = self.schema(&query, statement.span, reading)?;
                 if let Some(name) = self.catalog.create_view(create, schema)? {
+                    self.forget(&name);
                     self.views.insert(name, query);
                 }
                 Reply::Done
@@ -185,10 +221,20 @@ impl BatchSession {
                     .hint("SET it to its default"));
             }
             StatementKind::Drop(drop) => {
-                if let Some(name) = self.catalog.drop(drop)? {
-                    self.views.remove(&name);
+                let mut drop = drop.clone();
+                if matches!(drop.kind, DropKind::Table(_))
+                    && self.catalog.key(&drop.name)?.is_some_and(|name| self.stored.contains_key(&name))
+                {
+                    drop.kind = DropKind::View(ViewKind::View);
+                }
+                if let Some(name) = self.catalog.drop(&drop)? {
+                    self.forget(&name);
                 }
                 Reply::Done
+            }
+            StatementKind::Show(Show::Tables) => Reply::Text(self.names().collect::<Vec<_>>().join("\n"), &[]),
+            StatementKind::Show(Show::Views) => {
+                Reply::Text(self.views.keys().map(String::as_str).collect::<Vec<_>>().join("\n"), &[])
             }
             StatementKind::Show(show) => Reply::Text(self.catalog.show(show)?, &[]),
             StatementKind::Describe(name) => {

@@ -27,10 +27,13 @@ use crate::time::Zone;
 pub(in crate::plan) fn session_state(zone: Zone, environment: Option<Arc<RuntimeEnv>>) -> Result<SessionState, DataFusionError> {
     let mut config = SessionConfig::new().with_target_partitions(1);
     read_as_ours(config.options_mut());
+    let mut planners = own_planners().to_vec();
+    planners.insert(0, Arc::new(super::overloads::Overloads));
     let mut builder = SessionStateBuilder::new()
         .with_config(config)
         // Our planners go first, since the first match wins.
-        .with_expr_planners(own_planners().to_vec())
+        .with_expr_planners(planners)
+        .with_relation_planners(vec![Arc::new(crate::plan::unnest::UnnestPlanner)])
         .with_type_planner(Arc::new(TideraceTypes))
         .with_default_features()
         .with_optimizer_rules(unnest_keys::guarded(Optimizer::new().rules))
@@ -44,6 +47,9 @@ pub(in crate::plan) fn session_state(zone: Zone, environment: Option<Arc<Runtime
     }
     let mut state = builder.build();
     crate::functions::register(&mut state)?;
+    for function in super::functions::all() {
+        state.register_udf(Arc::new(function))?;
+    }
     for total in [ExactTotal::default(), ExactTotal::average()] {
         state.register_udaf(Arc::new(AggregateUDF::new_from_impl(total)))?;
     }

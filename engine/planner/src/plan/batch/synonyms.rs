@@ -2,14 +2,22 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Spanned, Value};
+use sqlparser::ast::{
+    AccessExpr, BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Spanned, Subscript, Value,
+};
 
+use super::overloads::AS_NUMBER;
 use crate::error::{Code, Diagnostic, Result};
 use crate::infer::literal;
 use crate::sql::{self, names, walk};
 
 /// The size limit of an expanded call. An argument used twice doubles the size at each nesting level.
 const CALL_BYTES_MAX: usize = 64 << 10;
+
+/// The main names of the functions that only batch queries have.
+pub(super) const NAMES: &str = "approx_count_distinct arg_max arg_min count_if date date_diff dayname epoch epoch_ms first \
+    group_concat isodow json_extract_string last last_day list median mode monthname percentile_disc printf quantile quantile_cont \
+    quantile_disc regexp_matches strftime string_split strlen strptime time_bucket to_json try_strptime typeof weekday";
 
 /// The expansion of `name` for this number of arguments. The call's FILTER, OVER, DISTINCT and ORDER BY go to its outermost
 /// function.
@@ -19,7 +27,7 @@ fn aggregate(name: &str, arguments: usize) -> Option<&'static str> {
         ("arg_min" | "argmin" | "min_by", 2) => "first_value($1 ORDER BY $2) FILTER (WHERE $2 IS NOT NULL)",
         ("first", 1) => "first_value($1)",
         ("last", 1) => "last_value($1)",
-        ("list", 1) => "array_agg($1)",
+        ("list" | "mode", 1) | ("quantile" | "quantile_disc" | "percentile_disc", 2) => "array_agg($1)",
         ("count_if" | "countif", 1) => "count(CASE WHEN $1 THEN 1 END)",
         ("string_agg" | "group_concat", 1) => "string_agg(CAST($1 AS STRING), ',')",
         ("group_concat", 2) => "string_agg(CAST($1 AS STRING), $2)",
@@ -50,6 +58,20 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
             "date_bin($1, CAST($2 AS TIMESTAMP), TIMESTAMP '2000-01-01 00:00:00')"
         }
         ("time_bucket", [_, _]) => "date_bin($1, CAST($2 AS TIMESTAMP), TIMESTAMP '2000-01-03 00:00:00')",
+        ("printf", [format, values @ ..]) => return super::printf::template(&text(format)?, values.len()).map(Some),
+        ("to_json", [_]) => "nullif(left(substr(json_array($1), 2), -1), '')",
+        ("weekday", [_]) => "(dayofweek($1) - 1)",
+        ("isodow", [_]) => "((dayofweek($1) + 5) % 7 + 1)",
+        ("strlen", [_]) => "octet_length($1)",
+        ("age", _) => {
+            return Err(Diagnostic::new(Code::UnknownFunction, "there is no function `age`")
+                .hint("timestampdiff(YEAR, born, current_date) counts whole years; also MONTH, DAY"));
+        }
+        (sql::time_join::MARKER, [kind, ..]) if text(kind)? == "broadcast" => "true",
+        (sql::time_join::MARKER, _) => {
+            return Err(Diagnostic::new(Code::Unsupported, "ASOF, temporal and lookup joins are for a job")
+                .hint("write JOIN LATERAL (SELECT … FROM b WHERE b.ts <= a.ts ORDER BY b.ts DESC LIMIT 1) ON true"));
+        }
         ("date", [_]) => "CAST($1 AS DATE)",
         ("epoch", [_]) => "EXTRACT(EPOCH FROM $1)",
         // `+ 0` rejects timestamps, for which DuckDB's function converts in the opposite direction.
@@ -69,6 +91,7 @@ const JSON_AT_PATH: &str = "coalesce(json_value($1, $2), json_query($1, $2))";
 /// Replaces each such call in `query`.
 pub(super) fn write_out(query: &mut Query) -> Result<()> {
     let flow = walk::expressions_mut(query, |expr| {
+        normalize(expr);
         match written_out(expr) {
             Ok(Some(ours)) => *expr = ours,
             Ok(None) => {}
@@ -79,7 +102,42 @@ pub(super) fn write_out(query: &mut Query) -> Result<()> {
     flow.break_value().map_or(Ok(()), Err)
 }
 
+/// Completes open slices, lets `sum` and `avg` take booleans, and turns WITHIN GROUP into an argument.
+fn normalize(expr: &mut Expr) {
+    let number = |text: &str| Expr::value(Value::Number(text.to_owned(), false));
+    match expr {
+        Expr::CompoundFieldAccess { access_chain, .. } => {
+            for access in access_chain {
+                if let AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, stride: None }) = access {
+                    lower_bound.get_or_insert_with(|| number("1"));
+                    upper_bound.get_or_insert_with(|| number("-1"));
+                }
+            }
+        }
+        Expr::Function(Function { name, args: FunctionArguments::List(list), within_group, .. }) => {
+            match (names::last(name).to_ascii_lowercase().as_str(), list.args.as_mut_slice(), within_group.as_slice()) {
+                ("sum" | "avg", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))], []) => {
+                    let (op, right) = (BinaryOperator::Custom(AS_NUMBER.to_owned()), Box::new(number("0")));
+                    *value = Expr::BinaryOp { left: Box::new(value.clone()), op, right };
+                }
+                ("mode", [], [key]) | ("percentile_disc", [_], [key]) if key.options.asc != Some(false) => {
+                    list.args.insert(0, FunctionArg::Unnamed(FunctionArgExpr::Expr(within_group.remove(0).expr)));
+                }
+                _ => {}
+            }
+        }
+        _ => {}
+    }
+}
+
 fn written_out(expr: &Expr) -> Result<Option<Expr>> {
+    if let Expr::InList { expr: value, list, negated } = expr
+        && let [Expr::Function(Function { name, args: FunctionArguments::List(list), .. })] = list.as_slice()
+        && names::last(name) == sql::shorthand::ELEMENTS
+        && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(list))] = list.args.as_slice()
+    {
+        return filled(if *negated { "(NOT array_has($1, $2))" } else { "array_has($1, $2)" }, &[list, value], expr).map(Some);
+    }
     let Expr::Function(call @ Function { args: FunctionArguments::List(list), .. }) = expr else { return Ok(None) };
     let plain = list.args.iter().map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)) => Some(argument),
@@ -108,7 +166,22 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
         let both = |left, right| Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right });
         *filter = filter.take().into_iter().chain(call.filter.clone()).reduce(both);
     }
-    Ok(Some(ours))
+    if name == "list" || !template.starts_with("array_agg") {
+        return Ok(Some(ours));
+    }
+    // Each row would hold a copy of its whole frame.
+    if call.over.is_some() {
+        return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} doesn't take OVER"))
+            .hint("compute it with GROUP BY, and join the result"));
+    }
+    let quantile = |fraction: &Expr| filled("__quantile($1, $2)", &[&ours, fraction], expr);
+    Ok(Some(match arguments.get(1) {
+        None => filled("__mode($1)", &[&ours], expr)?,
+        Some(Expr::Array(fractions)) => {
+            sql::group_window::call("make_array", expr.span(), fractions.elem.iter().map(quantile).collect::<Result<_>>()?)
+        }
+        Some(fraction) => quantile(fraction)?,
+    }))
 }
 
 /// `template` with `arguments` for `$1`, `$2`, …, with the span of `call`.

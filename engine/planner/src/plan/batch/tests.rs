@@ -334,6 +334,73 @@ fn functions_go_by_the_names_that_duckdb_has() {
 }
 
 #[test]
+fn an_alias_does_not_hide_its_column() {
+    assert_answers(&[
+        ("SELECT -id AS id FROM # ORDER BY id + 0", "-1\n-2\n-3"),
+        ("SELECT -id AS id FROM # ORDER BY id", "-3\n-2\n-1"),
+        ("WITH t AS (FROM #) FROM (SELECT -id AS amount FROM t ORDER BY amount + 0 LIMIT 1)", "-1"),
+        ("SELECT city, sum(id) AS id FROM # GROUP BY 1 ORDER BY sum(id)", "Rome|2\nOslo|4"),
+        ("SELECT city, min(id) AS id FROM # GROUP BY ALL ORDER BY count(id), 1", "Rome|2\nOslo|1"),
+        ("SELECT city, sum(id) AS id FROM # GROUP BY 1 ORDER BY -id", "Oslo|4\nRome|2"),
+        ("SELECT city, sum(id) AS id FROM # GROUP BY 1 HAVING id > 3 AND min(id) = 1", "Oslo|4"),
+        ("SELECT -id AS id FROM # GROUP BY id HAVING id > 2", "-3"),
+        ("SELECT strftime(ts, '%b') ts FROM # ORDER BY month(ts)", "Jan\nFeb\nFeb"),
+        ("SELECT * REPLACE (-id AS id) FROM (SELECT id FROM #) ORDER BY id + 0", "-1\n-2\n-3"),
+        ("SELECT id, * FROM '@/more.csv'", "9|Bern|9"),
+    ]);
+}
+
+#[test]
+fn everyday_duckdb_expressions_work() {
+    assert_answers(&[
+        ("SELECT sum(b), sum(b = 'true'), sum(b = 0), sum(b = 2) FROM (SELECT id > 1 AS b FROM #)", "2|2|1|0"),
+        ("SELECT -7 // 2, 2 ** 3 = 8, city[2:3], city[-2:], city[:-9], city[1] FROM # LIMIT 1", "-3|true|sl|lo||O"),
+        (
+            "SELECT 'b' IN t.l, 'b' NOT IN l, 3 IN [1, 2], position('b' IN l[2]) FROM (SELECT ['a', 'b'] l) t",
+            "true|false|false|1",
+        ),
+        ("SELECT user.*, user->>'name', to_json(user) FROM '@/e.json'", r#"a|a|{"name":"a"}"#),
+        (
+            "SELECT mode(city), quantile(id, [0, 0.34, 1]), quantile(amount, 0.5), typeof(sum(id)) FROM #",
+            "Oslo|[1, 2, 3]|2.5|BIGINT",
+        ),
+        ("SELECT mode() WITHIN GROUP (ORDER BY amount) FROM # GROUP BY city ORDER BY 1 DESC", "\n2.5"),
+        ("SELECT quantile(id, 2) FROM #", "a quantile must be between 0 and 1"),
+        ("SELECT printf('%-5s%03d %5.2f%%', city, -id, amount), weekday(ts), isodow(ts) FROM # LIMIT 1", "Oslo -01  2.50%|3|3"),
+        ("WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 4) SELECT sum(n) FROM t", "10"),
+        ("FROM # a ASOF JOIN # b ON a.ts > b.ts", "ASOF, temporal and lookup joins are for a job"),
+        ("PIVOT # ON city", "PIVOT can't be run yet"),
+    ]);
+    let error = ask_in(&mut session(), r#"FROM (SELECT 'a' AS note) WHERE note = "north""#).unwrap_err();
+    assert!(error.hint.unwrap().contains("single quotes: 'north'"));
+}
+
+#[test]
+fn lateral_joins_and_row_subqueries_work() {
+    assert_answers(&[
+        (
+            "SELECT a.id, x.id FROM # a LEFT JOIN LATERAL (FROM # b WHERE b.ts < a.ts ORDER BY b.ts DESC LIMIT 1) x ON true ORDER BY 1",
+            "1|\n2|1\n3|2",
+        ),
+        ("SELECT id FROM # WHERE (id, amount) NOT IN (SELECT id, 2.5 FROM #)", "3"),
+        ("SELECT x, n FROM (SELECT [7, 8] l), UNNEST(l) WITH ORDINALITY u (x, n)", "7|1\n8|2"),
+        ("SELECT id FROM # a ORDER BY (SELECT count(*) FROM # b WHERE b.city = a.city), id", "2\n1\n3"),
+    ]);
+}
+
+#[test]
+fn create_table_as_stores_rows_within_the_memory_limit() {
+    let options = BatchOptions { memory_bytes: 1 << 20, ..session().options };
+    let mut session = BatchSession::new(options).unwrap();
+    let mut ask = |sql| ask_in(&mut session, sql);
+    let first = ask("CREATE TABLE t AS SELECT random() AS r; FROM t").unwrap();
+    assert_eq!(ask("CREATE OR REPLACE TABLE t AS FROM range(1000000)").unwrap_err().code, Code::MemoryExceeded);
+    assert_eq!(ask("CREATE OR REPLACE TABLE t AS FROM t; CREATE VIEW v AS FROM t; FROM v").unwrap(), first);
+    assert_eq!(ask("SHOW TABLES").unwrap(), "t\nv");
+    assert_eq!(ask("DROP TABLE t; FROM t").unwrap_err().code, Code::UnknownTable);
+}
+
+#[test]
 fn outer_joins_and_subqueries_give_the_rows_of_a_job() {
     assert_answers(&[
         ("SELECT id, m.city FROM # o RIGHT JOIN '@/more.csv' m USING (id)", "9|Bern"),

@@ -12,7 +12,8 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Distinct, Expr, ExprFunctionExt, Join, LogicalPlan, LogicalPlanBuilder};
 use datafusion::optimizer::AnalyzerRule;
 
-use super::decorrelate::{Fresh, columns_of, project};
+use super::decorrelate::{Fresh, columns_of, outer_columns, project};
+use super::lateral::is_lateral;
 use super::rules::any_expression;
 use super::subquery;
 
@@ -28,12 +29,7 @@ impl AnalyzerRule for BatchJoins {
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
         let fresh = Fresh::default();
         let search = plan.apply_with_subqueries(|node| {
-            let is_outer_join = matches!(node, LogicalPlan::Join(join) if join.join_type.is_outer());
-            Ok(if is_outer_join && node.contains_outer_reference() {
-                TreeNodeRecursion::Stop
-            } else {
-                TreeNodeRecursion::Continue
-            })
+            Ok(if needs_own_decorrelation(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })?;
         let plans_all = search == TreeNodeRecursion::Stop;
         let done = plan.transform_up_with_subqueries(|node| match node {
@@ -42,6 +38,18 @@ impl AnalyzerRule for BatchJoins {
             node => Ok(Transformed::no(node)),
         })?;
         Ok(done.data)
+    }
+}
+
+/// Whether DataFusion fails on a subquery at this node, or gets it wrong.
+fn needs_own_decorrelation(node: &LogicalPlan) -> bool {
+    match node {
+        LogicalPlan::Join(join) => is_lateral(&join.right) || (join.join_type.is_outer() && node.contains_outer_reference()),
+        LogicalPlan::Sort(_) => any_expression(node, subquery::is_in),
+        LogicalPlan::Limit(_) => outer_columns(node).is_ok_and(|columns| !columns.is_empty()),
+        // IN of several columns, as `sql::row_values` writes it.
+        LogicalPlan::SubqueryAlias(alias) => alias.alias.table() == "__in",
+        _ => false,
     }
 }
 

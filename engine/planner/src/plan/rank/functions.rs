@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
@@ -59,6 +60,19 @@ impl WindowUDFImpl for PlannedFunction {
     }
 
     fn partition_evaluator(&self, _args: PartitionEvaluatorArgs<'_>) -> Result<Box<dyn PartitionEvaluator>> {
+        if self.name == "row_number" {
+            return Ok(Box::new(RowNumber));
+        }
         Err(DataFusionError::Internal(format!("{} is not run by DataFusion", self.name)))
+    }
+}
+
+/// Numbers the rows of a correlated `LIMIT` in a batch query.
+#[derive(Debug)]
+struct RowNumber;
+
+impl PartitionEvaluator for RowNumber {
+    fn evaluate_all(&mut self, _values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
+        Ok(Arc::new(Int64Array::from_iter_values(1..=rows as i64)))
     }
 }
