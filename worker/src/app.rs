@@ -24,6 +24,11 @@ pub fn main_with_arguments() -> Exit {
     if std::env::args_os().len() == 1 && is_terminal() {
         return query::shell(&Console::new(LogFormat::Text));
     }
+    if std::env::args_os().len() == 1
+        && let Some(exit) = query::run_piped(&Console::new(LogFormat::Text))
+    {
+        return exit;
+    }
     let ran = Cli::command().try_get_matches().and_then(|matches| match matches.subcommand_matches(slots::COMMAND) {
         Some(own) => {
             let console = Console::new(own.get_one::<LogFormat>("log").copied().unwrap_or(LogFormat::Text));

@@ -277,7 +277,8 @@ pub struct RunArgs {
 /// Arguments of `query`.
 #[derive(Args, Clone, Debug)]
 pub struct QueryArgs {
-    /// What is asked; several statements stand behind each other with `;`
+    /// The statements, separated by `;`, or '-' to read them from stdin
+    #[arg(allow_hyphen_values = true, value_parser = statements)]
     pub sql: String,
 
     /// The form of the answer [default: by the name of -o's file, else a table]
@@ -305,6 +306,20 @@ pub struct QueryArgs {
     pub memory: Option<MemorySize>,
 }
 
+/// SQL may begin with a `--` comment, but a single line that begins with a dash is a misspelt option.
+fn statements(text: &str) -> Result<String, String> {
+    if text.starts_with('-') && text != "-" && !text.contains('\n') {
+        return Err("there is no such option".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+/// The extension of a file in lower case, ignoring a final `.gz`.
+pub(crate) fn format_extension(path: &std::path::Path) -> Option<String> {
+    let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
+    Some(name.strip_suffix(".gz").unwrap_or(&name).rsplit_once('.')?.1.to_owned())
+}
+
 /// The form of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AnswerFormat {
@@ -322,8 +337,8 @@ impl AnswerFormat {
     /// Infers the format from the file name; stdout gets a table.
     pub(crate) fn of_path(path: Option<&std::path::Path>) -> Result<Self, Diagnostic> {
         let Some(path) = path.filter(|path| *path != std::path::Path::new("-")) else { return Ok(Self::Table) };
-        Ok(match path.extension().map(|e| e.to_string_lossy().to_ascii_lowercase()).as_deref() {
-            Some("csv") => Self::Csv,
+        Ok(match format_extension(path).as_deref() {
+            Some("csv" | "tsv") => Self::Csv,
             Some("json" | "jsonl" | "ndjson") => Self::Json,
             Some("parquet") => Self::Parquet,
             Some("txt") => Self::Table,

@@ -29,6 +29,8 @@ pub struct Asker<'c> {
     interrupt: Interrupt,
     /// The output format.
     pub format: AnswerFormat,
+    /// Whether CSV is separated by tabs.
+    pub is_tsv: bool,
     /// Size limits of a printed table.
     pub screen: Screen,
     /// Whether to print how long each query took.
@@ -62,7 +64,15 @@ impl<'c> Asker<'c> {
             stdin,
             config: settings.iter().cloned().collect(),
         })?;
-        Ok(Self { console, session, interrupt, format: AnswerFormat::Table, screen: Screen::default(), tells_time: false })
+        Ok(Self {
+            console,
+            session,
+            interrupt,
+            format: AnswerFormat::Table,
+            is_tsv: false,
+            screen: Screen::default(),
+            tells_time: false,
+        })
     }
 
     /// Runs the statements of `source`, writes their results and reports errors.
@@ -87,12 +97,17 @@ impl<'c> Asker<'c> {
                     );
                     return Err(error.at(statement.span).hint("ask one question, or put them together by UNION ALL"));
                 }
-                Output { format: self.format, screen: self.screen, waiting, started }.write(self.console, reply, target)
+                Output { format: self.format, is_tsv: self.is_tsv, screen: self.screen, waiting, started }.write(
+                    self.console,
+                    reply,
+                    target,
+                )
             });
             self.interrupt.watch(None);
             if let Some(signal) = self.interrupt.signal() {
                 return Asked::Refused(Exit::Interrupted(signal));
             }
+            self.session.take_notes().iter().for_each(|note| self.console.info(note));
             report_skipped(self.console, &reading);
             match outcome {
                 Ok(true) => {}

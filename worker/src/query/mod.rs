@@ -16,6 +16,8 @@ mod target;
 mod waiting;
 mod words;
 
+use std::io::IsTerminal;
+
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::infer::{self, Given};
 
@@ -25,14 +27,40 @@ use self::interrupt::Interrupt;
 use self::stdin::Input;
 use self::target::Target;
 use crate::app::Console;
-use crate::command::{AnswerFormat, QueryArgs, SchemaArgs};
+use crate::command::{AnswerFormat, QueryArgs, SchemaArgs, format_extension};
 use crate::exit::Exit;
 use crate::job_file::SourceText;
 
 pub(crate) use shell::shell;
 
+/// Runs the statements on stdin; `None` if there are none.
+pub(crate) fn run_piped(console: &Console) -> Option<Exit> {
+    if std::io::stdin().is_terminal() {
+        return None;
+    }
+    let arguments = QueryArgs {
+        sql: "-".to_owned(),
+        format: None,
+        output: None,
+        overwrite: false,
+        rows: None,
+        settings: Vec::new(),
+        memory: None,
+    };
+    match stdin::statements() {
+        Ok(sql) if sql.trim().is_empty() => None,
+        Ok(sql) => Some(run_text(console, &arguments, sql)),
+        Err(error) => Some(console.refuse_alone(error)),
+    }
+}
+
 /// Runs the queries of `arguments`.
 pub(crate) fn run(console: &Console, arguments: &QueryArgs) -> Exit {
+    let sql = if arguments.sql == "-" { stdin::statements() } else { Ok(arguments.sql.clone()) };
+    sql.map_or_else(|error| console.refuse_alone(error), |sql| run_text(console, arguments, sql))
+}
+
+fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
     let format = match arguments.format.map_or_else(|| AnswerFormat::of_path(arguments.output.as_deref()), Ok) {
         Ok(format) => format,
         Err(error) => return console.refuse_alone(error),
@@ -54,8 +82,9 @@ pub(crate) fn run(console: &Console, arguments: &QueryArgs) -> Exit {
         Err(errors) => return console.refuse_all(&errors),
     };
     asker.format = format;
+    asker.is_tsv = arguments.output.as_deref().and_then(format_extension).as_deref() == Some("tsv");
     asker.screen = Screen::of(is_terminal, arguments.rows.unwrap_or_default());
-    let source = SourceText { name: "<query>".to_owned(), text: arguments.sql.clone() };
+    let source = SourceText { name: "<query>".to_owned(), text: sql };
     match asker.ask(&source, &mut target) {
         Asked::Answered => match target.finish() {
             Ok(()) => Exit::Success,

@@ -24,6 +24,8 @@ use crate::text_table::TextTable;
 pub struct Output {
     /// The output format.
     pub format: AnswerFormat,
+    /// Whether CSV is separated by tabs.
+    pub is_tsv: bool,
     /// The size limits of a table.
     pub screen: Screen,
     /// The progress line to clear before the first row is written.
@@ -70,7 +72,7 @@ impl Output {
             AnswerFormat::Csv | AnswerFormat::Json => {
                 let is_csv = self.format == AnswerFormat::Csv;
                 let schema = if is_csv { in_cells(answer.schema()) } else { with_texts(answer.schema()) };
-                let mut encoder = encoder(is_csv, &schema)?;
+                let mut encoder = encoder(is_csv.then_some(if self.is_tsv { "\\t" } else { "," }), &schema)?;
                 let mut text = Vec::new();
                 encoder.start(&mut text);
                 while let Some(batch) = answer.next_batch()? {
@@ -131,9 +133,15 @@ fn listed(text: &str, columns: &[&str]) -> String {
     format!("{}\n", table.with_rule())
 }
 
-fn encoder(is_csv: bool, schema: &SchemaRef) -> Result<Box<dyn Encoder>> {
-    let csv = [("format", "csv"), ("csv.header", "true"), ("csv.null-literal", "")];
-    let options = if is_csv { &csv[..] } else { &[("format", "json")] };
+/// An encoder of CSV if there is a delimiter, else of JSON.
+fn encoder(delimiter: Option<&str>, schema: &SchemaRef) -> Result<Box<dyn Encoder>> {
+    let csv = [
+        ("format", "csv"),
+        ("csv.header", "true"),
+        ("csv.null-literal", ""),
+        ("csv.field-delimiter", delimiter.unwrap_or_default()),
+    ];
+    let options = if delimiter.is_some() { &csv[..] } else { &[("format", "json")] };
     let options = Options::new(options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned(), None)));
     Format::read(&options)?.encoder(schema)
 }
@@ -175,7 +183,7 @@ fn json_texts(column: &ArrayRef, field: &FieldRef) -> Result<ArrayRef> {
     let schema = Arc::new(Schema::new(vec![field]));
     let rows = RecordBatch::try_new(schema.clone(), vec![column.clone()]).map_err(internal)?;
     let mut text = Vec::new();
-    encoder(false, &schema)?.encode(&rows, None, &mut text)?;
+    encoder(None, &schema)?.encode(&rows, None, &mut text)?;
     let text = String::from_utf8(text).map_err(internal)?;
     // Each line is {"v":…}.
     let values = text.lines().map(|line| line.strip_prefix("{\"v\":").and_then(|rest| rest.strip_suffix('}')));

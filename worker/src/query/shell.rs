@@ -7,6 +7,7 @@ use rustyline::config::{BellStyle, Builder, CompletionType};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_engine::infer::quoted;
 
 use super::ask::{Asked, Asker};
 use super::grid::Screen;
@@ -33,6 +34,7 @@ Ask files a question, and end it with a semicolon:
   .format table|csv|json   how answers are written
   .read FILE               do what the statements of a file say
   .schema FILE             the CREATE TABLE that reads a file
+  .schema [NAME]           the columns of tables and views
   .tables                  what was defined
   .help, .quit             also: help, exit, Ctrl-D
 
@@ -132,7 +134,15 @@ fn command(console: &Console, asker: &mut Asker<'_>, line: &str) -> bool {
             };
             console.rows(&text);
         }
-        ("schema", file) if !file.is_empty() => {
+        ("schema", name) if name.is_empty() || asker.session.names().any(|known| known.eq_ignore_ascii_case(name)) => {
+            let names = asker.session.names().filter(|known| name.is_empty() || known.eq_ignore_ascii_case(name));
+            let texts: Vec<_> = names.map(|name| (format!("{name}\n"), format!("DESCRIBE {}", quoted(name)))).collect();
+            for (title, text) in texts {
+                console.rows(&title);
+                ask(console, asker, &SourceText { name: String::new(), text });
+            }
+        }
+        ("schema", file) => {
             super::schema(console, &SchemaArgs { file: file.to_owned(), name: None, all: false });
         }
         ("read", file) if !file.is_empty() => match std::fs::read_to_string(file) {

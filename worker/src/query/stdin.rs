@@ -1,10 +1,11 @@
 //! Spools piped input to a file, since its schema must be inferred before its rows are read.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 
 use tempfile::NamedTempFile;
 use tiderace_engine::error::{Code, Diagnostic, Result};
+use tiderace_engine::sql::SCRIPT_BYTES_MAX;
 
 /// The standard input, if a query reads it.
 #[derive(Debug)]
@@ -54,4 +55,10 @@ impl Input {
             Self::Copy(copy) => Some(copy.path().to_owned()),
         }
     }
+}
+
+/// Reads SQL from stdin: at most one byte more than the parser accepts.
+pub fn statements() -> Result<String> {
+    io::read_to_string(io::stdin().take(SCRIPT_BYTES_MAX as u64 + 1))
+        .map_err(|error| Diagnostic::new(Code::FileUnreadable, format!("the standard input can't be read as SQL: {error}")))
 }

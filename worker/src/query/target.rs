@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use flate2::write::GzEncoder;
 use tempfile::NamedTempFile;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
@@ -19,6 +20,8 @@ pub enum Target {
     Device(File, PathBuf),
     /// A terminal's pager.
     Pager(Pager),
+    /// Another target, compressed.
+    Gzip(Box<GzEncoder<Self>>),
     /// A temporary file that is renamed at the end.
     File {
         /// The temporary file.
@@ -63,7 +66,9 @@ impl Target {
         // Like any new file, subject to the umask.
         let new = builder.prefix(".tiderace-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder);
         let new = BufWriter::with_capacity(256 * 1024, new.map_err(|error| failed(path, &error))?);
-        Ok(Self::File { new, path: path.to_owned(), replaces })
+        let file = Self::File { new, path: path.to_owned(), replaces };
+        let is_gzip = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
+        Ok(if is_gzip { Self::Gzip(Box::new(GzEncoder::new(file, flate2::Compression::default()))) } else { file })
     }
 
     /// The terminal, through a pager if the result is longer than `height` lines.
@@ -79,6 +84,10 @@ impl Target {
                 _ => Ok(()),
             },
             Self::Device(..) => Ok(()),
+            Self::Gzip(encoder) => {
+                let path = encoder.get_ref().name().to_owned();
+                GzEncoder::finish(*encoder).map_err(|error| failed(&path, &error))?.finish()
+            }
             Self::Pager(pager) => match pager.finish() {
                 Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(failed(Path::new("stdout"), &error)),
                 _ => Ok(()),
@@ -102,6 +111,7 @@ impl Target {
     pub fn name(&self) -> &Path {
         match self {
             Self::Stdout(_) | Self::Pager(_) => Path::new("stdout"),
+            Self::Gzip(encoder) => encoder.get_ref().name(),
             Self::Device(_, path) | Self::File { path, .. } => path,
         }
     }
@@ -113,6 +123,7 @@ impl Write for Target {
             Self::Stdout(out) => out.write(bytes),
             Self::Device(device, _) => device.write(bytes),
             Self::Pager(pager) => pager.write(bytes),
+            Self::Gzip(encoder) => encoder.write(bytes),
             Self::File { new, .. } => new.write(bytes),
         }
     }
@@ -122,6 +133,7 @@ impl Write for Target {
             Self::Stdout(out) => out.flush(),
             Self::Device(device, _) => device.flush(),
             Self::Pager(pager) => pager.flush(),
+            Self::Gzip(encoder) => encoder.flush(),
             Self::File { new, .. } => new.flush(),
         }
     }

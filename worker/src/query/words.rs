@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use rustyline::completion::{Completer, Pair};
@@ -12,6 +12,7 @@ use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 use tiderace_engine::functions;
 use tiderace_engine::infer::{self, Given, quoted};
+use tiderace_engine::plan::batch::BatchSession;
 
 const KEYWORDS: &[&str] = &[
     "SELECT",
@@ -73,7 +74,8 @@ pub struct Words {
 impl Words {
     /// Starts with the names of all functions.
     pub fn new() -> Self {
-        Self { functions: functions::list().into_iter().map(|function| function.name).collect(), ..Self::default() }
+        let of_jobs = functions::list().into_iter().map(|function| function.name);
+        Self { functions: of_jobs.chain(BatchSession::function_names().map(str::to_owned)).collect(), ..Self::default() }
     }
 
     fn columns(&self, path: &str) -> Vec<String> {
@@ -137,8 +139,9 @@ impl Completer for Words {
 
     fn complete(&self, line: &str, pos: usize, _context: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
         let before = &line[..pos];
-        if let Some((quote, start)) = open_quote(before) {
-            return Ok((start, if quote == '\'' { paths(&before[start..]) } else { Vec::new() }));
+        let quote = open_quote(before);
+        if let Some(('\'', start)) = quote {
+            return Ok((start, paths(&before[start..])));
         }
         if let Some((command, path)) = before.split_once(' ').filter(|(command, _)| matches!(*command, ".schema" | ".read")) {
             let found = paths(path)
@@ -149,15 +152,25 @@ impl Completer for Words {
         let start = before
             .rfind(|c: char| !c.is_alphanumeric() && c != '_')
             .map_or(0, |at| at + before[at..].chars().next().map_or(1, char::len_utf8));
+        let start = quote.map_or(start, |(_, start)| start);
         let begun = before[start..].to_lowercase();
-        if begun.is_empty() {
+        if begun.is_empty() && quote.is_none() {
             return Ok((start, Vec::new()));
         }
         let files = line.split('\'').skip(1).step_by(2).filter(|path| path.contains(['.', '/']));
         let columns: Vec<String> = files.flat_map(|path| self.columns(path)).chain(self.names.iter().cloned()).collect();
+        let is_begun = |name: &&String| name.to_lowercase().starts_with(&begun);
+        if quote.is_some() {
+            let names: BTreeSet<&String> = columns.iter().filter(is_begun).take(OFFERED_MAX).collect();
+            let pair = |name: &String| Pair { display: name.clone(), replacement: name.replace('"', "\"\"") + "\"" };
+            return Ok((start, names.into_iter().map(pair).collect()));
+        }
         let is_upper = before[start..].chars().all(|c| !c.is_lowercase());
         let keywords = KEYWORDS.iter().map(|word| if is_upper { (*word).to_owned() } else { word.to_lowercase() });
-        let words = columns.iter().map(|name| quoted(name)).chain(self.functions.iter().cloned()).chain(keywords);
+        // Mixed case suggests a column: `Uni` is `"Unit Price"` rather than UNION.
+        let is_column = !is_upper && before[start..] != begun && columns.iter().any(|name| is_begun(&name));
+        let others = self.functions.iter().cloned().chain(keywords).filter(|_| !is_column);
+        let words = columns.iter().map(|name| quoted(name)).chain(others);
         let mut found: Vec<String> =
             words.filter(|word| word.trim_start_matches('"').to_lowercase().starts_with(&begun)).collect();
         found.truncate(OFFERED_MAX);
@@ -220,6 +233,9 @@ mod tests {
         assert_eq!(complete(&line).1, ["amount"]);
         let line = format!("SELECT * FROM '{path}/orders.csv' ORDER BY ord");
         assert_eq!(complete(&line).1, ["\"Order ID\"", "order by"]);
+        assert_eq!(complete(&format!("FROM '{path}/orders.csv' SELECT Ord")).1, ["\"Order ID\""]);
+        assert_eq!(complete(&format!("FROM '{path}/orders.csv' SELECT \"Order I")).1, ["Order ID\""]);
+        assert_eq!(complete("SELECT strf").1, ["strftime"]);
         assert!(complete("SELECT split_i").1.contains(&"split_index".to_owned()));
     }
 }

@@ -50,7 +50,7 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
         csv.rows,
         "id,city,amount,at\n1,Oslo,2.5,2026-01-01 12:00:00\n2,\"Bern, CH\",3.0,2026-01-01 13:00:00\n3,,4.0,\n4,\"\",1.0,\n"
     );
-    for name in ["copy.csv", "copy.json", "copy.parquet"] {
+    for name in ["copy.csv", "copy.tsv", "copy.csv.gz", "copy.json", "copy.parquet"] {
         let path = dir.path().join(name);
         let out = ask(dir.path(), "SELECT * FROM '@/orders.csv'", &["-o", path.to_str().unwrap()]);
         assert_eq!((out.exit, out.rows.as_str()), (0, ""), "{}", out.notes);
@@ -63,7 +63,20 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
         assert_eq!(ask(dir.path(), &format!("SELECT * FROM '@/{name}'"), &["--format", "csv"]).rows, "id\n1\n");
     }
     // No other files are left behind.
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 6);
+    assert!(fs::read(dir.path().join("copy.csv.gz")).unwrap().starts_with(&[0x1f, 0x8b]));
+    let tabs = dir.path().join("tabs.tsv");
+    ask(dir.path(), "SELECT 1 a, 2 b", &["-o", tabs.to_str().unwrap()]);
+    assert_eq!(fs::read_to_string(tabs).unwrap(), "a\tb\n1\t2\n");
+}
+
+#[test]
+fn sql_may_begin_with_a_comment_or_come_from_stdin() {
+    let sql = "-- the answer\nSELECT 6 * 7 AS n;";
+    for out in [tiderace(&["query", sql]), tiderace_with(&["query", "-"], sql), tiderace_with(&[], sql)] {
+        assert!(out.exit == 0 && out.rows.contains("42"), "{}", out.notes);
+    }
+    assert_eq!(tiderace(&["query", "--formt"]).exit, 2);
 }
 
 #[test]
