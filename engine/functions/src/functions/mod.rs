@@ -209,7 +209,7 @@ pub fn builtin(name: &str) -> Result<ScalarUDF> {
 /// Whether a Java or PostgreSQL pattern includes a time zone. Invalid patterns are reported where they are used.
 #[doc(hidden)]
 pub fn pattern_says_zone(text: &str) -> bool {
-    time_format::Pattern::either(text).is_ok_and(|pattern| pattern.has_zone())
+    time_format::Pattern::either(text).or_else(|_| time_format::Pattern::postgres(text)).is_ok_and(|pattern| pattern.has_zone())
 }
 
 /// Every scalar function, by name.

@@ -164,7 +164,8 @@ impl Pattern {
     pub(super) fn either(text: &str) -> Result<Self> {
         let is_postgres =
             ["HH24", "HH12", "YYYY", "MI", "DD", "Mon", "Day", "MON", "MONTH", "Month"].iter().any(|word| text.contains(word));
-        if is_postgres { Self::postgres(text) } else { Self::java(text) }
+        // In a mixed pattern such as `YYYY-MM-dd HH:mm`, `mm` must not be read as the month.
+        if is_postgres { Self::postgres_with(text, false) } else { Self::java(text) }
     }
 
     /// Parses a pattern of Java's `DateTimeFormatter`.
@@ -226,6 +227,10 @@ impl Pattern {
 
     /// Parses a pattern of PostgreSQL's `to_char`.
     pub(super) fn postgres(text: &str) -> Result<Self> {
+        Self::postgres_with(text, true)
+    }
+
+    fn postgres_with(text: &str, allows_lower_case: bool) -> Result<Self> {
         let mut items = Vec::new();
         let mut rest = text;
         let mut is_filled = true;
@@ -238,7 +243,7 @@ impl Pattern {
                 rest = &rest[end + 2..];
                 continue;
             }
-            if let Some(more) = rest.strip_prefix("FM") {
+            if let Some(more) = rest.strip_prefix("FM").or_else(|| rest.strip_prefix("fm").filter(|_| allows_lower_case)) {
                 is_filled = false;
                 rest = more;
                 continue;
@@ -285,7 +290,11 @@ impl Pattern {
                 ("yyyy", Item::Year(width(4))),
             ];
             for (word, item) in known {
-                if let Some(more) = rest.strip_prefix(word) {
+                // `ssss` is a field of its own, the seconds of the day.
+                let is_number =
+                    (item.is_numeric() || matches!(item, Item::IsoWeek(_) | Item::IsoYear(_))) && !rest.starts_with("ssss");
+                let lower = || (allows_lower_case && is_number).then(|| rest.strip_prefix(word.to_ascii_lowercase().as_str()))?;
+                if let Some(more) = rest.strip_prefix(word).or_else(lower) {
                     items.push(item);
                     rest = more;
                     is_filled = true;
