@@ -10,12 +10,14 @@
 //! Every position in the syntax tree, including sqlparser's own nodes, encodes an offset in the user's text, which [`span_of`]
 //! decodes without a side table. Planner errors therefore point at the right character even after a `${…}` substitution.
 
+mod array_query;
 pub mod ast;
 pub(crate) mod balance;
 mod dialect;
 mod distinct_on;
 mod emit;
 mod fetch;
+mod format_date;
 pub(crate) mod group_window;
 mod grouping;
 mod hints;

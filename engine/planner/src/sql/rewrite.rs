@@ -4,7 +4,7 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, Query, Select, Visit, VisitMut, VisitorMut};
+use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut, VisitorMut};
 
 use super::ast::{ColumnKind, Statement, StatementKind};
 use super::walk;
@@ -57,6 +57,16 @@ pub(super) fn node(node: &mut (impl Visit + VisitMut), errors: &mut Vec<Diagnost
     debug_assert!(flow.is_continue(), "the rewriter never stops early");
 }
 
+fn minus_as_except(mut body: &mut SetExpr) {
+    while let SetExpr::SetOperation { op, left, right, .. } = body {
+        if *op == SetOperator::Minus {
+            *op = SetOperator::Except;
+        }
+        minus_as_except(right);
+        body = left.as_mut();
+    }
+}
+
 struct Rewriter<'e> {
     errors: &'e mut Vec<Diagnostic>,
 }
@@ -66,6 +76,7 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         balance::branches(query);
+        minus_as_except(&mut query.body);
         self.errors.extend(super::time_join::rewrite(query).err());
         ControlFlow::Continue(())
     }
@@ -105,6 +116,7 @@ impl VisitorMut for Rewriter<'_> {
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         ignored::check_expr(expr, self.errors);
         self.errors.extend(super::row_values::rewrite(expr).err());
+        self.errors.extend(super::array_query::rewrite(expr).err());
         if let Expr::Interval(literal) = expr {
             if let Err(error) = interval::normalize(literal) {
                 self.errors.push(error);

@@ -18,6 +18,7 @@ use super::names;
 use super::query::select_all;
 use super::tokens::span_of_node;
 use crate::error::{Code, Diagnostic, Result};
+use crate::operators::aggregate::AggregateFunction;
 
 /// The size limit for text that a comparison duplicates. Nested comparisons would otherwise grow without bound.
 const REPEATED_BYTES_MAX: usize = 1 << 20;
@@ -78,11 +79,19 @@ fn compares_with_constants(condition: &Expr) -> bool {
 pub(super) fn rewrite(whole: &mut Expr) -> Result<()> {
     let (new, is_negated) = match whole {
         Expr::BinaryOp { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right } => {
-            let Some([a, b]) = members(left).zip(members(right)).map(<[_; 2]>::from).filter(|[a, b]| a.len() == b.len()) else {
+            let Some([a, b]) = operand(left)?.zip(operand(right)?).map(<[_; 2]>::from).filter(|[a, b]| a.len() == b.len()) else {
                 return Ok(());
             };
             check_size(left, 2).and(check_size(right, 2))?;
             (if matches!(op, Eq | NotEq) { equal(&a, &b) } else { ordered(&a, op, &b) }, *op == NotEq)
+        }
+        Expr::Between { expr, negated, low, high } => {
+            let (Some(values), Some(least), Some(most)) = (members(expr), members(low), members(high)) else { return Ok(()) };
+            if values.len() != least.len() || values.len() != most.len() {
+                return Ok(());
+            }
+            check_size(expr, 4).and(check_size(low, 2)).and(check_size(high, 2))?;
+            (joined(vec![ordered(&values, &GtEq, &least), ordered(&values, &LtEq, &most)], &And), *negated)
         }
         Expr::InList { expr, list, negated } => {
             let Some(values) = members(expr) else { return Ok(()) };
@@ -94,6 +103,7 @@ pub(super) fn rewrite(whole: &mut Expr) -> Result<()> {
         }
         Expr::InSubquery { expr, subquery, negated } => {
             let Expr::Tuple(values) = expr.as_ref() else { return Ok(()) };
+            check_not_aggregated(expr)?;
             check_size(expr, 4).and(check_size(&Expr::Subquery(subquery.clone()), 3))?;
             (Members::new(values, subquery).value(), *negated)
         }
@@ -123,6 +133,56 @@ fn check_size(repeated: &Expr, times: usize) -> Result<()> {
     Err(error.at(span_of_node(repeated)).hint("put its parts into views or tables, and join them"))
 }
 
+/// A column of the subquery in [`select_from`].
+pub(super) fn numbered_column(at: usize) -> Expr {
+    Expr::Identifier(Ident::new(format!("__in{at}")))
+}
+
+/// `SELECT item FROM (subquery) AS __in (__in0, …) WHERE condition`.
+pub(super) fn select_from(subquery: &Query, width: usize, item: Option<Expr>, condition: Option<Expr>) -> Box<Query> {
+    let name = Ident::new("__in");
+    let mut query = select_all(ObjectName::from(vec![name.clone()])).query;
+    if let SetExpr::Select(select) = query.body.as_mut() {
+        let columns = (0..width).map(|at| TableAliasColumnDef::from_name(numbered_column(at).to_string())).collect();
+        let alias = Some(TableAlias { explicit: true, name, columns, at: None });
+        select.from[0].relation =
+            TableFactor::Derived { lateral: false, subquery: Box::new(subquery.clone()), alias, sample: None };
+        select.selection = condition;
+        if let Some(item) = item {
+            select.projection = vec![SelectItem::UnnamedExpr(item)];
+        }
+    }
+    query
+}
+
+/// The members of one operand of a comparison: a row, or a subquery of several columns.
+fn operand(row: &Expr) -> Result<Option<Vec<Expr>>> {
+    let Expr::Subquery(query) = row else { return Ok(members(row)) };
+    let Some(width @ 2..) = query.body.as_select().map(|select| select.projection.len()) else { return Ok(None) };
+    check_size(row, 2 * width)?;
+    // Each member selects the whole row, so that a LIMIT chooses the same row for all.
+    let whole = select_from(query, width, Some(call("row", Span::empty(), (0..width).map(numbered_column).collect())), None);
+    let name = |at| Expr::value(Value::SingleQuotedString(format!("c{at}")));
+    Ok(Some((0..width).map(|at| call("get_field", Span::empty(), vec![Expr::Subquery(whole.clone()), name(at)])).collect()))
+}
+
+/// The row before IN moves into the subquery's WHERE, where it can't aggregate.
+fn check_not_aggregated(row: &Expr) -> Result<()> {
+    let found = super::walk::outer_expressions_mut(&mut row.clone(), |part| match part {
+        Expr::Function(it) if AggregateFunction::from_name(&names::last(&it.name).to_lowercase()).is_some() => {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    if found.is_continue() {
+        return Ok(());
+    }
+    let error = Diagnostic::new(Code::UnsupportedJoin, "a row before IN (SELECT …) can't contain an aggregate function");
+    Err(error
+        .at(span_of_node(row))
+        .hint("aggregate in a subquery: FROM (SELECT k, count(*) AS n … GROUP BY k) WHERE (k, n) IN (…)"))
+}
+
 /// `values IN (query)`.
 struct Members<'e> {
     values: &'e [Expr],
@@ -132,24 +192,11 @@ struct Members<'e> {
 
 impl<'e> Members<'e> {
     fn new(values: &'e [Expr], query: &'e Query) -> Self {
-        Self { values, query, columns: (0..values.len()).map(|at| Expr::Identifier(Ident::new(format!("__in{at}")))).collect() }
+        Self { values, query, columns: (0..values.len()).map(numbered_column).collect() }
     }
 
-    /// `SELECT item FROM (query) AS __in (__in0, …) WHERE condition`.
     fn select(&self, item: Option<Expr>, condition: Expr) -> Box<Query> {
-        let name = Ident::new("__in");
-        let mut query = select_all(ObjectName::from(vec![name.clone()])).query;
-        if let SetExpr::Select(select) = query.body.as_mut() {
-            let columns = self.columns.iter().map(|column| TableAliasColumnDef::from_name(column.to_string())).collect();
-            let alias = Some(TableAlias { explicit: true, name, columns, at: None });
-            select.from[0].relation =
-                TableFactor::Derived { lateral: false, subquery: Box::new(self.query.clone()), alias, sample: None };
-            select.selection = Some(condition);
-            if let Some(item) = item {
-                select.projection = vec![SelectItem::UnnamedExpr(item)];
-            }
-        }
-        query
+        select_from(self.query, self.columns.len(), item, Some(condition))
     }
 
     fn has_equal(&self) -> Expr {

@@ -241,6 +241,7 @@ fn function_as_expr(name: &Ident, args: &[FunctionArg]) -> Result<Option<Expr>> 
             };
             Some(call("map", span, vec![list(0), list(1)]))
         }
+        ("FORMAT_DATE", [pattern, day]) => Some(super::format_date::rewrite(pattern, day, span)?),
         ("LOCATE", [part, whole]) => Some(call("strpos", span, vec![(*whole).clone(), (*part).clone()])),
         ("UNIX_TIMESTAMP", []) => Some(call("unix_timestamp", span, vec![call("now", span, Vec::new())])),
         ("TIMESTAMPDIFF", [Expr::Identifier(unit), from, to]) => {

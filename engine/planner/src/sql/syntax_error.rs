@@ -79,6 +79,9 @@ pub(super) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
         Some(index) => span_of(tokens[index].span).unwrap_or(span),
         None => offset.map_or(Span { start: span.end, end: span.end }, |offset| Span { start: offset, end: offset + 1 }),
     };
+    if let Some(frame) = found.and_then(|index| unsupported_frame(&tokens[index..])) {
+        return frame.at(place);
+    }
     let expected = message
         .strip_prefix("Expected: ")
         .or_else(|| message.strip_prefix("Expected "))
@@ -98,6 +101,24 @@ pub(super) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
             _ => diagnostic,
         },
     }
+}
+
+/// Detects frame clauses of OVER that the parser doesn't know, at the start of `tokens`.
+fn unsupported_frame(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
+    let mut code = tokens.iter().filter(|t| !is_space(t)).map(|t| &t.token);
+    let (first, second) = (code.next()?, code.next()?);
+    let (what, hint) = if is_word(first, "EXCLUDE") && ["CURRENT", "GROUP", "TIES", "NO"].iter().any(|word| is_word(second, word))
+    {
+        ("EXCLUDE in a frame of OVER is not supported", "to leave out the current row, write ROWS BETWEEN … AND 1 PRECEDING")
+    } else if is_word(first, "SESSION") && is_word(second, "WITH") {
+        (
+            "SESSION WITH GAP as a frame of OVER is not supported",
+            "read FROM SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), gap), which gives each row the bounds of its session",
+        )
+    } else {
+        return None;
+    };
+    Some(Diagnostic::new(Code::UnsupportedOver, what).hint(hint))
 }
 
 /// Detects EMIT inside parentheses. Only the outermost query may have it.
@@ -131,7 +152,8 @@ fn misspelled(tokens: &[TokenWithSpan], index: usize) -> Option<(String, &'stati
         if word.quote_style.is_some() || word.keyword != Keyword::NoKeyword || word.value.len() < 3 {
             return None;
         }
-        closest(&word.value, CLAUSE_WORDS.iter().copied()).map(|near| (word.value.clone(), near, span_of(tokens[index].span)))
+        let near = closest(&word.value, CLAUSE_WORDS.iter().copied()).filter(|near| !near.eq_ignore_ascii_case(&word.value))?;
+        Some((word.value.clone(), near, span_of(tokens[index].span)))
     })
 }
 

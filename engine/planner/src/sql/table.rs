@@ -1,6 +1,6 @@
 //! `CREATE TABLE`, `CREATE SOURCE`, `CREATE SINK`: columns, computed columns, metadata, key, watermark, options.
 
-use sqlparser::ast::{Ident, ObjectName};
+use sqlparser::ast::{BinaryOperator, Expr, Ident, ObjectName};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -138,13 +138,7 @@ fn elements(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Par
             expect_word(parser, "AS")?;
             let expr = parser.parse_expr()?;
             let span = span_since(parser, start).unwrap_or(Span { start: 0, end: 0 });
-            if body.watermark.is_some() {
-                return Err(Diagnostic::new(Code::Syntax, format!("the table {table} has two watermarks"))
-                    .at(span)
-                    .hint("a table has one time column; compute it from several with LEAST(…)")
-                    .into());
-            }
-            body.watermark = Some(Watermark { column, expr, span });
+            set_watermark(body, Watermark { column, expr, span }, table)?;
         } else if is_constraint || is_key {
             if is_constraint {
                 parser.advance_token();
@@ -200,6 +194,17 @@ fn enforcement(parser: &mut Parser<'_>) -> Parsed<()> {
     Ok(())
 }
 
+fn set_watermark(body: &mut Body, watermark: Watermark, table: &ObjectName) -> Parsed<()> {
+    if body.watermark.is_some() {
+        return Err(Diagnostic::new(Code::Syntax, format!("the table {table} has two watermarks"))
+            .at(watermark.span)
+            .hint("a table has one time column; compute it from several with LEAST(…)")
+            .into());
+    }
+    body.watermark = Some(watermark);
+    Ok(())
+}
+
 fn set_key(body: &mut Body, key: Vec<Ident>, table: &ObjectName, span: Option<Span>) -> Parsed<()> {
     if !body.primary_key.is_empty() {
         return Err(Diagnostic::new(Code::Syntax, format!("the table {table} has two primary keys"))
@@ -235,6 +240,11 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
             } else if take_words(parser, &["PRIMARY", "KEY"]) {
                 enforcement(parser)?;
                 set_key(body, vec![name.clone()], table, span_since(parser, at))?;
+            } else if take_word(parser, "LATENESS") {
+                let (left, right) = (Box::new(Expr::Identifier(name.clone())), Box::new(parser.parse_prefix()?));
+                let expr = Expr::BinaryOp { left, op: BinaryOperator::Minus, right };
+                let span = span_since(parser, at).unwrap_or(Span { start: 0, end: 0 });
+                set_watermark(body, Watermark { column: name.clone(), expr, span }, table)?;
             } else if take_word(parser, "METADATA") {
                 let key = if take_word(parser, "FROM") { parser.parse_literal_string()? } else { name.value.clone() };
                 metadata = Some((key, take_word(parser, "VIRTUAL")));
@@ -242,7 +252,7 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
                 comment = Some(parser.parse_literal_string()?);
             } else if take_words(parser, &["GENERATED", "ALWAYS", "AS"]) {
                 parser.expect_token(&Token::LParen)?;
-                computed = Some(sqlparser::ast::Expr::Cast {
+                computed = Some(Expr::Cast {
                     kind: sqlparser::ast::CastKind::Cast,
                     expr: Box::new(parser.parse_expr()?),
                     data_type: data_type.clone(),

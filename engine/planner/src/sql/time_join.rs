@@ -156,17 +156,21 @@ impl<'t> Clause<'t> {
             return self.write(&format!("JOIN {{}} ON {MARKER}('asof') AND"), &[table]);
         }
         self.expect("MATCH_CONDITION")?;
-        self.expect("(")?;
+        let is_enclosed = self.takes("(");
         let condition = self.rest;
         if self.takes("NEAREST") && self.takes("(") {
             let [left, right] = self.two_times()?;
             self.write(&format!("JOIN {{}} ON {MARKER}('nearest', {{}}, {{}})"), &[table, left, right])?;
         } else {
             self.rest = condition;
-            let condition = self.until(&[]);
+            let condition = self.until(&["ON"]);
             self.write(&format!("JOIN {{}} ON {MARKER}('asof') AND ({{}})"), &[table, condition])?;
         }
-        self.expect(")")?;
+        if is_enclosed {
+            self.expect(")")?;
+        } else if !is(self.peek(), "ON") {
+            return Err(self.wrong("expected ON after a MATCH_CONDITION without parentheses"));
+        }
         if is(self.peek(), "USING") {
             return Err(self.wrong("an ASOF join takes ON, not USING"));
         }

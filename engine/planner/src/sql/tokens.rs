@@ -127,11 +127,14 @@ fn check_hints(tokens: &[TokenWithSpan], errors: &mut Vec<Diagnostic>) {
     for token in tokens {
         match &token.token {
             Token::Whitespace(Whitespace::MultiLineComment(comment)) if comment.starts_with('+') => {
-                if !after_select {
+                if !after_select && comment[1..].trim_start().to_ascii_uppercase().starts_with("OPTIONS") {
+                    let error = Diagnostic::new(Code::UnknownHint, "the hint OPTIONS is not supported");
+                    errors.push(error.at(span_of(token.span)).hint("put the options into the WITH (…) of CREATE TABLE"));
+                } else if !after_select {
                     errors.push(
                         Diagnostic::new(Code::UnknownHint, "a hint has its place right behind SELECT")
                             .at(span_of(token.span))
-                            .hint("write SELECT /*+ … */ …; options of a table belong into its WITH (…)"),
+                            .hint("write SELECT /*+ … */ …"),
                     );
                 }
             }
