@@ -57,6 +57,9 @@ pub(super) struct Builder<'t> {
     pub lengths: LengthPolicy,
     /// The rules for time zones and precision, for sinks that take times as another type.
     pub times: TimeRules,
+    /// Whether to bound state by conditions that only imply a window or an interval. That makes rows late which a plain join or
+    /// aggregation accepts, and has other state, so it is reserved for jobs that are otherwise refused.
+    pub derives_bounds: bool,
     pub next_window: u32,
     pub top_ns: super::rank::Planned,
     /// Where late rows of the current statement go: set by window aggregations, read by the statement's planner.
@@ -86,6 +89,7 @@ impl<'t> Builder<'t> {
             joins: JoinSettings::default(),
             lengths: LengthPolicy::default(),
             times: TimeRules { zone: Zone::UTC },
+            derives_bounds: false,
             next_window: 0,
             top_ns: HashMap::new(),
             late_outputs: Vec::new(),
@@ -107,7 +111,7 @@ impl<'t> Builder<'t> {
             self.judged_as.insert(id, table);
         }
         self.graph.nodes.push(NodeSpec { id, name: name.clone(), role, inputs, policy, schema });
-        self.infos.push(NodeInfo { name, ..info });
+        self.infos.push(NodeInfo { name, statement: Some(self.statement), ..info });
         id
     }
 
@@ -474,7 +478,7 @@ impl<'t> Builder<'t> {
             TimeRole::Processing => true,
             TimeRole::Event => false,
             TimeRole::WindowTime(id) => id.is_processing,
-            TimeRole::None | TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) => {
+            TimeRole::None | TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::Window(_) => {
                 let name = &node.time_name;
                 let is_joined =
                     self.upstream(input.node, |_| true).iter().any(|at| matches!(self.infos[*at].kind, "Join" | "CrossJoin"));
@@ -504,7 +508,7 @@ impl<'t> Builder<'t> {
         let mut roles = input.roles.clone();
         for r in &mut roles {
             // The columns of an earlier window lose their time roles.
-            if matches!(r, TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_)) {
+            if matches!(r, TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_) | TimeRole::Window(_)) {
                 *r = TimeRole::None;
             }
         }
@@ -534,6 +538,9 @@ impl<'t> Builder<'t> {
             return self.grouping_sets(aggregate, sets, input, emission);
         }
         let keys = aggregate.group_expr.clone();
+        if let Some(end) = super::window_value::DerivedEnd::of_keys(self, &input, &keys) {
+            return end.aggregate(self, input, aggregate, emission);
+        }
         self.aggregate_over(input, &keys, &aggregate.aggr_expr, &aggregate.schema, emission, &[])
     }
 

@@ -90,7 +90,8 @@ pub(super) fn bind_time(expr: Expr, schema: &DFSchema) -> Result<Expr> {
 /// Compiles one expression over columns. Sums, differences, products and negatives of integers and decimals that don't fit their
 /// type are errors; so are invalid arguments and oversized results of DataFusion functions.
 pub(super) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
-    let compiled = create_physical_expr(expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
+    let expr = super::nested_zero::normalized(expr.clone(), schema)?;
+    let compiled = create_physical_expr(&expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
     // DataFusion's own arithmetic wraps by default.
     let checked = compiled.transform_up(|part| {
         if let Some(negative) = part.downcast_ref::<NegativeExpr>() {

@@ -75,6 +75,7 @@ pub(super) fn apply(builder: &mut Builder<'_>, keys: &[usize], kept: Kept) -> Re
     };
     let (since, results) = (if plan.renews { "last" } else { "first" }, if plan.retracts { "are retracted" } else { "stay" });
     let how = format!("a key is forgotten {} after its {since} row; its results {results}", interval::literal(0, 0, ttl_us));
+    info.has_ttl = true;
     info.bound = match kept {
         Kept::Seen | Kept::Fixed => StateBound::Watermark(how),
         Kept::Growing => StateBound::Keys(format!("every different value of a key that stays active; {how}")),

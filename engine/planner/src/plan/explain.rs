@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::analysis::Measured;
 use super::stream::{ChangeKind, StateBound};
+use crate::error::Span;
 use crate::operators::chain::PLACE_COLUMNS;
 use crate::runtime::graph::{Graph, Route};
 use crate::sql::types::sql_name;
@@ -40,6 +41,12 @@ pub(super) struct NodeInfo {
     /// An upper bound on the rows that the node emits.
     pub rows_max: Option<u64>,
     pub measured: Option<Measured>,
+    /// The statement that added the node.
+    pub statement: Option<Span>,
+    /// Whether its output shrinks to a fixed size as time passes without new input.
+    pub drains: bool,
+    /// Whether it has a time to live, and so may forget rows without retracting their results.
+    pub has_ttl: bool,
 }
 
 impl NodeInfo {
@@ -56,6 +63,9 @@ impl NodeInfo {
             shown: Vec::new(),
             rows_max: None,
             measured: None,
+            statement: None,
+            drains: false,
+            has_ttl: false,
         }
     }
 

@@ -40,6 +40,7 @@ mod known_rows;
 mod late_rows;
 mod long_product;
 mod names;
+mod nested_zero;
 mod not_null;
 mod number_types;
 mod optimizer;
@@ -77,6 +78,7 @@ mod views;
 mod wide_select;
 mod window;
 mod window_node;
+mod window_value;
 
 use std::collections::BTreeMap;
 

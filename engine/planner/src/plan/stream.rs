@@ -24,6 +24,8 @@ pub(super) enum TimeRole {
     WindowEnd(WindowId),
     /// Its last millisecond: again a time attribute.
     WindowTime(WindowId),
+    /// The window as a value: a ROW of its start and end.
+    Window(WindowId),
 }
 
 /// Identifies a window function within the job.
@@ -170,7 +172,7 @@ impl Stream {
             roles.push(match source {
                 Some(at) => self.roles[at],
                 None if compile::is_proctime(expr) => TimeRole::Processing,
-                None => TimeRole::None,
+                None => super::window_value::role(&self, expr),
             });
         }
         let moved = |key: &Vec<usize>| key.iter().map(|k| origin.iter().position(|o| *o == Some(*k))).collect::<Option<Vec<_>>>();

@@ -1,10 +1,10 @@
 //! Plans filters. Each condition that compares a row with the current time becomes an operator.
 
 use arrow::datatypes::{DataType, Schema};
-use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::TreeNode;
-use datafusion::logical_expr::utils::{conjunction, split_conjunction};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, binary_expr};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::utils::{conjunction, disjunction, split_binary, split_conjunction};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, binary_expr, lit};
 
 use super::build::Builder;
 use super::compile::{bind_time, literal, physical, time_function, unqualified};
@@ -13,7 +13,7 @@ use super::rank::{Partitioned, narrowed};
 use super::spelling::spell;
 use super::stream::{ChangeKind, StateBound, Stream, TimeRole};
 use crate::error::{Code, Result};
-use crate::functions::{AT_TIME_ZONE, DATE_ADD, DATE_SUBTRACT, TIME_CUT};
+use crate::functions::{AT_TIME_ZONE, DATE_ADD, DATE_SUBTRACT, INTERVAL_LENGTH, TIME_CUT};
 use crate::operators::chain::{EPOCH_TIME_COLUMN, time_fields};
 use crate::operators::temporal_filter::{TemporalFilter, TemporalFilterPlan};
 
@@ -46,12 +46,21 @@ pub(super) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
     }
     let mut all = Vec::new();
     for condition in temporal {
+        let (timed, others): (Vec<&Expr>, Vec<&Expr>) =
+            split_binary(condition, Operator::Or).into_iter().partition(|part| has_present(part));
+        if let ([timed], Some(others)) = (timed.as_slice(), disjunction(others.into_iter().cloned()))
+            && !others.is_volatile()
+        {
+            stream = either(builder, stream, timed, others)?;
+            continue;
+        }
         let is_time = |value: &Expr| value.get_type(stream.schema.as_ref()).is_ok_and(|kind| is_ordinal(&kind));
-        let Some(found) = comparisons(condition).filter(|found| found.iter().all(|(value, ..)| is_time(value))) else {
+        let Some(found) = comparisons(condition, &stream.schema).filter(|found| found.iter().all(|(value, ..)| is_time(value)))
+        else {
             return Err(builder.unsupported(
                 Code::Unsupported,
                 &format!("nothing tells when `{}` becomes true or false for a row", spell(condition, stream.names())),
-                "put the row's time on one side and the present on the other, as in ts > now() - INTERVAL '1' HOUR, and join conditions by AND",
+                "put the row's time on one side and the present on the other, as in ts > now() - INTERVAL '1' HOUR; of conditions joined by OR, only one may read the clock or be random",
             ));
         };
         all.extend(found);
@@ -61,11 +70,47 @@ pub(super) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
     all.into_iter().try_fold(stream, |stream, comparison| compare(builder, stream, comparison))
 }
 
-/// A value of the row, `<`, `<=`, `>` or `>=`, and a value that grows with the current time.
-type Comparison<'e> = (&'e Expr, Operator, &'e Expr);
+/// `timed OR plain`. Rows that satisfy `plain` bypass the operator, so they are never stored.
+fn either(builder: &mut Builder<'_>, stream: Stream, timed: &Expr, plain: Expr) -> Result<Stream> {
+    let input = builder.materialize(stream)?;
+    let lasting = input.clone().filter(&plain);
+    let passing = filter(builder, input.clone().filter(&plain.is_not_true()), timed)?;
+    let both = builder.union(vec![lasting, passing], &input.schema)?;
+    Ok(Stream { unique_keys: input.unique_keys, ..both })
+}
 
-fn comparisons(condition: &Expr) -> Option<Vec<Comparison<'_>>> {
-    let written: Vec<Comparison<'_>> = match condition {
+/// Marks the state of nodes as bounded if temporal filters retract all their input.
+pub(super) fn bound_downstream(builder: &mut Builder<'_>) {
+    /// Stateful operators that keep nothing of a retracted row.
+    const FORGETTING: &[&str] = &[
+        "Join",
+        "CrossJoin",
+        "NetChanges",
+        "GroupAggregate",
+        "Distinct",
+        "DistinctCount",
+        "TopN",
+        "Deduplicate",
+        "Materialize",
+        "TemporalFilter",
+    ];
+    for (at, node) in builder.graph.nodes.iter().enumerate() {
+        let inputs_drain = !node.inputs.is_empty() && node.inputs.iter().all(|input| builder.infos[input.from.0 as usize].drains);
+        let info = &mut builder.infos[at];
+        if inputs_drain && !info.has_ttl && (info.state.is_none() || FORGETTING.contains(&info.kind)) {
+            info.drains = true;
+            if matches!(info.bound, StateBound::Keys(_)) {
+                info.bound = StateBound::Watermark("a row is forgotten when it leaves the temporal filter".into());
+            }
+        }
+    }
+}
+
+/// A value of the row, `<`, `<=`, `>` or `>=`, and a value that grows with the current time.
+type Comparison = (Expr, Operator, Expr);
+
+fn comparisons(condition: &Expr, schema: &DFSchema) -> Option<Vec<Comparison>> {
+    let written: Vec<(&Expr, Operator, &Expr)> = match condition {
         Expr::Between(it) if !it.negated => vec![(&it.expr, Operator::GtEq, &it.low), (&it.expr, Operator::LtEq, &it.high)],
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => match op {
             Operator::Eq => vec![(left, Operator::GtEq, right), (left, Operator::LtEq, right)],
@@ -77,7 +122,28 @@ fn comparisons(condition: &Expr) -> Option<Vec<Comparison<'_>>> {
     let turned = written
         .into_iter()
         .map(|(left, op, right)| if has_present(left) { Some((right, op.swap()?, left)) } else { Some((left, op, right)) });
-    turned.map(|one| one.filter(|(value, _, present)| !has_present(value) && grows(present))).collect()
+    let solved = turned.map(|one| {
+        let (value, op, present) = one?;
+        of_difference(value, op, present, schema).or_else(|| Some((value.clone(), op, present.clone())))
+    });
+    solved.map(|one| one.filter(|(value, _, present)| !has_present(value) && grows(present))).collect()
+}
+
+/// Solves `length op now() - ts` or `length op ts - now()` for `ts`.
+fn of_difference(length: &Expr, op: Operator, difference: &Expr, schema: &DFSchema) -> Option<Comparison> {
+    let (Expr::Literal(ScalarValue::Int64(Some(us)), _), Expr::ScalarFunction(call)) = (length, difference) else { return None };
+    let (INTERVAL_LENGTH, [difference]) = (call.name(), call.args.as_slice()) else { return None };
+    let difference = match difference {
+        Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Interval(_)) => cast.expr.as_ref(),
+        other => other,
+    };
+    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) = difference.clone() else { return None };
+    let kinds = (left.get_type(schema).ok()?, right.get_type(schema).ok()?);
+    if !matches!(kinds, (DataType::Timestamp(one, _), DataType::Timestamp(other, _)) if one == other) {
+        return None;
+    }
+    let length = lit(ScalarValue::new_interval_mdn(0, 0, us.checked_mul(1000)?));
+    Some(if has_present(&left) { (*right, op, *left - length) } else { (*left, op.swap()?, *right + length) })
 }
 
 fn has_present(expr: &Expr) -> bool {
@@ -109,12 +175,12 @@ fn grows(expr: &Expr) -> bool {
     }
 }
 
-fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Comparison<'_>) -> Result<Stream> {
+fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Comparison) -> Result<Stream> {
     let (schema, text) = (input.schema.clone(), spell(&binary_expr(value.clone(), op, present.clone()), input.names()));
     let present = unqualified(&Schema::new(time_fields().to_vec()))
         .and_then(|times| physical(&bind_time(present.clone(), &times)?, &times))
         .map_err(|e| builder.refuse(&e))?;
-    let mut rows = Partitioned::new(builder, input, std::slice::from_ref(value), &[], &[])?;
+    let mut rows = Partitioned::new(builder, input, std::slice::from_ref(&value), &[], &[])?;
     // A delete of a row that was never inserted would turn into an insert when it expires.
     rows.stream = super::known_rows::checked(builder, rows.stream)?;
     let (expires, passes_equal) = (matches!(op, Operator::Gt | Operator::GtEq), matches!(op, Operator::Gt | Operator::LtEq));
@@ -122,7 +188,7 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
     let (kind, kept) =
         if expires { (ChangeKind::Retract, "rows that will leave") } else { (rows.stream.kind, "rows that will enter") };
     let bound = StateBound::Watermark("a row is forgotten when the present has passed it".into());
-    let info = NodeInfo::new("TemporalFilter").kind(kind).detail(text).state(kept, bound);
+    let info = NodeInfo { drains: expires, ..NodeInfo::new("TemporalFilter").kind(kind).detail(text).state(kept, bound) };
     // Event time stays, as in a changelog: a change that comes after its window has closed is late.
     rows.stream.roles.iter_mut().filter(|role| **role != TimeRole::Event).for_each(|role| *role = TimeRole::None);
     let stream = rows.extend(builder, info, &rows.by.input, None, move |node, _| TemporalFilter::new(&plan, node))?;

@@ -44,7 +44,7 @@ fn bound_of(input: &Stream, expr: &Expr) -> Option<(WindowId, Bound)> {
         TimeRole::WindowStart(id) => Some((id, Bound::Start)),
         TimeRole::WindowEnd(id) => Some((id, Bound::End)),
         TimeRole::WindowTime(id) => Some((id, Bound::Time)),
-        TimeRole::None | TimeRole::Event | TimeRole::Processing => None,
+        TimeRole::None | TimeRole::Event | TimeRole::Processing | TimeRole::Window(_) => None,
     }
 }
 

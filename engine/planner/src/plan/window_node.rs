@@ -130,7 +130,11 @@ impl RelationPlanner for WindowTvfPlanner {
             Some(call) => call.map_err(external)?,
         };
         let input = context.plan(call.input.clone())?;
-        let time = time_column(&input, &call).map_err(external)?;
+        let (input, time) = match time_column(&input, &call) {
+            Ok(time) => (input, time),
+            Err(error) if call.time_column.is_none() => super::window_value::with_time(&input).ok_or_else(|| external(error))?,
+            Err(error) => return Err(external(error)),
+        };
         let time_name = time.name.clone();
         let (input, time) = with_free_names(input, time)?;
         if let CallKind::Session { gap } = call.kind {

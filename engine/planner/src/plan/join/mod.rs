@@ -32,6 +32,7 @@ use super::emission::{Emission, EmissionMode};
 use super::explain::NodeInfo;
 use super::spelling::{Names, spell};
 use super::stream::{ChangeKind, StateBound, Stream, TimeRole};
+use super::window_value::DerivedEnd;
 use crate::error::{Code, Result};
 use crate::ids::NodeId;
 use crate::operators::chain::{FusedChain, Step};
@@ -46,7 +47,7 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if let Some(filtered) = with_filter_behind(join, &streams).map_err(|e| builder.refuse(&e))? {
         return builder.build(&filtered, emission);
     }
-    let condition = Condition::of(join).map_err(|e| builder.refuse(&e))?;
+    let mut condition = Condition::of(join).map_err(|e| builder.refuse(&e))?;
     if condition.is_volatile() {
         return Err(builder.unsupported(
             Code::NonDeterministic,
@@ -56,11 +57,19 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     }
     let (name, kind, alone) = kind_of(join.join_type);
     let is_shown = alone.map(|alone| kind == JoinKind::Pairs || alone != Alone::Never);
+    let derived = DerivedEnd::of_join(builder, &streams, &condition.keys);
+    if let Some((key, ends)) = &derived {
+        condition.null_safe.push(condition.null_safe[*key]);
+        condition.keys.iter_mut().zip(ends).for_each(|(keys, end)| keys.push(end.expr.clone()));
+    }
     let [left, right] = streams;
-    let inputs = [
+    let mut inputs = [
         JoinInput::place(builder, left, 0, &condition, is_shown[0], emission.wants_late)?,
         JoinInput::place(builder, right, 1, &condition, is_shown[1], emission.wants_late)?,
     ];
+    for (input, end) in inputs.iter_mut().zip(derived.iter().flat_map(|(_, ends)| ends)) {
+        input.placed.roles[input.key_count - 1] = TimeRole::WindowEnd(end.id);
+    }
     let window = window_of(&inputs, emission);
     let ttls_us = match window {
         Some(_) => settings::refuse_hints(builder, join).map(|()| [None; 2])?,
@@ -148,7 +157,7 @@ fn window_of(inputs: &[JoinInput; 2], emission: &Emission) -> Option<JoinWindow>
 }
 
 fn is_of_window(role: TimeRole, end: TimeRole) -> bool {
-    matches!(role, TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) if end == TimeRole::WindowEnd(id))
+    matches!(role, TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) | TimeRole::Window(id) if end == TimeRole::WindowEnd(id))
 }
 
 /// Columns of both sides with the same name and type are one column.
@@ -240,6 +249,7 @@ fn describe(name: &str, plan: &JoinPlan, inputs: &[JoinInput; 2], residual: Opti
         values => format!("rows ({})", values.join(", ")),
     });
     let ttls_us = plan.sides.each_ref().map(|side| side.ttl_us);
+    info.has_ttl = ttls_us != [None; 2];
     let bound = if plan.window.is_some() {
         StateBound::Watermark("a window's rows are forgotten when it closes".into())
     } else if ttls_us == [None; 2] {

@@ -30,6 +30,7 @@ use super::session_node::as_session;
 use super::spelling::{sorted, spell};
 use super::stream::{ChangeKind, StateBound, Stream, TimeRole, plain_column};
 use super::window_node::WindowTvf;
+use super::window_value::DerivedEnd;
 use crate::error::Result;
 use crate::ids::{CoreId, NodeId};
 use crate::operators::rank::{Clock, Partitioning, TimeSort};
@@ -90,6 +91,14 @@ impl Partitioned {
         Ok(Self { stream, by, more, wants_late: false, is_routed: false, order_text })
     }
 
+    /// As [`Self::new`], with the end of a window value among `keys` as an additional key.
+    fn with_window_end(builder: &mut Builder<'_>, input: Stream, keys: &[Expr], order: &[SortExpr]) -> Result<Self> {
+        let Some(end) = DerivedEnd::of_keys(builder, &input, keys) else { return Self::new(builder, input, keys, order, &[]) };
+        let mut rows = Self::new(builder, input, &[keys.to_vec(), vec![end.expr]].concat(), order, &[])?;
+        rows.stream.roles[rows.by.keys[keys.len()]] = TimeRole::WindowEnd(end.id);
+        Ok(rows)
+    }
+
     /// The clock that determines when a column's values are complete. Only for watermark or window time columns of append-only
     /// streams.
     pub(super) fn clock(&self, column: usize) -> Option<Clock> {
@@ -98,7 +107,7 @@ impl Partitioned {
             TimeRole::WindowEnd(id) => (0, Some(id)),
             TimeRole::WindowTime(id) => (WINDOW_TIME_BEFORE_END_US, Some(id)),
             TimeRole::WindowStart(id) => (id.length_us?, Some(id)),
-            TimeRole::None | TimeRole::Processing => return None,
+            TimeRole::None | TimeRole::Processing | TimeRole::Window(_) => return None,
         };
         let is_processing = window.is_some_and(|id| id.is_processing);
         // A session closes an instant after its end, and epoch time can't be held back as the watermark is.
@@ -128,7 +137,7 @@ impl Partitioned {
     /// meanwhile.
     pub(super) fn hold(&mut self, clock: Option<Clock>) {
         let window = |role: TimeRole| match role {
-            TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) => Some(id),
+            TimeRole::WindowStart(id) | TimeRole::WindowEnd(id) | TimeRole::WindowTime(id) | TimeRole::Window(id) => Some(id),
             _ => None,
         };
         let own = clock.and_then(|clock| window(self.stream.roles[clock.column]));

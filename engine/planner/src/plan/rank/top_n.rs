@@ -30,7 +30,7 @@ pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, em
         Some(stream) if !key.2.wants_late => stream.clone(),
         _ => {
             let (stream, wants_late) = input(builder, &window.input, emission)?;
-            let mut rows = Partitioned::new(builder, stream, &call.params.partition_by, &call.params.order_by, &[])?;
+            let mut rows = Partitioned::with_window_end(builder, stream, &call.params.partition_by, &call.params.order_by)?;
             rows.wants_late = wants_late;
             top_n(builder, rows, ranks, emission)?
         }
@@ -149,7 +149,14 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
             None => rows.bound(&format!("{} rows", ranks.to)),
         };
         let kept = if append_only { "the best rows" } else { "the best rows, and the others to replace them" };
-        let info = info(if deduplicates { "Deduplicate" } else { "TopN" }, ranks).state(kept, bound);
+        let has_window_value = rows.by.keys.iter().any(|key| matches!(rows.stream.roles[*key], TimeRole::Window(_)));
+        let name = match window {
+            // Checkpoints identify state by this name, and the same query has other state without derived bounds.
+            Some(_) if builder.derives_bounds && has_window_value => "WindowTopN",
+            _ if deduplicates => "Deduplicate",
+            _ => "TopN",
+        };
+        let info = info(name, ranks).state(kept, bound);
         let info = if window.is_some() { info.detail("emits on window close") } else { info.kind(ChangeKind::Retract) };
         let plan = TopNPlan { by: rows.by.clone(), ranks, ties, append_only, window, consistency: builder.consistency };
         // The last row by event time is emitted when it arrives, so its time remains event time, as in a changelog.

@@ -29,10 +29,23 @@ pub(super) struct Assembled {
 }
 
 impl Planner<'_> {
-    /// Builds the graph with shared views. If any view can only run inlined in its readers, no view is shared.
+    /// Builds the graph. A job that is refused for lack of a window or a bound is planned again with derived bounds.
     pub(super) fn assemble_shared(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
-        let shared = self.with_shared_views(outputs).and_then(|outputs| self.assemble(&outputs, whole).ok());
-        shared.map_or_else(|| self.assemble(outputs, whole), Ok)
+        let with_shared = self.with_shared_views(outputs);
+        // If any view can only run inlined in its readers, no view is shared.
+        let attempt = |derives_bounds| {
+            let shared = with_shared.as_ref().and_then(|outputs| self.assemble(outputs, whole, derives_bounds).ok());
+            shared.map_or_else(|| self.assemble(outputs, whole, derives_bounds), Ok)
+        };
+        let lacks_bound = |error: &Diagnostic| {
+            matches!(error.code, Code::UnboundedState | Code::SinkKind | Code::EmitNotPossible | Code::NoTimeAttribute)
+        };
+        match attempt(false) {
+            Err(first) if first.iter().any(lacks_bound) => {
+                attempt(true).map_err(|second| if second.len() < first.len() { second } else { first })
+            }
+            done => done,
+        }
     }
 
     /// `outputs`, and a stream for each shared view before its first reader; `None` if there is none.
@@ -61,7 +74,7 @@ impl Planner<'_> {
         Some(all)
     }
 
-    fn assemble(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
+    fn assemble(&self, outputs: &[Output], whole: Span, derives_bounds: bool) -> Result<Assembled, Vec<Diagnostic>> {
         let mut usages = BTreeMap::new();
         for output in outputs {
             usage::collect(&output.plan, &mut usages).map_err(|e| vec![diagnose(&e, output.span)])?;
@@ -75,6 +88,7 @@ impl Planner<'_> {
         }
         let tables = Tables { planned: &self.tables, usages, built: HashMap::new() };
         let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1));
+        builder.derives_bounds = derives_bounds;
         builder.program = self.program;
         builder.consistency = self.settings.consistency;
         builder.allowed_future_us = self.settings.max_future_us;
@@ -98,13 +112,14 @@ impl Planner<'_> {
         {
             errors.push(error);
         }
+        crate::plan::temporal_filter::bound_downstream(&mut builder);
         if self.settings.require_bound {
             for info in &builder.infos {
                 if let StateBound::Keys(how) = &info.bound {
                     errors.push(
                         Diagnostic::new(Code::UnboundedState, format!("the state of {} has no bound: {how}", info.name))
-                            .at(whole)
-                            .hint("bound it by a window, an interval or a time to live, or SET 'state.require_bound' = 'false'"),
+                            .at(info.statement.unwrap_or(whole))
+                            .hint(format!("{}, or SET 'state.require_bound' = 'false'", how_to_bound(info.kind))),
                     );
                 }
             }
@@ -134,5 +149,16 @@ impl Planner<'_> {
     fn is_used(&self, name: &str, outputs: &[Output], builder: &Builder<'_>) -> bool {
         builder.tables.built.contains_key(name)
             || outputs.iter().any(|o| matches!(&o.destination, Destination::Table { name: n, .. } if n == name))
+    }
+}
+
+fn how_to_bound(operator: &str) -> &'static str {
+    match operator {
+        "Join" | "CrossJoin" => {
+            "join on the window_end of both sides or on b.ts BETWEEN a.ts AND a.ts + INTERVAL …, give it a time to live"
+        }
+        "GroupAggregate" | "Distinct" | "DistinctCount" => "add a window's window_end to GROUP BY, give it a time to live",
+        "TopN" | "Deduplicate" | "FirstRows" => "add a window's window_end to PARTITION BY, give it a time to live",
+        _ => "bound it by a window, an interval or a time to live",
     }
 }

@@ -44,11 +44,10 @@ impl Planner<'_> {
         let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
         let needs_window =
             matches!(emission.mode, crate::plan::emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
-        if needs_window
-            && builder.infos[stream.node.0 as usize].kind != "WindowJoin"
-            && !reaches_window(&output.plan)
-            && !rank::heeds(&output.plan, &stream, &emission)
-        {
+        let last = builder.infos[stream.node.0 as usize].kind;
+        // An interval join only emits final rows.
+        let is_final_join = last == "WindowJoin" || (last == "IntervalJoin" && emission.lateness_us == 0);
+        if needs_window && !is_final_join && !reaches_window(&output.plan) && !rank::heeds(&output.plan, &stream, &emission) {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
                 "this EMIT clause needs an aggregation over a window, and the query has none",

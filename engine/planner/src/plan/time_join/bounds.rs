@@ -13,6 +13,8 @@ use crate::sql::types::UTC;
 
 /// Distances beyond this (36 000 years) count as unbounded. Sums of smaller ones can't overflow.
 const DISTANCE_US_MAX: i128 = 1 << 60;
+/// The greatest rounding error of a time in seconds as a DOUBLE.
+const ROUNDING_US: i128 = 2000;
 
 /// Inclusive bounds on the right time minus the left time.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +31,21 @@ pub(super) struct Bounds {
 impl Bounds {
     /// The bounds of a condition over `pairs`, whose first `width` columns are the left side's.
     pub(super) fn of(condition: &Expr, pairs: &DFSchema, width: usize) -> Option<Self> {
+        Self::of_sums(condition, width, |lower, upper| {
+            Some(match (counted(lower, pairs), counted(upper, pairs)) {
+                (Some((lower, unit_us)), None) => (lower, Sum::of(upper, pairs)?.times(unit_us)),
+                (None, Some((upper, unit_us))) => (Sum::of(lower, pairs)?.times(unit_us), upper),
+                _ => (Sum::of(lower, pairs)?, Sum::of(upper, pairs)?),
+            })
+        })
+    }
+
+    /// As [`Self::of`], for a comparison of `EXTRACT(EPOCH FROM …)` values.
+    pub(super) fn of_seconds(condition: &Expr, pairs: &DFSchema, width: usize) -> Option<Self> {
+        Self::of_sums(condition, width, |lower, upper| Sum::of_seconds(lower, pairs).zip(Sum::of_seconds(upper, pairs)))
+    }
+
+    fn of_sums(condition: &Expr, width: usize, sums: impl Fn(&Expr, &Expr) -> Option<(Sum, Sum)>) -> Option<Self> {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
         let (lower, upper, gap) = match op {
             Operator::LtEq | Operator::Eq => (left, right, 0),
@@ -41,11 +58,7 @@ impl Bounds {
             Expr::ScalarFunction(call) if call.name() == "abs" && *op != Operator::Eq => (call.args.first()?, true),
             other => (other, false),
         };
-        let (lower, upper) = match (counted(lower, pairs), counted(upper, pairs)) {
-            (Some((lower, unit_us)), None) => (lower, Sum::of(upper, pairs)?.times(unit_us)),
-            (None, Some((upper, unit_us))) => (Sum::of(lower, pairs)?.times(unit_us), upper),
-            _ => (Sum::of(lower, pairs)?, Sum::of(upper, pairs)?),
-        };
+        let (lower, upper) = sums(lower, upper)?;
         let at_most =
             |lower: &Sum, upper: &Sum| Self::not_positive(&lower.plus(&upper.times(-1)).plus(&Sum::constant(gap, gap)), width);
         let bounds = at_most(&lower, &upper)?;
@@ -131,6 +144,26 @@ impl Sum {
             },
             _ => None,
         }
+    }
+
+    fn of_seconds(expr: &Expr, schema: &DFSchema) -> Option<Self> {
+        let of = |expr: &Expr| Self::of_seconds(expr, schema);
+        let exact = match expr {
+            Expr::Literal(ScalarValue::Float64(Some(seconds)), _) if seconds.abs() < 1e12 => {
+                let us = (seconds * 1e6) as i128;
+                Self::constant(us, us)
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) => of(left)?.plus(&of(right)?),
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) => of(left)?.plus(&of(right)?.times(-1)),
+            Expr::ScalarFunction(call) => match (call.name(), call.args.as_slice()) {
+                ("date_part", [part, time]) if literal(part)?.try_as_str()??.eq_ignore_ascii_case("epoch") => {
+                    Self::of(time, schema)?
+                }
+                _ => return None,
+            },
+            _ => return None,
+        };
+        Some(exact.plus(&Self::constant(-ROUNDING_US, ROUNDING_US)))
     }
 
     fn of_value(value: &ScalarValue) -> Option<Self> {

@@ -27,8 +27,8 @@ pub(in crate::plan) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &E
     let Ok(mut sides) = Sides::new(builder, streams, join.filter.as_ref()) else { return Ok(None) };
     sides.keys = join.on.iter().map(|(left, right)| [left.clone(), right.clone()]).collect();
     sides.nulls_match = join.null_equality == NullEquality::NullEqualsNull;
-    let Some(Interval { times, least_us, most_us, clock, slack_us }) = narrowest(&sides).filter(|_| !is_window_join(&sides))
-    else {
+    let interval = narrowest(&sides, builder.derives_bounds);
+    let Some(Interval { times, least_us, most_us, clock, slack_us }) = interval.filter(|_| !is_window_join(&sides)) else {
         return Ok(None);
     };
     let width = sides.width(0);
@@ -84,11 +84,19 @@ struct Interval {
 }
 
 /// Of the pairs of time columns that are bounded in both directions, the one that needs the least state.
-fn narrowest(sides: &Sides) -> Option<Interval> {
+fn narrowest(sides: &Sides, derives_bounds: bool) -> Option<Interval> {
+    let bounds_of = |part: &Expr| {
+        let (pairs, width) = (&sides.pairs, sides.width(0));
+        Bounds::of(part, pairs, width).or_else(|| Bounds::of_seconds(part, pairs, width).filter(|_| derives_bounds))
+    };
+    let clock_of = |role: TimeRole| match role {
+        // A window's start is at most its length below the watermark.
+        TimeRole::WindowStart(id) if derives_bounds && !id.is_processing => Some((Clock::Event, id.length_us?)),
+        _ => clock_of(role),
+    };
     let equalities: Vec<Expr> =
         sides.keys.iter().filter(|_| !sides.nulls_match).map(|[left, right]| left.clone().eq(right.clone())).collect();
-    let all: Vec<Bounds> =
-        sides.residual.iter().chain(&equalities).filter_map(|part| Bounds::of(part, &sides.pairs, sides.width(0))).collect();
+    let all: Vec<Bounds> = sides.residual.iter().chain(&equalities).filter_map(bounds_of).collect();
     let intervals = all.iter().filter_map(|&Bounds { times, .. }| {
         let both = all.iter().copied().filter(|bounds| bounds.times == times).reduce(Bounds::and)?;
         let (left, right) = (clock_of(sides.streams[0].roles[times[0]])?, clock_of(sides.streams[1].roles[times[1]])?);
