@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, StructArray};
+use arrow::array::{Array, ArrayRef, AsArray, StringViewArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, IntervalUnit};
 
 use super::ordinal::{Numbers, View, numbers, ordinal_of};
+use super::views;
 use crate::error::{Code, Diagnostic, Result};
 
 pub(super) const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: true };
@@ -123,18 +124,8 @@ fn for_each_string(array: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Resu
 
 /// Whether any value of a string or binary column needs escaping. NULL slots may cause a false positive.
 fn any_special(array: &ArrayRef) -> Result<bool> {
-    if let Some(views) = array.as_string_view_opt() {
-        const ONES: u128 = u128::MAX / 0xff;
-        // A short string is inlined in its view, after the length; the other bytes are masked so that they can't match.
-        let short = |view: u128| {
-            let len = (view & 0xffff_ffff) as u32;
-            let text = view >> 32 | u128::MAX.checked_shl(8 * len).unwrap_or(0);
-            text.wrapping_sub(ONES * 2) & !text & (ONES * 0x80) != 0
-        };
-        let is_special = |(row, view): (usize, &u128)| {
-            if *view & 0xffff_ffff <= 12 { short(*view) } else { memchr::memchr2(0, 1, views.value(row).as_bytes()).is_some() }
-        };
-        return Ok(views.views().iter().enumerate().any(is_special));
+    if let Some(texts) = array.as_string_view_opt() {
+        return Ok(views::need_escapes(texts));
     }
     let mut found = false;
     for_each_string(array, |_, bytes| found |= memchr::memchr2(0, 1, bytes).is_some())?;
@@ -219,6 +210,12 @@ fn too_long() -> Diagnostic {
 }
 
 impl Column {
+    /// The column, if it takes the fast path: ascending string views without NULLs or escapes.
+    fn plain_views(&self) -> Option<&StringViewArray> {
+        let Part::Strings { array, escapes: false } = &self.part else { return None };
+        array.as_string_view_opt().filter(|_| self.nulls.is_none() && !self.options.descending)
+    }
+
     fn is_null(&self, row: usize) -> bool {
         self.nulls.as_ref().is_some_and(|n| n.is_null(row))
     }
@@ -235,6 +232,10 @@ impl Column {
 
     /// Adds the bytes of each row to `lengths`.
     fn add_lengths(&self, lengths: &mut [u64]) -> Result<()> {
+        if let Some(texts) = self.plain_views() {
+            views::add_lengths(texts, lengths);
+            return Ok(());
+        }
         match &self.part {
             Part::Strings { array, escapes } => {
                 let escapes = *escapes;
@@ -297,6 +298,10 @@ impl Column {
 
     /// Writes the column at each row's offset in `places`, and advances the offsets.
     fn write(&self, out: &mut [u8], places: &mut [u32]) -> Result<()> {
+        if let Some(texts) = self.plain_views() {
+            views::write(texts, out, places);
+            return Ok(());
+        }
         let turn = if self.options.descending { u8::MAX } else { 0 };
         match &self.part {
             Part::Strings { array, escapes } => {

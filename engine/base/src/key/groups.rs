@@ -26,7 +26,28 @@ pub struct KeyGroups {
 impl KeyGroups {
     /// Fills `places` and `firsts`.
     pub fn find(&mut self, keys: &KeyBatch<'_>) {
-        let rows = keys.len();
+        // One INT, one BIGINT or two. A constant width spares the offsets and the branches on the length.
+        if !(self.find_fixed::<5>(keys) || self.find_fixed::<9>(keys) || self.find_fixed::<18>(keys)) {
+            self.find_by(keys.hashes, |a, b| keys.hashes[a] == keys.hashes[b] && equal(keys.key(a), keys.key(b)));
+        }
+    }
+
+    /// Does nothing and returns `false` unless every key has `WIDTH` bytes.
+    fn find_fixed<const WIDTH: usize>(&mut self, keys: &KeyBatch<'_>) -> bool {
+        let Some(offsets @ [start, .., end]) = keys.offsets.get(..=keys.len()) else { return false };
+        let bytes = &keys.bytes[*start as usize..*end as usize];
+        let is_fixed = bytes.len() == WIDTH * keys.len()
+            && offsets.windows(2).fold(0, |differs, pair| differs | ((pair[1] - pair[0]) ^ WIDTH as u32)) == 0;
+        if is_fixed {
+            let fixed = &bytes.as_chunks::<WIDTH>().0[..keys.len()];
+            self.find_by(keys.hashes, |a, b| fixed[a] == fixed[b]);
+        }
+        is_fixed
+    }
+
+    #[inline(always)]
+    fn find_by(&mut self, hashes: &[u64], are_equal: impl Fn(usize, usize) -> bool) {
+        let rows = hashes.len();
         let mask = (2 * rows).next_power_of_two() - 1;
         self.slots.clear();
         self.slots.resize(mask + 1, u32::MAX);
@@ -35,11 +56,11 @@ impl KeyGroups {
         let (slots, places, firsts) = (&mut self.slots[..=mask], &mut self.places[..rows], &mut self.firsts[..rows]);
         let mut count = 0;
         // Avoids an unpredictable branch on whether the key is new: in an empty slot, a row finds itself.
-        for (row, hash) in keys.hashes.iter().enumerate() {
-            let (key, mut slot) = (keys.key(row), *hash as usize & mask);
+        for (row, hash) in hashes.iter().enumerate() {
+            let mut slot = *hash as usize & mask;
             let first = loop {
                 let first = select_unpredictable(slots[slot] == u32::MAX, row, slots[slot] as usize);
-                if keys.hashes[first] == *hash && equal(keys.key(first), key) {
+                if are_equal(first, row) {
                     break first;
                 }
                 slot = (slot + 1) & mask;

@@ -24,6 +24,8 @@ mod encode;
 mod groups;
 #[doc(hidden)]
 pub mod ordinal;
+mod views;
+mod xxh3;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::SortOptions;
@@ -31,6 +33,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 #[doc(hidden)]
 pub use groups::KeyGroups;
 use tiderace_storage::KeyBatch;
+pub use xxh3::hash;
 
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, VnodeId};
@@ -46,13 +49,6 @@ pub fn vnode(hash: u64, count: u32) -> VnodeId {
 #[must_use]
 pub fn owner(vnode: VnodeId, count: u32, cores: usize) -> CoreId {
     CoreId((u64::from(vnode.0) * cores as u64 / u64::from(count)) as u16)
-}
-
-/// The hash of a key's bytes: xxh3-64, seed 0.
-#[must_use]
-#[inline]
-pub fn hash(bytes: &[u8]) -> u64 {
-    twox_hash::XxHash3_64::oneshot(bytes)
 }
 
 /// Keys of one batch; see [`KeyBatch`].
@@ -99,9 +95,20 @@ impl Keys {
         self.hashes.clear();
     }
 
-    fn hash_all(&mut self) {
+    /// `width`: the length of every key, if their types fix it.
+    fn hash_all(&mut self, width: Option<usize>) {
         self.hashes.clear();
-        self.hashes.extend(self.offsets.windows(2).map(|o| hash(&self.bytes[o[0] as usize..o[1] as usize])));
+        // A constant length removes the hash's branches. These are one to three BIGINTs or times.
+        match width {
+            Some(9) => self.hash_fixed::<9>(),
+            Some(18) => self.hash_fixed::<18>(),
+            Some(27) => self.hash_fixed::<27>(),
+            _ => self.hashes.extend(self.offsets.windows(2).map(|o| hash(&self.bytes[o[0] as usize..o[1] as usize]))),
+        }
+    }
+
+    fn hash_fixed<const WIDTH: usize>(&mut self) {
+        self.hashes.extend(self.bytes.as_chunks::<WIDTH>().0.iter().map(|key| hash(key)));
     }
 }
 
@@ -164,7 +171,8 @@ impl RowCodec {
     /// Encodes `rows` rows of `columns`, with their hashes; `keys` is emptied first. With `prefix`, each key begins with that number, big endian.
     pub fn encode(&self, columns: &[ArrayRef], rows: usize, prefix: Option<&[u64]>, keys: &mut Keys) -> Result<()> {
         self.encode_unhashed(columns, rows, prefix, keys)?;
-        keys.hash_all();
+        let width: Option<usize> = self.fields.iter().map(|(data_type, _)| Some(1 + encode::fixed_width(data_type)?.0)).sum();
+        keys.hash_all(width.filter(|_| prefix.is_none()));
         Ok(())
     }
 
