@@ -288,7 +288,7 @@ impl Exchange {
                     Some(codec) => codec,
                     None => codec.insert(KeyCodec::new(&batch.rows.schema(), columns)?),
                 };
-                codec.encode(&batch.rows, &mut self.keys)?;
+                codec.encode_once_if_equal(&batch.rows, &mut self.keys)?;
                 match self.scatter.group(&self.keys.hashes, &self.map) {
                     Scattered::Whole(to) => self.gather_for(edge, to, batch, inboxes),
                     Scattered::Parts(rows, starts) => {

@@ -8,6 +8,9 @@ use arrow::error::ArrowError;
 use crate::batch::DeltaBatch;
 use crate::key;
 
+/// Up to this many cores, one pass per core beats a counting sort, in which each row waits for the previous row's counter.
+const FEW_CORES: usize = 4;
+
 /// Which core owns each vnode.
 #[derive(Clone, Debug)]
 pub struct VnodeMap {
@@ -48,20 +51,43 @@ pub enum Scattered {
 }
 
 impl Scatter {
-    /// Groups rows by the owner of their hash's vnode: count, prefix sum, place. O(rows + cores); the order within a group is kept.
+    /// Groups rows by the owner of their hash's vnode, in O(rows + cores). Keeps the order within a group.
     pub fn group(&mut self, hashes: &[u64], map: &VnodeMap) -> Scattered {
         let vnodes = map.owners.len() as u32;
-        self.counts.clear();
-        self.counts.resize(map.cores, 0);
         self.destinations.clear();
         self.destinations.extend(hashes.iter().map(|hash| map.owners[key::vnode(*hash, vnodes).0 as usize]));
+        let first = self.destinations.first().copied().unwrap_or(0);
+        if self.destinations.iter().all(|to| *to == first) {
+            Scattered::Whole(first.into())
+        } else if map.cores <= FEW_CORES {
+            self.select_per_core(map.cores)
+        } else {
+            self.counting_sort(map.cores)
+        }
+    }
+
+    fn select_per_core(&self, cores: usize) -> Scattered {
+        // Branch-free: every row is written, and overwritten unless it is selected. Hence one spare slot.
+        let mut rows = vec![0u32; self.destinations.len() + 1];
+        let (mut starts, mut end) = (vec![0; cores + 1], 0);
+        for core in 0..cores {
+            for (row, to) in self.destinations.iter().enumerate() {
+                rows[end] = row as u32;
+                end += usize::from(*to == core as u16);
+            }
+            starts[core + 1] = end as u32;
+        }
+        rows.truncate(end);
+        Scattered::Parts(rows.into(), starts)
+    }
+
+    fn counting_sort(&mut self, cores: usize) -> Scattered {
+        self.counts.clear();
+        self.counts.resize(cores, 0);
         for to in &self.destinations {
             self.counts[*to as usize] += 1;
         }
-        if let Some(only) = self.counts.iter().position(|n| *n as usize == hashes.len()) {
-            return Scattered::Whole(only);
-        }
-        let mut starts = Vec::with_capacity(map.cores + 1);
+        let mut starts = Vec::with_capacity(cores + 1);
         let mut sum = 0;
         for n in &self.counts {
             starts.push(sum);
@@ -70,7 +96,7 @@ impl Scatter {
         self.next.clear();
         self.next.extend_from_slice(&starts);
         starts.push(sum);
-        let mut rows = vec![0u32; hashes.len()];
+        let mut rows = vec![0u32; self.destinations.len()];
         for (row, to) in self.destinations.iter().enumerate() {
             let at = &mut self.next[*to as usize];
             rows[*at as usize] = row as u32;
