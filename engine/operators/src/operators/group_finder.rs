@@ -2,6 +2,7 @@
 
 use tiderace_storage::{Entry, KeyBatch, PointTable, RecordRef};
 
+use super::aggregate::Aggregates;
 use crate::key::{KeyGroups, Keys};
 
 /// Batches that skip deduplication after one whose keys seldom repeat.
@@ -13,28 +14,31 @@ pub(super) struct GroupFinder {
     groups: KeyGroups,
     keys: Keys,
     entries: Vec<Entry>,
+    records: Vec<RecordRef>,
     off_for: u32,
 }
 
 impl GroupFinder {
-    /// Sets `records` to the record of each key.
-    pub(super) fn find(&mut self, table: &mut PointTable, keys: &KeyBatch<'_>, records: &mut Vec<RecordRef>) {
+    /// Finds or creates the group of each key, and assigns the rows to them in `aggregates`. A single key stands for all `rows`.
+    pub(super) fn place(&mut self, table: &mut PointTable, keys: &KeyBatch<'_>, rows: usize, aggregates: &mut Aggregates) {
         self.entries.clear();
-        records.clear();
-        if self.off_for > 0 {
+        if keys.len() == 1 {
+            self.groups.one(rows);
+        } else if self.off_for > 0 {
             self.off_for -= 1;
             table.entries(keys, &mut self.entries);
-            return records.extend(self.entries.iter().map(|entry| entry.record));
-        }
-        if keys.bytes.is_empty() && !keys.is_empty() {
-            self.groups.one(keys.len());
+            self.records.clear();
+            self.records.extend(self.entries.iter().map(|entry| entry.record));
+            return aggregates.place(table, &self.records);
         } else {
             self.groups.find(keys);
         }
         self.groups.keys(keys, &mut self.keys);
         table.entries(&self.keys.as_batch(), &mut self.entries);
-        records.extend(self.groups.places.iter().map(|group| self.entries[*group as usize].record));
-        // Small batches aren't representative.
+        self.records.clear();
+        self.records.extend(self.entries.iter().map(|entry| entry.record));
+        aggregates.place_grouped(table, &self.records, &mut self.groups.places);
+        // A small batch is too small a sample.
         if 2 * self.entries.len() > keys.len().max(256) {
             self.off_for = BATCHES_OFF;
         }

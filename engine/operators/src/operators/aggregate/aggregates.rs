@@ -387,6 +387,12 @@ impl Aggregates {
         }
     }
 
+    /// Like [`place`](Self::place) for distinct `records`, where row `i` belongs to `records[places[i]]`. Takes the contents of `places`.
+    pub(crate) fn place_grouped(&mut self, table: &mut PointTable, records: &[RecordRef], places: &mut Vec<u32>) {
+        self.place(table, records);
+        std::mem::swap(&mut self.places, places);
+    }
+
     /// The groups of the batch, each once.
     pub(crate) fn touched(&self) -> &[RecordRef] {
         &self.groups

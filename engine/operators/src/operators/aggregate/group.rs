@@ -175,30 +175,21 @@ impl GroupAggregate {
     /// Touches the totals, so that the first mark emits them in any case.
     fn touch_totals(&mut self, shard: &mut Shard) {
         std::mem::swap(&mut self.keys, &mut self.totals);
-        self.find_records(shard);
+        self.touch(shard, self.keys.hashes.len());
         std::mem::swap(&mut self.keys, &mut self.totals);
-        self.aggregates.place(shard.point(self.groups, self.aggregates.record_width()), &self.records);
-        self.keep_before(shard);
     }
 
-    /// Copies the slots of groups that the epoch touches for the first time.
-    fn keep_before(&mut self, shard: &mut Shard) {
+    /// Assigns `rows` rows to the groups of `self.keys`, and saves the slots of groups that are new to this epoch.
+    fn touch(&mut self, shard: &mut Shard, rows: usize) {
         let table = shard.point(self.groups, self.aggregates.record_width());
+        self.finder.place(table, &self.keys.as_batch(), rows, &mut self.aggregates);
         self.touched.note(table, self.aggregates.touched(), self.aggregates.slot_width());
     }
 
-    /// Finds or creates the record of each row of the last `keys`.
-    fn find_records(&mut self, shard: &mut Shard) {
-        let table = shard.point(self.groups, self.aggregates.record_width());
-        self.finder.find(table, &self.keys.as_batch(), &mut self.records);
-    }
-
-    /// The global group's record, repeated for each row.
-    fn global_records(&mut self, shard: &mut Shard, rows: usize) {
-        self.keys = Keys { bytes: Vec::new(), offsets: vec![0, 0], hashes: vec![crate::key::hash(&[])] };
-        self.find_records(shard);
-        let one = self.records[0];
-        self.records.resize(rows, one);
+    fn touch_global(&mut self, shard: &mut Shard, rows: usize) {
+        self.keys.clear();
+        self.keys.push(&[], crate::key::hash(&[]));
+        self.touch(shard, rows);
     }
 
     /// Emits the changes of the next groups of the epoch; returns `false` while they are being loaded from the device.
@@ -387,17 +378,11 @@ impl Operator for GroupAggregate {
             return Ok(());
         }
         if self.global {
-            self.global_records(cx.shard, batch.num_rows());
+            self.touch_global(cx.shard, batch.num_rows());
         } else {
-            let one = self.codec.encode_once_if_equal(&batch.rows, &mut self.keys)?;
-            self.find_records(cx.shard);
-            if one {
-                let record = self.records[0];
-                self.records.resize(batch.num_rows(), record);
-            }
+            self.codec.encode_once_if_equal(&batch.rows, &mut self.keys)?;
+            self.touch(cx.shard, batch.num_rows());
         }
-        self.aggregates.place(cx.shard.point(self.groups, self.aggregates.record_width()), &self.records);
-        self.keep_before(cx.shard);
         if self.merges {
             let partial = &batch.rows.columns()[self.schema.fields().len() - self.aggregates.calls()..];
             return self.aggregates.apply_partial(cx.shard, self.groups, partial);
@@ -410,9 +395,7 @@ impl Operator for GroupAggregate {
             self.touch_totals(cx.shard);
         }
         if self.global && !self.started && self.touched.len() == 0 && cx.core == CoreId(0) {
-            self.global_records(cx.shard, 1);
-            self.aggregates.place(cx.shard.point(self.groups, self.aggregates.record_width()), &self.records);
-            self.keep_before(cx.shard);
+            self.touch_global(cx.shard, 1);
         }
         if self.emitted < self.touched.len() && !self.emit_slice(cx, out)? {
             return Ok(Progress::Waiting);

@@ -7,7 +7,7 @@ use arrow::array::{Array, ArrayRef, RecordBatch, TimestampMicrosecondArray, UInt
 use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use foldhash::HashMap;
-use tiderace_storage::{KeyBatch, RecordRef, Shard};
+use tiderace_storage::{KeyBatch, Shard};
 
 use super::assign::{WindowTime, epoch_time_out_of_range, internal, refuse, timestamp_type, timestamps, window_fields};
 use super::fire::Firing;
@@ -147,7 +147,6 @@ pub struct WindowAggregate {
     pub(super) firing: Firing,
     keys: Keys,
     finder: GroupFinder,
-    records: Vec<RecordRef>,
 }
 
 /// Slices are shared if slices per window are fewer than this factor times windows per row.
@@ -187,7 +186,6 @@ impl WindowAggregate {
             firing: Firing::default(),
             keys: Keys::default(),
             finder: GroupFinder::default(),
-            records: Vec::new(),
             plan: plan.clone(),
         })
     }
@@ -290,8 +288,7 @@ impl WindowAggregate {
         let pane = self.panes.pane(shard, PaneKind::Pane, target.span, target.keep_until_us);
         let tracked = self.plan.emission == WindowEmission::Changes || pane.fired;
         let table = shard.point(pane.table, width);
-        self.finder.find(table, keys, &mut self.records);
-        self.aggregates.place(table, &self.records);
+        self.finder.place(table, keys, batch.num_rows(), &mut self.aggregates);
         if tracked {
             if pane.touched.len() == 0 {
                 self.dirty.push(target.span);
@@ -348,18 +345,12 @@ impl Operator for WindowAggregate {
             DeltaBatch::new(rows, weights)
         };
         let mut keys = std::mem::take(&mut self.keys);
-        if self.plan.keys.is_empty() {
-            keys = Keys {
-                bytes: Vec::new(),
-                offsets: vec![0; batch.num_rows() + 1],
-                hashes: vec![crate::key::hash(&[]); batch.num_rows()],
-            };
-        } else {
-            self.codec.encode(&batch.rows, &mut keys)?;
-        }
+        let has_one_key = self.codec.encode_once_if_equal(&batch.rows, &mut keys)?;
         let mut from = 0;
         for (target, to) in routes.targets.iter().zip(ends) {
-            let of_target = KeyBatch { bytes: &keys.bytes, offsets: &keys.offsets[from..=to], hashes: &keys.hashes[from..to] };
+            let (first, end) = if has_one_key { (0, 1) } else { (from, to) };
+            let of_target =
+                KeyBatch { bytes: &keys.bytes, offsets: &keys.offsets[first..=end], hashes: &keys.hashes[first..end] };
             let rows = DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from));
             self.take_in(target, &of_target, &rows, cx.shard)?;
             if let Layout::Slices(_) = self.layout {
