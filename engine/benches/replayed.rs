@@ -6,7 +6,7 @@
 //! clock starts, and their memory is not counted in the peak. For joins, ranks and sessions ids move on as times do, or a join's result would
 //! grow with the square of the loops. A query that is refused is reported, and the others go on.
 //!
-//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain] [--peer PROGRAM]`
+//! Usage: `cargo bench -p tiderace-engine --bench replayed -- [q0 q1 …] [--loops N] [--cores 1,2] [--rounds N] [--plain] [--peer PROGRAM] [--scaling]`
 //!
 //! `PROGRAM QUERY` is run before each query and prints another engine's million events a CPU second, as `benches/flink/rate` does.
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::Int64Type;
-use measure::Figures;
+use measure::{Figures, Missing};
 use tiderace_engine::batch::DeltaBatch;
 use tiderace_engine::connect::memory::{MemoryInput, MemoryOutput};
 use tiderace_engine::plan::{PlanOptions, plan};
@@ -46,13 +46,24 @@ fn main() {
     let loops: Option<usize> = value("--loops").and_then(|v| v.parse().ok());
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
+    let loops_of = |query: &str| loops.unwrap_or(if matches!(query, "q6" | "q10") { 100 } else { 500 });
+    if args.iter().any(|a| a == "--scaling") {
+        println!("query   M ev/s speedup  median  idle %");
+        let cores = cores.into_iter().max().unwrap_or(2);
+        for query in measure::queries(&args) {
+            if print_scaling(&query, loops_of(&query), cores, rounds).is_err_and(|missing| missing.report(&query)) {
+                std::process::exit(1);
+            }
+        }
+        return;
+    }
     let sinks: &[&str] = if args.iter().any(|a| a == "--plain") { &["plain"] } else { &["plain", "digest"] };
     println!(
         "query sink    cores      events  M ev/s/core   (least) M ev/CPU s    peer  ratio  peak MiB state B/ev  result rows  digest"
     );
     let mut has_failed = false;
     'queries: for query in measure::queries(&args) {
-        let loops = loops.unwrap_or(if matches!(query.as_str(), "q6" | "q10") { 100 } else { 500 });
+        let loops = loops_of(&query);
         let events = loops * LOOP_EVENTS;
         let peer = value("--peer").and_then(|program| peer_rate(&program, &query));
         for cores in &cores {
@@ -87,7 +98,27 @@ fn main() {
     }
 }
 
-/// What the peer prints last. A query that it can't run is reported.
+/// Prints the speedup of `cores` over one core: between the best runs, and the median over pairs of consecutive runs.
+fn print_scaling(query: &str, loops: usize, cores: usize, rounds: usize) -> Result<(), Missing> {
+    let run = |cores: usize| measure::child(&[query, &loops.to_string(), &cores.to_string(), "plain"]);
+    let (mut speedups, mut best_of_one, mut best, mut idle_percent) = (Vec::new(), f64::MAX, f64::MAX, 0.0);
+    // The runs alternate, so that a change in the machine's speed affects both.
+    for _ in 0..rounds.max(1) {
+        let (one, many) = (run(1)?, run(cores)?);
+        speedups.push(one.seconds / many.seconds);
+        best_of_one = best_of_one.min(one.seconds);
+        if many.seconds < best {
+            best = many.seconds;
+            idle_percent = many.idle_ms.iter().sum::<u128>() as f64 / 10.0 / best / cores as f64;
+        }
+    }
+    speedups.sort_by(f64::total_cmp);
+    let (rate, median) = ((loops * LOOP_EVENTS) as f64 / best / 1e6, speedups[(speedups.len() - 1) / 2]);
+    println!("{query:<6} {rate:>7.2} {:>7.2} {median:>7.2} {idle_percent:>7.0}", best_of_one / best);
+    Ok(())
+}
+
+/// The number that the peer prints last. A query that it can't run is reported.
 fn peer_rate(program: &str, query: &str) -> Option<f64> {
     let output = Command::new(program).arg(query).output().unwrap_or_else(|error| panic!("{program}: {error}"));
     let last_line = |text: &[u8]| String::from_utf8_lossy(text).trim().lines().last().unwrap_or_default().to_owned();

@@ -85,3 +85,15 @@ INSERT INTO sink SELECT auction, bidder, price, channel, CASE WHEN lower(channel
 --- q22 bids dateTime
 CREATE TABLE sink (auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, a STRING, b STRING, c STRING) WITH (${sink});
 INSERT INTO sink SELECT auction, bidder, price, channel, SPLIT_INDEX(url, '/', 3), SPLIT_INDEX(url, '/', 4), SPLIT_INDEX(url, '/', 5) FROM bid;
+--- q-even all dateTime,expires,id,auction,seller,bidder
+-- Not part of Nexmark: a join in which each bid has about one match, ...
+CREATE TABLE sink (price BIGINT, seller BIGINT) WITH (${sink});
+INSERT INTO sink SELECT B.price, A.seller FROM bid B JOIN auction A ON B.auction = A.id;
+--- q-skew all dateTime,expires,id,auction,seller,bidder
+-- ... the same with nine bids in ten on one key, ...
+CREATE TABLE sink (price BIGINT, seller BIGINT) WITH (${sink});
+INSERT INTO sink SELECT B.price, A.seller FROM bid B JOIN auction A ON CASE WHEN MOD(B.price, 10) = 0 THEN B.auction ELSE 1006 END = A.id;
+--- q-wide all dateTime,expires,id,auction,seller,bidder
+-- ... and ten auctions that each match every bid.
+CREATE TABLE sink (price BIGINT, seller BIGINT) WITH (${sink});
+INSERT INTO sink SELECT B.price, A.seller FROM bid B JOIN auction A ON (B.auction > 0) = (A.id > 0) WHERE MOD(A.id, 1000000) = 1006;

@@ -21,6 +21,8 @@ const LOOK_AT_STATE: Duration = Duration::from_millis(50);
 pub struct Figures {
     pub seconds: f64,
     pub cpu_seconds: f64,
+    /// How long each core waited for work.
+    pub idle_ms: Vec<u128>,
     /// Resident memory before the job, and the most ever.
     pub start_bytes: u64,
     pub peak_bytes: u64,
@@ -50,8 +52,8 @@ impl Missing {
 
 /// The queries that `args` name; q0 to q22 if they name none.
 pub fn queries(args: &[String]) -> Vec<String> {
-    let wants_all = !args.iter().any(|arg| arg.starts_with('q'));
-    (0..=22).map(|number| format!("q{number}")).filter(|query| wants_all || args.contains(query)).collect()
+    let named: Vec<String> = args.iter().filter(|arg| arg.starts_with('q')).cloned().collect();
+    if named.is_empty() { (0..=22).map(|number| format!("q{number}")).collect() } else { named }
 }
 
 /// Starts this program with `--one` and `args`, and reads what its [`run`] prints.
@@ -97,7 +99,8 @@ fn measured(sql: &str, options: &PlanOptions, sink: &str) -> Result<Figures, Mis
         None => (report.progress.sinks().map(|sink| sink.rows_out as i64).sum(), "(files)".to_owned()),
     };
     let cpu_seconds = (cpu_time() - cpu).as_secs_f64();
-    Ok(Figures { seconds, cpu_seconds, start_bytes, peak_bytes: memory_bytes("VmHWM:"), state_bytes, rows, digest })
+    let idle_ms = report.progress.cores.iter().map(|core| core.idle.as_millis()).collect();
+    Ok(Figures { seconds, cpu_seconds, idle_ms, start_bytes, peak_bytes: memory_bytes("VmHWM:"), state_bytes, rows, digest })
 }
 
 /// User and system time of this process so far, in steps of 10 ms.
