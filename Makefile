@@ -15,7 +15,7 @@ export RUST_BACKTRACE ?= 0
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: help run test compat mistakes soak miri e2e bench bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package doc setup services update
+.PHONY: help run test compat mistakes soak miri e2e bench bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -113,6 +113,9 @@ package: setup ## A Debian package and a tarball of the release build, tried in 
 	cargo build --release --workspace --locked --bin tiderace --bin kubectl-tiderace
 	packages/try $(CARGO_TARGET_DIR)/release
 	packages/build
+
+try-install: setup ## cargo install by --path and by --git, each tried outside the checkout: compiles all dependencies again, unoptimized
+	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/install packages/try-install --debug
 
 doc: setup ## Build the book (with mdbook, if it is there) and the API documentation
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
