@@ -46,7 +46,7 @@ fn main() {
     let loops: Option<usize> = value("--loops").and_then(|v| v.parse().ok());
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
-    let loops_of = |query: &str| loops.unwrap_or(if matches!(query, "q6" | "q10") { 100 } else { 500 });
+    let loops_of = |query: &str| loops.unwrap_or(if query == "q10" { 100 } else { 500 });
     if args.iter().any(|a| a == "--scaling") {
         println!("query   M ev/s speedup  median  idle %");
         let cores = cores.into_iter().max().unwrap_or(2);
