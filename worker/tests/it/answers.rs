@@ -51,7 +51,7 @@ fn clauses_that_would_have_no_effect_are_refused() {
 }
 
 #[test]
-fn a_database_is_only_copied_for_a_lookup_if_its_options_say_so() {
+fn a_database_that_is_copied_for_a_lookup_is_reloaded_by_default() {
     let sql = |options: &str, on: &str| {
         format!(
             "{T}CREATE TABLE m (k INT, s STRING, d DECIMAL(10, 0))
@@ -60,8 +60,8 @@ fn a_database_is_only_copied_for_a_lookup_if_its_options_say_so() {
         )
     };
     for on in ["region = lower(s)", "region = CAST(k AS STRING)", "id IS NOT DISTINCT FROM k"] {
-        refused(&sql("", on), "TR-1540");
-        assert!(printed(&sql(", 'lookup.cache' = 'FULL'", on)).concat().contains("reads m whole"), "{on}");
+        assert!(printed(&sql("", on)).concat().contains("reloads it every 10s"), "{on}");
+        assert!(!printed(&sql(", 'lookup.cache' = 'FULL'", on)).concat().contains("reloads"), "{on}");
     }
     assert!(printed(&sql("", "CAST(id AS BIGINT) = d")).concat().contains("asks m by d"));
 }

@@ -1,6 +1,7 @@
 //! Plans lookup joins and broadcast joins. Their table is planned like any source, then taken out of the graph and given to the operator.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use datafusion::logical_expr::Expr;
 
@@ -23,6 +24,9 @@ use crate::plan::source::in_table;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
 use crate::runtime::graph::{OperatorFactory, Role, Route};
 
+/// A database that can't be queried by the join's key is copied. Without reloads, the copy would stay stale.
+const DEFAULT_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Plans `join` if its right side is a table that can be queried or read in full. Nodes from `nodes_before` on were created for
 /// that side.
 pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, nodes_before: usize) -> Result<Option<Stream>> {
@@ -37,10 +41,10 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     if by_key.is_none() && !can_be_held {
         return Ok(None);
     }
-    if by_key.is_none() && !is_broadcast {
-        refuse_implicit_snapshot(builder, &name, &spec.source)?;
-    }
     let (mut options, policy) = read_options(builder, &name, is_broadcast, by_key.is_some())?;
+    if by_key.is_none() && !is_broadcast && is_uncached_database(builder, &name, &spec.source) {
+        options.cache = Caching::Full(Some(DEFAULT_RELOAD_INTERVAL));
+    }
     let chain = compile(&stream.base, &stream.steps).map_err(|e| builder.refuse(&e))?;
     let input = JoinInput { schema: chain.output().clone(), width: sides.width(1), keys, nulls_match: false, time: None };
     let right = TableRows { name: name.clone(), chains: spec.chain.into_iter().chain([chain]).collect(), input };
@@ -66,7 +70,10 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
             (access, if matches!(options.cache, Caching::None) { info } else { info.state("recent answers", size) })
         }
         _ if can_be_held => {
-            let info = info.detail(format!("reads {name} whole")).state("one copy of the table for all cores", size);
+            let mut info = info.detail(format!("reads {name} whole")).state("one copy of the table for all cores", size);
+            if let Caching::Full(Some(interval)) = options.cache {
+                info = info.detail(format!("reloads it every {interval:?}"));
+            }
             (Access::Whole(WholeTable::new(spec.source, is_broadcast)), info)
         }
         _ => return Err(invalid(format!("`{name}` can't be read whole"), "write 'lookup.cache' = 'PARTIAL'")),
@@ -118,17 +125,11 @@ pub(super) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     Ok(Some(behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()))))
 }
 
-/// A database that can't be queried by the join's key would be read once and go stale, so its options must ask for that.
-fn refuse_implicit_snapshot(builder: &Builder<'_>, name: &str, source: &SourceRef) -> Result<()> {
-    let Some(table) = builder.tables.planned.get(name) else { return Ok(()) };
+/// Whether the table can be queried by some key, and its options name no cache.
+fn is_uncached_database(builder: &Builder<'_>, name: &str, source: &SourceRef) -> bool {
+    let Some(table) = builder.tables.planned.get(name) else { return false };
     let names_cache = table.def.options.iter().any(|(key, _)| key == "lookup.cache" || key.starts_with("lookup.full-cache."));
-    if names_cache || !(0..source.schema().fields().len()).any(|at| matches!(source.lookup(&[at]), Ok(Some(_)))) {
-        return Ok(());
-    }
-    Err(invalid(
-        format!("`{name}` can't be queried by key: ON has no `=` with one of its columns as it is stored"),
-        "apply functions and casts to the other side of `=`; or keep a copy of the table with 'lookup.cache' = 'FULL' and 'lookup.full-cache.periodic-reload.interval'",
-    ))
+    !names_cache && (0..source.schema().fields().len()).any(|at| matches!(source.lookup(&[at]), Ok(Some(_))))
 }
 
 /// Describes the LOOKUP hint for EXPLAIN.
