@@ -74,12 +74,14 @@ impl Kind {
     /// An expression that converts the text in `column`; `None`: the reader does it.
     pub fn conversion(&self, column: &str) -> Option<String> {
         let column = format!("NULLIF(TRIM({}), '')", quoted(column));
+        // Only before three digits: beyond the sample, `1.5` among decimal commas must not become 15.
+        let ungrouped = |mark: char| format!(r"REGEXP_REPLACE({column}, '[{mark}](\d{{3}})\b', '\1', 'g')");
         Some(match self {
             Self::LocalTime(patterns) => patterns.conversion(&column)?,
             Self::LocalNumber { has_decimal_comma: true } => {
-                format!("CAST(REPLACE(REPLACE({column}, '.', ''), ',', '.') AS DOUBLE)")
+                format!("CAST(REPLACE({}, ',', '.') AS DOUBLE)", ungrouped('.'))
             }
-            Self::LocalNumber { has_decimal_comma: false } => format!("CAST(REPLACE({column}, ',', '') AS DOUBLE)"),
+            Self::LocalNumber { has_decimal_comma: false } => format!("CAST({} AS DOUBLE)", ungrouped(',')),
             _ => return None,
         })
     }

@@ -157,6 +157,13 @@ fn errors_name_what_inference_missed() {
 }
 
 #[test]
+fn a_decimal_point_beyond_the_sample_is_no_thousands_separator() {
+    let rows = format!("{};1.234,5\n", "x".repeat(1000)).repeat(2500);
+    let dir = folder(&[("a.csv", &format!("s;n\n{rows}y;1.5\n"))]);
+    assert_eq!(ask(dir.path(), "SELECT min(n), max(n) FROM '@/a.csv'").unwrap(), "1.5|1234.5\n");
+}
+
+#[test]
 fn options_of_read_csv_override_inference() {
     assert_answers(&[
         ("SELECT column1 FROM read_csv(#, skip = 2)", "2\n3"),
