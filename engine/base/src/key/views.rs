@@ -71,8 +71,9 @@ mod tests {
     use crate::key::{Keys, RowCodec};
 
     fn encoded_twice(texts: ArrayRef) -> (Vec<u8>, Vec<u32>) {
-        let (codec, mut keys) = (RowCodec::new(vec![(texts.data_type().clone(), ASCENDING); 2]).unwrap(), Keys::default());
-        codec.encode(&[texts.clone(), texts.clone()], texts.len(), None, &mut keys).unwrap();
+        let (codec, mut keys) =
+            (RowCodec::new(vec![(texts.data_type().clone(), ASCENDING); 2]).expect("texts can be keys"), Keys::default());
+        codec.encode(&[texts.clone(), texts.clone()], texts.len(), None, &mut keys).expect("texts can be keys");
         (keys.bytes, keys.offsets)
     }
 
