@@ -146,7 +146,7 @@ fn of_difference(length: &Expr, op: Operator, difference: &Expr, schema: &DFSche
     Some(if has_present(&left) { (*right, op, *left - length) } else { (*left, op.swap()?, *right + length) })
 }
 
-fn has_present(expr: &Expr) -> bool {
+pub(super) fn has_present(expr: &Expr) -> bool {
     expr.exists(|part| Ok(time_function(part) == Some(EPOCH_TIME_COLUMN))).unwrap_or(false)
 }
 

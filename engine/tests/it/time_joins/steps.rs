@@ -90,6 +90,29 @@ fn a_version_that_is_filtered_out_ends_the_previous_one() {
 }
 
 #[test]
+fn versions_may_be_compared_with_the_clock_except_in_an_or() {
+    let latest = "(SELECT * FROM b QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1)";
+    let sql = |from: &str, filter: &str, time: &str| {
+        format!(
+            "{} CREATE VIEW f AS SELECT * FROM {from} WHERE {filter};
+             SELECT a.id, f.id FROM a JOIN f FOR SYSTEM_TIME AS OF {time} ON a.k = f.k",
+            tables()
+        )
+    };
+    for filter in ["ts < now() + INTERVAL '1' DAY", "ts > now() - INTERVAL '99' YEAR"] {
+        for (time, expected) in [("a.ts", "7|1"), ("PROCTIME()", "7|2")] {
+            let steps = timeline(&[("u", &[(1, 1, 100)]), ("u", &[(2, 1, 200)]), ("a", &[(7, 1, 150)])]);
+            let rows = play(planned(&sql("u", filter, time), 1), &steps, JobOptions::default()).unwrap().0;
+            assert_eq!(rows, counted([expected]), "{filter}, {time}");
+        }
+    }
+    for (from, time) in [("u", "a.ts"), ("u", "PROCTIME()"), ("c", "a.ts"), (latest, "a.ts")] {
+        let result = super::plan(&sql(from, "id <> 2 OR ts > now()", time), &super::PlanOptions::default());
+        assert!(result.is_err_and(|error| error.to_string().contains("filtered by the present time")), "{from}, {time}");
+    }
+}
+
+#[test]
 fn a_delete_without_a_time_and_an_insert_are_an_update_until_the_watermark_passes() {
     let with_left_at = |ms| {
         let steps: Steps<'_> = &[

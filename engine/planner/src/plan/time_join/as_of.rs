@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator as BinaryOperator};
 
 use super::bounds::Bounds;
 use super::node::{Kind, TimeJoin};
@@ -14,12 +15,13 @@ use crate::ids::NodeId;
 use crate::operators::time_join::{AsOfJoin, AsOfPlan, Clock, Direction, Untimed, Versions};
 use crate::operators::{Operator, PORT_MAIN};
 use crate::plan::build::Builder;
-use crate::plan::compile::{LogicalStep, is_proctime, needs_time};
+use crate::plan::compile::{LogicalStep, is_proctime};
 use crate::plan::emission::Emission;
 use crate::plan::explain::NodeInfo;
 use crate::plan::join::settings::hinted_us;
 use crate::plan::rank;
 use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::plan::temporal_filter::has_present;
 use crate::runtime::graph::{Input, OperatorFactory, Route};
 
 /// How a left row finds its right row.
@@ -162,11 +164,14 @@ fn version(
         declared.as_ref().map(|_| 0).or(deduplicated_at).filter(|_| !is_processing || right.kind == ChangeKind::Append);
     let first_filter =
         versioned_at.and_then(|first| (first..right.steps.len()).find(|at| matches!(right.steps[*at], LogicalStep::Filter(_))));
-    let reads_clock = |step: &&LogicalPlan| matches!(step, LogicalPlan::Filter(filter) if needs_time(&filter.predicate));
-    if versioned_at.is_some()
-        && builder.infos[right.node.0 as usize].kind == "TemporalFilter"
-        && rank::peel(&join.right, true).0.iter().any(reads_clock)
-    {
+    // A temporal filter drops versions before the join sees them. Only plain comparisons on a table with a key are allowed to.
+    let is_or = |part: &Expr| matches!(part, Expr::BinaryExpr(binary) if binary.op == BinaryOperator::Or);
+    let is_refused = |part: &Expr| has_present(part) && (deduplicated_at.is_some() || (declared.is_some() && is_or(part)));
+    let hides_versions = |step: &LogicalPlan| match step {
+        LogicalPlan::Filter(filter) => split_conjunction(&filter.predicate).into_iter().any(is_refused),
+        _ => false,
+    };
+    if rank::peel(&join.right, true).0.into_iter().any(hides_versions) {
         return Err(invalid(
             "the right side of FOR SYSTEM_TIME AS OF is filtered by the present time, so versions would be missing",
             "compare with the left row's time in ON instead",
