@@ -45,7 +45,8 @@ pub(super) struct Builder<'t> {
     pub shared: HashMap<String, Stream>,
     /// Their queries.
     pub shared_plans: HashMap<String, LogicalPlan>,
-    memo: HashMap<(LogicalPlan, Emission), Stream>,
+    /// Planned subplans. The flag is `derives_bounds`.
+    memo: HashMap<(LogicalPlan, Emission, bool), Stream>,
     pub policy: RowPolicy,
     pub consistency: Consistency,
     /// Non-source nodes governed by a table's `on_error`, mapped to that table's name.
@@ -58,7 +59,7 @@ pub(super) struct Builder<'t> {
     /// The rules for time zones and precision, for sinks that take times as another type.
     pub times: TimeRules,
     /// Whether to bound state by conditions that only imply a window or an interval. That makes rows late which a plain join or
-    /// aggregation accepts, and has other state, so it is reserved for jobs that are otherwise refused.
+    /// aggregation accepts, and has other state, so it is reserved for otherwise refused statements and their inputs.
     pub derives_bounds: bool,
     pub next_window: u32,
     pub top_ns: super::rank::Planned,
@@ -136,7 +137,7 @@ impl<'t> Builder<'t> {
 
     /// Plans `plan`. `emission` is for the topmost stateful node.
     pub(super) fn build(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
-        let key = (plan.clone(), self.late.written(emission));
+        let key = (plan.clone(), self.late.written(emission), self.derives_bounds);
         let shareable = !matches!(
             plan,
             LogicalPlan::TableScan(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Filter(_)

@@ -113,6 +113,24 @@ fn versions_may_be_compared_with_the_clock_except_in_an_or() {
 }
 
 #[test]
+fn bounds_are_derived_only_for_refused_statements_and_their_inputs() {
+    let join = "SELECT a.id, b.id AS other FROM TUMBLE(a, ts, INTERVAL '1' SECOND) a JOIN TUMBLE(b, ts, INTERVAL '1' SECOND) b
+                ON a.window_start = b.window_start";
+    // Row 4 comes after its window has closed.
+    let steps: Steps<'_> = &[("a", &[(1, 1, 0), (2, 1, 9000)]), ("b", &[(3, 1, 9000)]), ("b", &[(4, 1, 0)])];
+    let closed = format!("{join} EMIT ON WINDOW CLOSE");
+    let other = format!("CREATE MATERIALIZED VIEW z AS {closed}");
+    for sql in [format!("{other}; {join}"), format!("{join}; {other}")] {
+        assert_eq!(so_far(&sql, steps), counted(["1|4", "2|3"]), "{sql}");
+    }
+    assert_eq!(so_far(&format!("CREATE MATERIALIZED VIEW z AS {join}; {closed}"), steps), counted(["2|3"]));
+    let chained = "CREATE STREAM x AS SELECT a.ts FROM a JOIN b ON extract(epoch FROM b.ts - a.ts) BETWEEN 0 AND 1;
+                   CREATE STREAM y AS SELECT * FROM x;
+                   SELECT count(*) FROM y GROUP BY TUMBLE(ts, INTERVAL '1' SECOND)";
+    planned(&(tables() + chained), 1);
+}
+
+#[test]
 fn a_delete_without_a_time_and_an_insert_are_an_update_until_the_watermark_passes() {
     let with_left_at = |ms| {
         let steps: Steps<'_> = &[

@@ -17,14 +17,14 @@ use crate::plan::stream::{ChangeKind, StateBound, Stream, TimeRole, plain_column
 use crate::plan::temporal_filter;
 
 /// The Top-Ns of a job, so that each is planned once.
-pub(in crate::plan) type Planned = HashMap<(Window, Ranks, Emission), Stream>;
+pub(in crate::plan) type Planned = HashMap<(Window, Ranks, Emission, bool), Stream>;
 
 const FIRST: Ranks = Ranks { function: RankFunction::RowNumber, from: 1, to: 1, are_shown: false };
 
 /// Plans a filter that bounds a rank, with the projection above it; `None` if the plan is something else.
 pub(in crate::plan) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &Emission) -> Result<Option<Stream>> {
     let Some(BoundedRank { window, call, ranks, between, rest, above }) = BoundedRank::of(plan) else { return Ok(None) };
-    let key = (window.clone(), ranks, builder.late.written(emission));
+    let key = (window.clone(), ranks, builder.late.written(emission), builder.derives_bounds);
     let stream = match builder.top_ns.get(&key) {
         // Each statement needs its own path for late rows.
         Some(stream) if !key.2.wants_late => stream.clone(),

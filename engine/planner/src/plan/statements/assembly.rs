@@ -1,6 +1,9 @@
 //! One graph for all queries of a job.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::logical_expr::LogicalPlan;
 
 use super::{Destination, Output, Planner};
 use crate::connect::table_options;
@@ -11,6 +14,7 @@ use crate::plan::build::Builder;
 use crate::plan::diagnose::diagnose;
 use crate::plan::emission::Emission;
 use crate::plan::explain::NodeInfo;
+use crate::plan::session::Leaf;
 use crate::plan::shared_views::{SharedView, SharedViews};
 use crate::plan::sink::Target;
 use crate::plan::source::Tables;
@@ -29,22 +33,24 @@ pub(super) struct Assembled {
 }
 
 impl Planner<'_> {
-    /// Builds the graph. A job that is refused for lack of a window or a bound is planned again with derived bounds.
+    /// Builds the graph. A statement that is refused for lack of a window or a bound is planned again with derived bounds.
     pub(super) fn assemble_shared(&self, outputs: &[Output], whole: Span) -> Result<Assembled, Vec<Diagnostic>> {
         let with_shared = self.with_shared_views(outputs);
-        // If any view can only run inlined in its readers, no view is shared.
-        let attempt = |derives_bounds| {
-            let shared = with_shared.as_ref().and_then(|outputs| self.assemble(outputs, whole, derives_bounds).ok());
-            shared.map_or_else(|| self.assemble(outputs, whole, derives_bounds), Ok)
-        };
-        let lacks_bound = |error: &Diagnostic| {
-            matches!(error.code, Code::UnboundedState | Code::SinkKind | Code::EmitNotPossible | Code::NoTimeAttribute)
-        };
-        match attempt(false) {
-            Err(first) if first.iter().any(lacks_bound) => {
-                attempt(true).map_err(|second| if second.len() < first.len() { second } else { first })
+        let mut refused = HashSet::new();
+        let mut fewest: Option<Vec<Diagnostic>> = None;
+        // One refusal can hide another, such as that of a refused stream's reader.
+        loop {
+            // If any view can only run inlined in its readers, no view is shared.
+            let shared = with_shared.as_ref().and_then(|outputs| self.assemble(outputs, whole, &mut refused.clone()).ok());
+            let refused_before = refused.len();
+            let errors = match shared.map_or_else(|| self.assemble(outputs, whole, &mut refused), Ok) {
+                Ok(done) => return Ok(done),
+                Err(errors) => fewest.filter(|fewest| fewest.len() <= errors.len()).unwrap_or(errors),
+            };
+            if refused.len() == refused_before {
+                return Err(errors);
             }
-            done => done,
+            fewest = Some(errors);
         }
     }
 
@@ -74,7 +80,9 @@ impl Planner<'_> {
         Some(all)
     }
 
-    fn assemble(&self, outputs: &[Output], whole: Span, derives_bounds: bool) -> Result<Assembled, Vec<Diagnostic>> {
+    /// Derives bounds for the statements in `refused`, and adds to it those that lack a window or a bound.
+    fn assemble(&self, outputs: &[Output], whole: Span, refused: &mut HashSet<Span>) -> Result<Assembled, Vec<Diagnostic>> {
+        let deriving = with_inputs(outputs, refused).map_err(|e| vec![diagnose(&e, whole)])?;
         let mut usages = BTreeMap::new();
         for output in outputs {
             usage::collect(&output.plan, &mut usages).map_err(|e| vec![diagnose(&e, output.span)])?;
@@ -88,7 +96,6 @@ impl Planner<'_> {
         }
         let tables = Tables { planned: &self.tables, usages, built: HashMap::new() };
         let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1));
-        builder.derives_bounds = derives_bounds;
         builder.program = self.program;
         builder.consistency = self.settings.consistency;
         builder.allowed_future_us = self.settings.max_future_us;
@@ -101,8 +108,12 @@ impl Planner<'_> {
         let mut sinks: HashMap<String, Target> = HashMap::new();
         for output in outputs {
             builder.statement = output.span;
+            builder.derives_bounds = deriving.contains(&output.span);
             builder.times = TimeRules { zone: output.zone };
             if let Err(error) = self.output(&mut builder, output, &mut done, &mut sinks) {
+                if matches!(error.code, Code::UnboundedState | Code::SinkKind | Code::EmitNotPossible | Code::NoTimeAttribute) {
+                    refused.insert(output.span);
+                }
                 let place = error.span.unwrap_or(output.span);
                 errors.push(error.at(place));
             }
@@ -116,6 +127,7 @@ impl Planner<'_> {
         if self.settings.require_bound {
             for info in &builder.infos {
                 if let StateBound::Keys(how) = &info.bound {
+                    refused.extend(info.statement);
                     errors.push(
                         Diagnostic::new(Code::UnboundedState, format!("the state of {} has no bound: {how}", info.name))
                             .at(info.statement.unwrap_or(whole))
@@ -150,6 +162,24 @@ impl Planner<'_> {
         builder.tables.built.contains_key(name)
             || outputs.iter().any(|o| matches!(&o.destination, Destination::Table { name: n, .. } if n == name))
     }
+}
+
+/// `statements`, and those of the streams and shared views that they read, directly or not.
+fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::common::Result<HashSet<Span>> {
+    let (mut all, mut read) = (HashSet::new(), HashSet::<String>::new());
+    for output in outputs.iter().rev() {
+        let is_read = matches!(&output.destination, Destination::Shared { name, .. } if read.contains(name));
+        if is_read || statements.contains(&output.span) {
+            all.insert(output.span);
+            output.plan.apply_with_subqueries(|node| {
+                if let LogicalPlan::TableScan(scan) = node {
+                    read.extend(scan.source.downcast_ref::<Leaf>().map(|leaf| leaf.name.clone()));
+                }
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
+    }
+    Ok(all)
 }
 
 fn how_to_bound(operator: &str) -> &'static str {
