@@ -289,11 +289,21 @@ impl Pattern {
                 ("OF", Item::Zone("+00")),
                 ("yyyy", Item::Year(width(4))),
             ];
+            // `ssss` and `iddd` are fields of their own, which must not be read in pieces.
+            let follows_i =
+                text[..text.len() - rest.len()].ends_with(['i', 'I']) && matches!(items.last(), Some(Item::Literal(_)));
+            let is_piece = rest.starts_with("ssss") || (follows_i && rest.starts_with(['d', 'y']));
+            let reads_lower_case = allows_lower_case && !is_piece;
+            if allows_lower_case && starts_with_java_minutes(rest) {
+                return Err(error_with_hint(
+                    Code::InvalidArgument,
+                    format!("'mm' in the time pattern '{text}' is the month, not the minute"),
+                    "write HH24:MI:SS, or use DATE_FORMAT, which takes Java's patterns",
+                ));
+            }
             for (word, item) in known {
-                // `ssss` is a field of its own, the seconds of the day.
-                let is_number =
-                    (item.is_numeric() || matches!(item, Item::IsoWeek(_) | Item::IsoYear(_))) && !rest.starts_with("ssss");
-                let lower = || (allows_lower_case && is_number).then(|| rest.strip_prefix(word.to_ascii_lowercase().as_str()))?;
+                let is_number = item.is_numeric() || matches!(item, Item::IsoWeek(_) | Item::IsoYear(_));
+                let lower = || (reads_lower_case && is_number).then(|| rest.strip_prefix(word.to_ascii_lowercase().as_str()))?;
                 if let Some(more) = rest.strip_prefix(word).or_else(lower) {
                     items.push(item);
                     rest = more;
@@ -310,6 +320,7 @@ impl Pattern {
                     "tm", "th", "ff",
                 ];
                 if small.iter().any(|known| word.to_ascii_lowercase().starts_with(known)) {
+                    let word = &text[text.len() - rest.len() - usize::from(follows_i)..text.len() - rest.len() + word.len()];
                     return Err(error_with_hint(
                         Code::InvalidArgument,
                         format!("'{word}' in the time pattern '{text}' is not known"),
@@ -444,6 +455,11 @@ impl Pattern {
     }
 }
 
+/// Whether `mm` and seconds come next, with at most punctuation between them.
+fn starts_with_java_minutes(text: &str) -> bool {
+    text.strip_prefix("mm").is_some_and(|rest| starts_with(rest.trim_start_matches(|c: char| !c.is_ascii_alphabetic()), "ss"))
+}
+
 /// Consumes up to `most` digits, or only the pattern's width if another number follows directly.
 fn digits(rest: &mut &str, is_run: bool, width: usize, most: usize) -> Option<i64> {
     let most = if is_run { width } else { most };
@@ -524,11 +540,15 @@ mod tests {
             ("FMMonth FMDD, HH12:MI am", "February 29, 01:04 pm"),
             ("Day|DY|Q|IW|ID|D|DDD", "Thursday |THU|1|09|4|5|060"),
             ("\"day\" DD", "day 29"),
+            ("yyyy-MM-dd HH:mm", "2024-02-29 01:02"),
+            ("iyyy-iw ddd hh24midd \"mm:ss\"", "2024-09 060 130429 mm:ss"),
         ] {
             assert_eq!(shown(&Pattern::postgres(pattern).unwrap(), time), expected, "{pattern}");
         }
         assert!(Pattern::java("yyyy-bb").is_err());
-        assert!(Pattern::postgres("YYYY WW").is_err());
+        for pattern in ["YYYY WW", "HH:mm:ss", "yyyyMMddHHmmss", "mm:ss.SSS", "iddd", "id", "iyy", "iy", "yyy", "ssss"] {
+            assert!(Pattern::postgres(pattern).is_err(), "{pattern}");
+        }
     }
 
     #[test]
