@@ -38,7 +38,7 @@ run: setup ## Build in release and run an example job on real input
 test: services ## All that CI asks: format, lints, tests, documentation, generated files
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
-	cargo test --workspace --locked --quiet
+	cargo test --workspace --locked --quiet --no-fail-fast
 	$(MAKE) --no-print-directory mistakes
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
 	.ci/arm64
