@@ -24,25 +24,26 @@ pub fn load(file: &File) -> Result<ArrowReaderMetadata> {
     if !physical.contains(&PhysicalType::INT96) {
         return Ok(found);
     }
-    let mut leaves = physical
-        .into_iter()
-        .map(|leaf| (leaf == PhysicalType::INT96).then(|| DataType::Timestamp(TimeUnit::Microsecond, Some(ZONE.into()))));
-    let fields: Fields = found.schema().fields().iter().map(|field| with_leaves(field, &mut leaves)).collect();
+    let mut leaves = physical.into_iter();
+    let fields: Fields = found.schema().fields().iter().map(|field| in_micros(field, &mut leaves)).collect();
     let schema = Arc::new(Schema::new_with_metadata(fields, found.schema().metadata().clone()));
     ArrowReaderMetadata::try_new(Arc::clone(found.metadata()), ArrowReaderOptions::new().with_schema(schema))
 }
 
-/// Replaces the types of primitive fields. `leaves` has one item per stored column: its new type, if any.
-pub fn with_leaves(field: &FieldRef, leaves: &mut impl Iterator<Item = Option<DataType>>) -> FieldRef {
+/// `leaves`: the physical types of the stored columns, one per primitive field.
+fn in_micros(field: &FieldRef, leaves: &mut impl Iterator<Item = PhysicalType>) -> FieldRef {
     let kind = match field.data_type() {
-        DataType::List(child) => DataType::List(with_leaves(child, leaves)),
-        DataType::LargeList(child) => DataType::LargeList(with_leaves(child, leaves)),
-        DataType::ListView(child) => DataType::ListView(with_leaves(child, leaves)),
-        DataType::LargeListView(child) => DataType::LargeListView(with_leaves(child, leaves)),
-        DataType::FixedSizeList(child, size) => DataType::FixedSizeList(with_leaves(child, leaves), *size),
-        DataType::Map(entries, is_sorted) => DataType::Map(with_leaves(entries, leaves), *is_sorted),
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(|field| with_leaves(field, leaves)).collect()),
-        other => leaves.next().flatten().unwrap_or_else(|| other.clone()),
+        DataType::List(child) => DataType::List(in_micros(child, leaves)),
+        DataType::LargeList(child) => DataType::LargeList(in_micros(child, leaves)),
+        DataType::ListView(child) => DataType::ListView(in_micros(child, leaves)),
+        DataType::LargeListView(child) => DataType::LargeListView(in_micros(child, leaves)),
+        DataType::FixedSizeList(child, size) => DataType::FixedSizeList(in_micros(child, leaves), *size),
+        DataType::Map(entries, is_sorted) => DataType::Map(in_micros(entries, leaves), *is_sorted),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(|field| in_micros(field, leaves)).collect()),
+        other => match leaves.next() {
+            Some(PhysicalType::INT96) => DataType::Timestamp(TimeUnit::Microsecond, Some(ZONE.into())),
+            _ => other.clone(),
+        },
     };
     Arc::new(Field::clone(field).with_data_type(kind))
 }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use ::parquet::arrow::ProjectionMask;
 use ::parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
-use ::parquet::basic::{Compression, LogicalType};
+use ::parquet::basic::Compression;
 use ::parquet::file::metadata::ColumnChunkMetaData;
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::compute::filter;
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 
 use self::convert::{Slot, convert, find, fits};
 use super::source::{Damage, Failure};
@@ -35,16 +35,10 @@ pub fn row_groups(path: &Path) -> Result<Vec<u64>, Failure> {
     Ok(builder.metadata().row_groups().iter().map(|group| group.compressed_size().max(0) as u64).collect())
 }
 
-/// The columns that a file declares, with UUIDs as strings.
+/// The columns that a file declares.
 pub fn columns(path: &Path) -> Result<SchemaRef, Diagnostic> {
     match open(path) {
-        Ok(builder) => {
-            let leaves = builder.parquet_schema().columns().iter();
-            let mut leaves =
-                leaves.map(|leaf| matches!(leaf.logical_type_ref(), Some(LogicalType::Uuid)).then_some(DataType::Utf8));
-            let fields: Fields = builder.schema().fields().iter().map(|field| int96::with_leaves(field, &mut leaves)).collect();
-            Ok(Arc::new(Schema::new(fields)))
-        }
+        Ok(builder) => Ok(Arc::clone(builder.schema())),
         Err(Failure::Damaged(damage)) => {
             Err(Diagnostic::new(Code::CorruptFile, format!("file '{}': {}", path.display(), damage.message)))
         }
