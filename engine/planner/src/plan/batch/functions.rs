@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, StringViewBuilder, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, StringViewArray, StringViewBuilder, UInt32Array};
 use arrow::compute::{SortOptions, cast, partition, sort_to_indices, take};
-use arrow::datatypes::{DataType, Float64Type};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
@@ -20,6 +20,7 @@ enum Kind {
     Quantile,
     /// A DOUBLE with a fixed number of decimals, for `printf`.
     Fixed,
+    Slice,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -32,6 +33,19 @@ struct Function {
 pub(super) fn all() -> [ScalarUDF; 4] {
     [("typeof", Kind::TypeOf, 1), ("__mode", Kind::Mode, 1), ("__quantile", Kind::Quantile, 2), ("__fixed", Kind::Fixed, 2)]
         .map(|(name, kind, count)| Function { name, kind, signature: Signature::any(count, Volatility::Immutable) }.into())
+}
+
+/// `text[first:last]`. Built from other functions, it would repeat its operands, and nested subscripts would grow exponentially.
+pub(super) fn slice() -> ScalarUDF {
+    let signature = Signature::exact(vec![DataType::Utf8View, DataType::Int64, DataType::Int64], Volatility::Immutable);
+    Function { name: "__slice", kind: Kind::Slice, signature }.into()
+}
+
+/// The characters from `first` to `last`, counted from 1, or from the end if negative.
+fn characters(text: &str, first: i64, last: i64) -> &str {
+    let position = |at: i64| usize::try_from(if at < 0 { at + 1 + text.chars().count() as i64 } else { at }).unwrap_or(0);
+    let offset = |count: usize| text.char_indices().nth(count).map_or(text.len(), |(at, _)| at);
+    text.get(offset(position(first).saturating_sub(1))..offset(position(last))).unwrap_or_default()
 }
 
 fn invalid(message: &str) -> DataFusionError {
@@ -49,7 +63,7 @@ impl ScalarUDFImpl for Function {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         match (self.kind, types) {
-            (Kind::TypeOf | Kind::Fixed, _) => Ok(DataType::Utf8View),
+            (Kind::TypeOf | Kind::Fixed | Kind::Slice, _) => Ok(DataType::Utf8View),
             (_, [DataType::List(element), ..]) => Ok(element.data_type().clone()),
             _ => Err(invalid("the first argument must be an ARRAY")),
         }
@@ -65,6 +79,12 @@ impl ScalarUDFImpl for Function {
             Kind::TypeOf => return Ok(ColumnarValue::Scalar(ScalarValue::Utf8View(Some(sql_name(&call.arg_fields[0]))))),
             Kind::Mode => pick(&values, None)?,
             Kind::Quantile => pick(&values, Some(parameter()?))?,
+            Kind::Slice => {
+                let (first, last) = (call.args[1].to_array(call.number_rows)?, call.args[2].to_array(call.number_rows)?);
+                let rows =
+                    values.as_string_view().iter().zip(first.as_primitive::<Int64Type>()).zip(last.as_primitive::<Int64Type>());
+                Arc::new(rows.map(|((text, first), last)| Some(characters(text?, first?, last?))).collect::<StringViewArray>())
+            }
             Kind::Fixed => {
                 let (mut texts, decimals) = (StringViewBuilder::new(), usize::from(parameter()? as u8));
                 for value in cast(&values, &DataType::Float64)?.as_primitive::<Float64Type>() {

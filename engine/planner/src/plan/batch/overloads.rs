@@ -2,10 +2,9 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result};
-use datafusion::functions::core::expr_fn::{get_field, greatest};
-use datafusion::functions::unicode::expr_fn::{character_length, left, substr};
+use datafusion::functions::core::expr_fn::get_field;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable, GetFieldAccess, cast, lit, when};
+use datafusion::logical_expr::{Expr, ExprSchemable, GetFieldAccess, cast, lit};
 use sqlparser::ast::BinaryOperator;
 
 use crate::error::{Code, Diagnostic};
@@ -58,11 +57,8 @@ impl ExprPlanner for Overloads {
             GetFieldAccess::ListRange { start, stop, stride } if is_string && **stride == lit(1_i64) => (start, stop),
             _ => return Ok(PlannerResult::Original(access)),
         };
-        // Negative positions count from the end.
-        let position = |at: &Expr| {
-            let from_end = character_length(text.clone()) + at.clone() + lit(1_i64);
-            when(at.clone().lt(lit(0_i64)), greatest(vec![from_end, lit(0_i64)])).otherwise(at.clone())
-        };
-        Ok(PlannerResult::Planned(substr(left(text.clone(), position(last)?), position(first)?)))
+        let position = |at: &Expr| cast(at.clone(), DataType::Int64);
+        let arguments = vec![cast(text.clone(), DataType::Utf8View), position(first), position(last)];
+        Ok(PlannerResult::Planned(super::functions::slice().call(arguments)))
     }
 }
