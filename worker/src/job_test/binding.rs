@@ -21,6 +21,7 @@ use super::document::invalid;
 use super::job::{TestedJob, given_columns};
 use super::sink_rows::{SinkColumns, SinkRow};
 use super::test_file::{Case, Named, Row, Rows, Step, Wanted};
+use crate::app::Console;
 
 /// The limit on a case's input rows, and on its expected rows per sink.
 pub(super) const ROWS_MAX: usize = 100_000;
@@ -58,13 +59,13 @@ fn unknown<'n>(what: &str, named: &Named, names: impl Iterator<Item = &'n str> +
 
 impl Bound {
     /// Resolves all names in the case; file paths are relative to `folder`.
-    pub fn new(case: &Case, job: &TestedJob, folder: &Path) -> Result<Self, Diagnostics> {
+    pub fn new(case: &Case, job: &TestedJob, folder: &Path, console: &Console) -> Result<Self, Diagnostics> {
         let mut problems = Vec::new();
-        let timeline = timeline(case, job, folder, &mut problems);
+        let timeline = timeline(case, job, folder, console, &mut problems);
         let outputs = job.outputs();
         let mut wanted: Vec<BoundWanted> = Vec::new();
         for one in &case.wanted {
-            match BoundWanted::new(one, &outputs, job, folder) {
+            match BoundWanted::new(one, &outputs, job, folder, console) {
                 Ok(one) => wanted.push(one),
                 Err(found) => problems.extend(found),
             }
@@ -89,7 +90,7 @@ fn nullable(schema: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect::<Vec<_>>()))
 }
 
-fn timeline(case: &Case, job: &TestedJob, folder: &Path, problems: &mut Vec<Diagnostic>) -> Timeline {
+fn timeline(case: &Case, job: &TestedJob, folder: &Path, console: &Console, problems: &mut Vec<Diagnostic>) -> Timeline {
     let mut timeline = Timeline::new(case.start_us);
     let mut sources: Vec<Source<'_>> =
         job.sources().map(|(table, spec)| Source::new(table, spec.source.is_append_only())).collect();
@@ -109,7 +110,7 @@ fn timeline(case: &Case, job: &TestedJob, folder: &Path, problems: &mut Vec<Diag
                     problems.push(unknown("the job reads no table", named, names.iter().map(String::as_str)));
                     continue;
                 };
-                match sources[at].steps(given, job, folder, ROWS_MAX.saturating_sub(rows)) {
+                match sources[at].steps(given, job, folder, console, ROWS_MAX.saturating_sub(rows)) {
                     Ok(steps) => {
                         rows += steps.iter().map(|step| step.rows.num_rows()).sum::<usize>();
                         steps.into_iter().for_each(|step| timeline.give(&names[at], step));
@@ -138,12 +139,19 @@ impl<'j> Source<'j> {
     }
 
     /// Converts `rows` to steps, epoch by epoch.
-    fn steps(&mut self, rows: &Rows, job: &TestedJob, folder: &Path, rows_max: usize) -> Result<Vec<GivenRows>, Vec<Diagnostic>> {
+    fn steps(
+        &mut self,
+        rows: &Rows,
+        job: &TestedJob,
+        folder: &Path,
+        console: &Console,
+        rows_max: usize,
+    ) -> Result<Vec<GivenRows>, Vec<Diagnostic>> {
         let name = &self.table.name;
         let inline = match rows {
             Rows::Inline(inline) => inline,
             Rows::File(file) => {
-                let read = file.read(folder, name, &self.physical(), rows_max).map_err(|problem| vec![problem])?;
+                let read = file.read(folder, console, name, &self.physical(), rows_max).map_err(|problem| vec![problem])?;
                 let mut steps: Vec<_> = read.steps().map(|rows| GivenRows { rows, rejected: Vec::new() }).collect();
                 if self.is_append_only && steps.iter().any(|step| has_deletion(&step.rows)) {
                     return Err(vec![self.only_adds(&file.place)]);
@@ -220,6 +228,7 @@ impl BoundWanted {
         outputs: &BTreeMap<String, SchemaRef>,
         job: &TestedJob,
         folder: &Path,
+        console: &Console,
     ) -> Result<Self, Vec<Diagnostic>> {
         let names = outputs.keys().map(String::as_str);
         let Some((sink, all)) = find(&wanted.sink.name, names.clone()).and_then(|at| outputs.iter().nth(at)) else {
@@ -255,7 +264,7 @@ impl BoundWanted {
                         .collect::<Result<Vec<_>>>()
                 }
                 Rows::File(file) => {
-                    let read = file.read(folder, sink, schema, ROWS_MAX).and_then(|read| read.inserted(file));
+                    let read = file.read(folder, console, sink, schema, ROWS_MAX).and_then(|read| read.inserted(file));
                     let kind = wanted.is_changes.then_some(RowKind::Insert);
                     read.and_then(|batches| {
                         let mut rows = Vec::new();

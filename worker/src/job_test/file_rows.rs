@@ -8,11 +8,12 @@ use tiderace_engine::batch::{DeltaBatch, Weights};
 use tiderace_engine::connect::{CoreInit, Options, Rejected, SourceEvent, SourcePoll, TableSpec, connector, table_options};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::CoreId;
-use tiderace_engine::infer::{self, Given};
+use tiderace_engine::infer::{self, Given, folded};
 use tiderace_engine::sql::closest_name;
 
 use super::document::invalid;
 use super::test_file::FileRows;
+use crate::app::Console;
 
 /// The number of rows requested per poll.
 const POLL_ROWS: usize = 8192;
@@ -24,27 +25,30 @@ pub(super) struct Read {
 }
 
 impl FileRows {
-    /// Rejects a name that resembles a column which the file lacks. Other extra columns are common in samples of real data.
-    fn check_names(&self, path: &Path, given: &Given, table: &str, schema: &SchemaRef) -> Result<()> {
+    /// Warns of a name that resembles a column which the file lacks. Other extra columns are common in samples of real data.
+    fn check_names(&self, path: &Path, given: &Given, table: &str, schema: &SchemaRef, console: &Console) {
         if given.get("csv.header") == Some("false") {
-            return Ok(());
+            return;
         }
         // The reader reports unreadable files.
-        let Ok(found) = infer::find(&path.display().to_string(), given) else { return Ok(()) };
+        let Ok(found) = infer::find(&path.display().to_string(), given) else { return };
         let columns = || schema.fields().iter().map(|field| field.name().as_str());
-        let missing: Vec<&str> =
-            columns().filter(|column| !found.column_names().any(|name| name.eq_ignore_ascii_case(column))).collect();
-        for name in found.column_names().filter(|name| !columns().any(|column| column.eq_ignore_ascii_case(name))) {
+        let in_file: Vec<String> = found.column_names().map(folded).collect();
+        let in_table: Vec<String> = columns().map(folded).collect();
+        // All very short names resemble each other.
+        let missing: Vec<&str> = columns().filter(|column| column.len() > 2 && !in_file.contains(&folded(column))).collect();
+        for name in found.column_names().filter(|name| !in_table.contains(&folded(name))) {
             if let Some(near) = closest_name(name, missing.iter().copied()) {
-                return Err(invalid(format!("'{}': `{table}` has no column `{name}`", self.path), &self.place)
-                    .hint(format!("did you mean `{near}`? If not, add `{near}` to the file, with NULL as its value")));
+                console.info(&format!(
+                    "'{}': `{name}` is ignored, as `{table}` has no such column; did you mean `{near}`?",
+                    self.path
+                ));
             }
         }
-        Ok(())
     }
 
     /// Reads the file, whose path is relative to `folder`, as columns of `schema`; at most about `rows_max` rows.
-    pub fn read(&self, folder: &Path, table: &str, schema: &SchemaRef, rows_max: usize) -> Result<Read> {
+    pub fn read(&self, folder: &Path, console: &Console, table: &str, schema: &SchemaRef, rows_max: usize) -> Result<Read> {
         let at_file = |error: Diagnostic| Diagnostic { span: invalid("", &self.place).span, ..error };
         let Some(format) = self.format.as_deref().or_else(|| format_of(&self.path)) else {
             return Err(invalid(format!("the name of '{}' doesn't say its format", self.path), &self.place)
@@ -68,7 +72,7 @@ impl FileRows {
         }
         if ["csv", "json", "parquet"].contains(&format) {
             let given = values[2..].iter().fold(Given::default(), |given, (key, value, _)| given.with(key, value));
-            self.check_names(&path, &given, table, schema)?;
+            self.check_names(&path, &given, table, schema, console);
         }
         let options = Options::new(values);
         let spec = TableSpec {

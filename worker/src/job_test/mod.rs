@@ -161,7 +161,7 @@ impl Tester<'_> {
         // Validate all cases first, so that all errors are reported together.
         let (mut cases, mut errors) = (Vec::new(), Vec::new());
         for case in &file.cases {
-            match Bound::new(case, &job, &folder) {
+            match Bound::new(case, &job, &folder, self.console) {
                 Ok(bound) => cases.push((case, bound)),
                 Err(found) => errors.extend(found.0),
             }

@@ -398,14 +398,15 @@ fn expected_decimals_are_not_rounded() {
 }
 
 #[test]
-fn a_misspelt_column_in_a_file_is_an_error() {
+fn a_misspelt_column_in_a_file_is_reported() {
     for (name, text) in [("a.csv", "id,amout\n1,2\n"), ("a.json", r#"{"id": 1, "amout": 2}"#)] {
         let jobs = Jobs::new(COPY, &format!("cases: [{{name: x, given: {{a: {{file: {name}}}}}, late: 0}}]"));
         jobs.write(name, text);
         let out = jobs.test(&[]);
-        assert!(out.exit == 1 && out.notes.contains("did you mean `amount`"), "{}", out.notes);
-        jobs.write(name, &text.replace("amout", "other"));
-        jobs.pass();
+        assert!(out.exit == 0 && out.notes.contains("did you mean `amount`"), "{}", out.notes);
+        jobs.write(name, &text.replace("amout", "Amount ").replace("id", "i"));
+        let out = jobs.test(&[]);
+        assert!(out.exit == 0 && !out.notes.contains("did you mean"), "{}", out.notes);
     }
 }
 
