@@ -29,7 +29,8 @@ pub fn main_with_arguments() -> Exit {
     {
         return exit;
     }
-    let ran = Cli::command().try_get_matches().and_then(|matches| match matches.subcommand_matches(slots::COMMAND) {
+    let parsed = Cli::command().try_get_matches_from(crate::command::process_arguments());
+    let ran = parsed.and_then(|matches| match matches.subcommand_matches(slots::COMMAND) {
         Some(own) => {
             let console = Console::new(own.get_one::<LogFormat>("log").copied().unwrap_or(LogFormat::Text));
             JobArgs::from_arg_matches(own).map(|job| slots::run(&console, &job).err().unwrap_or(Exit::Success))

@@ -278,7 +278,6 @@ pub struct RunArgs {
 #[derive(Args, Clone, Debug)]
 pub struct QueryArgs {
     /// The statements, separated by `;`, or '-' to read them from stdin
-    #[arg(allow_hyphen_values = true, value_parser = statements)]
     pub sql: String,
 
     /// The form of the answer [default: by the name of -o's file, else a table]
@@ -306,12 +305,16 @@ pub struct QueryArgs {
     pub memory: Option<MemorySize>,
 }
 
-/// SQL may begin with a `--` comment, but a single line that begins with a dash is a misspelt option.
-fn statements(text: &str) -> Result<String, String> {
-    if text.starts_with('-') && text != "-" && !text.contains('\n') {
-        return Err("there is no such option".to_owned());
+/// The process's arguments. SQL that begins with a `--` comment gets a leading blank, so that it isn't parsed as an option.
+pub(crate) fn process_arguments() -> Vec<std::ffi::OsString> {
+    let mut arguments: Vec<_> = std::env::args_os().collect();
+    let is_sql = |text: &&str| text.starts_with("--") && text.contains('\n') && !text.starts_with("--set=");
+    for argument in arguments.iter_mut().skip_while(|argument| argument.as_os_str() != "query") {
+        if let Some(sql) = argument.to_str().filter(is_sql) {
+            *argument = format!(" {sql}").into();
+        }
     }
-    Ok(text.to_owned())
+    arguments
 }
 
 /// The extension of a file in lower case, ignoring a final `.gz`.

@@ -70,6 +70,10 @@ fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
         let error = Diagnostic::new(Code::InvalidConfig, "Parquet is nothing to read on a terminal");
         return console.refuse_alone(error.hint("write it to a file: -o answer.parquet"));
     }
+    if format == AnswerFormat::Parquet && arguments.output.as_deref().is_some_and(target::is_gzip) {
+        let error = Diagnostic::new(Code::InvalidConfig, "a Parquet file can't be read once it is compressed with gzip");
+        return console.refuse_alone(error.hint("leave out `.gz`: Parquet has its own compression"));
+    }
     let opened = Input::for_question(&arguments.sql)
         .and_then(|input| Ok((input, Target::open(arguments.output.as_deref(), arguments.overwrite)?)));
     let (input, mut target) = match opened {
@@ -82,7 +86,7 @@ fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
         Err(errors) => return console.refuse_all(&errors),
     };
     asker.format = format;
-    asker.is_tsv = arguments.output.as_deref().and_then(format_extension).as_deref() == Some("tsv");
+    asker.is_tsv = arguments.format.is_none() && arguments.output.as_deref().and_then(format_extension).as_deref() == Some("tsv");
     asker.screen = Screen::of(is_terminal, arguments.rows.unwrap_or_default());
     let source = SourceText { name: "<query>".to_owned(), text: sql };
     match asker.ask(&source, &mut target) {

@@ -57,8 +57,10 @@ impl Input {
     }
 }
 
-/// Reads SQL from stdin: at most one byte more than the parser accepts.
+/// Reads SQL from stdin, without a byte order mark. It stops just beyond the size that the parser accepts.
 pub fn statements() -> Result<String> {
-    io::read_to_string(io::stdin().take(SCRIPT_BYTES_MAX as u64 + 1))
+    const BOM: &str = "\u{feff}";
+    io::read_to_string(io::stdin().take(SCRIPT_BYTES_MAX as u64 + 1 + BOM.len() as u64))
+        .map(|sql| sql.strip_prefix(BOM).unwrap_or(&sql).to_owned())
         .map_err(|error| Diagnostic::new(Code::FileUnreadable, format!("the standard input can't be read as SQL: {error}")))
 }

@@ -42,6 +42,11 @@ fn exists(path: &Path) -> Diagnostic {
         .hint("choose another name, or replace it with --overwrite")
 }
 
+/// Whether a file's name asks for compression.
+pub fn is_gzip(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"))
+}
+
 impl Target {
     /// Opens `path`, or stdout.
     pub fn open(path: Option<&Path>, replaces: bool) -> Result<Self> {
@@ -67,8 +72,7 @@ impl Target {
         let new = builder.prefix(".tiderace-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder);
         let new = BufWriter::with_capacity(256 * 1024, new.map_err(|error| failed(path, &error))?);
         let file = Self::File { new, path: path.to_owned(), replaces };
-        let is_gzip = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
-        Ok(if is_gzip { Self::Gzip(Box::new(GzEncoder::new(file, flate2::Compression::default()))) } else { file })
+        Ok(if is_gzip(path) { Self::Gzip(Box::new(GzEncoder::new(file, flate2::Compression::default()))) } else { file })
     }
 
     /// The terminal, through a pager if the result is longer than `height` lines.

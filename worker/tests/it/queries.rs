@@ -67,13 +67,18 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
     assert!(fs::read(dir.path().join("copy.csv.gz")).unwrap().starts_with(&[0x1f, 0x8b]));
     let tabs = dir.path().join("tabs.tsv");
     ask(dir.path(), "SELECT 1 a, 2 b", &["-o", tabs.to_str().unwrap()]);
-    assert_eq!(fs::read_to_string(tabs).unwrap(), "a\tb\n1\t2\n");
+    assert_eq!(fs::read_to_string(&tabs).unwrap(), "a\tb\n1\t2\n");
+    tiderace(&["query", &format!("-o{}", tabs.display()), "--overwrite", "--format", "csv", "SELECT 1 a, 2 b"]);
+    assert_eq!(fs::read_to_string(tabs).unwrap(), "a,b\n1,2\n");
+    let packed = dir.path().join("a.parquet.gz");
+    let out = ask(dir.path(), "SELECT 1", &["-o", packed.to_str().unwrap()]);
+    assert!(out.notes.contains("leave out `.gz`") && !packed.exists(), "{}", out.notes);
 }
 
 #[test]
 fn sql_may_begin_with_a_comment_or_come_from_stdin() {
     let sql = "-- the answer\nSELECT 6 * 7 AS n;";
-    for out in [tiderace(&["query", sql]), tiderace_with(&["query", "-"], sql), tiderace_with(&[], sql)] {
+    for out in [tiderace(&["query", sql]), tiderace_with(&["query", "-"], &format!("\u{feff}{sql}")), tiderace_with(&[], sql)] {
         assert!(out.exit == 0 && out.rows.contains("42"), "{}", out.notes);
     }
     assert_eq!(tiderace(&["query", "--formt"]).exit, 2);
