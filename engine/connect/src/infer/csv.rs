@@ -1,7 +1,7 @@
 //! Infers the delimiter and header of a CSV file, and samples its cells.
 
 use super::given::Given;
-use super::header::{Record, has_rival, is_value, names_years, table_start};
+use super::header::{Record, has_rival, is_value, looks_like_names, names_years, table_start};
 use super::kind::Kind;
 use super::texts::Texts;
 use super::{Column, Sample};
@@ -49,7 +49,10 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
         };
         let record = texts(text, &cells);
         if record.iter().any(|cell| !cell.is_empty()) {
-            found.push(Record { range: at..next, cells: record });
+            let is_prose = marks.delimiter == b','
+                && record.len() > 1
+                && text[at..next].split(',').skip(1).all(|rest| rest.starts_with(' '));
+            found.push(Record { range: at..next, cells: record, is_prose });
         }
         at = next;
     }
@@ -84,8 +87,11 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     let from = separator.map_or(0, |(_, next)| next);
     let is_last = content.is_at_end();
     let judged = |delimiter: u8| {
-        let (most, all, width) = evenness(&records(Marks { delimiter, quote }, &text, from, is_last, JUDGED_RECORDS_MAX));
-        (most, width, all)
+        let records = records(Marks { delimiter, quote }, &text, from, is_last, JUDGED_RECORDS_MAX);
+        let (most, all, width) = evenness(&records);
+        // The commas of a title lose a tie.
+        let splits_title = matches!(&records[..], [first, second, ..] if first.is_prose && second.cells.len() == 1);
+        (most, (width, !splits_title), all)
     };
     let delimiter = match character("csv.field-delimiter").or(separator.map(|(delimiter, _)| delimiter)) {
         Some(delimiter) => delimiter,
@@ -98,8 +104,8 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
                 .iter()
                 .rev()
                 .map(|delimiter| (judged(*delimiter), *delimiter))
-                .max_by_key(|((most, width, _), _)| (*most, *width));
-            let ((most, _, all), delimiter) = best.unwrap_or(((0, 1, 0), b','));
+                .max_by_key(|((most, rank, _), _)| (*most, *rank));
+            let ((most, _, all), delimiter) = best.unwrap_or(((0, (1, true), 0), b','));
             let is_even = if is_named_csv { 2 * most >= all } else { all > 1 && 10 * most >= 9 * all };
             match is_even && most > 0 {
                 true => delimiter,
@@ -125,6 +131,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     let is_doubtful = skip.is_none() && has_rival(&start[candidate..]);
     let has_index = start.get(candidate + 1).is_some_and(|row| matches!(row.cells[0], "0" | "1"));
     let has_years = names_years(&start[candidate..]);
+    let may_be_concatenated = looks_like_names(&start[candidate..]);
     let mut columns = Cells {
         texts: vec![Texts::default(); header.len()],
         overlong: Vec::new(),
@@ -145,7 +152,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     }
     let is_header = match given.get("csv.header") {
         Some(word) => word.eq_ignore_ascii_case("true"),
-        None if columns.are_below_a_header(has_index) => true,
+        None if columns.are_below_a_header(has_index, may_be_concatenated) => true,
         None if has_years => {
             note("the line of years is read as the header; if it is a row: read_csv(…, header = false)");
             true
@@ -166,7 +173,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         note(&format!("line {line} is read as the header; if it is a title: read_csv(…, skip = {line})"));
     }
     if is_header && repeats_line {
-        note("lines that repeat the header are skipped");
+        note("lines that repeat the header are skipped; if they are rows: read_csv(…, header = false)");
     }
     // Below a header, the decoder rejects overlong records.
     if !is_header {
@@ -286,7 +293,7 @@ impl Cells<'_> {
 
     /// Whether the first line looks like a header for the lines below. If all cells are text, it counts as the header unless it
     /// looks like a record.
-    fn are_below_a_header(&self, has_index: bool) -> bool {
+    fn are_below_a_header(&self, has_index: bool, may_be_concatenated: bool) -> bool {
         let mut is_typed = false;
         for (at, (name, texts)) in self.header.iter().zip(&self.texts).enumerate() {
             // An index column has no name.
@@ -301,7 +308,7 @@ impl Cells<'_> {
         let is_twice = |at: usize| !self.header[at].is_empty() && self.header[..at].contains(&self.header[at]);
         !is_typed
             && !self.repeats_name
-            && !self.repeats_line
+            && (may_be_concatenated || !self.repeats_line)
             && !self.header.iter().any(|name| is_value(name))
             && !(0..self.header.len()).any(is_twice)
     }

@@ -45,8 +45,10 @@ pub fn choose(table: &mut Inspection, path: &str, given: &Given) -> bool {
                 "with a decimal point; if `.` separates thousands there, read it with all_varchar = true and remove them"
                     .to_owned(),
             ),
-            Some(',') if !has_points && (has_commas || delimiter == ";") => convert(true, "with a decimal comma: 1,234 is 1.234"),
-            Some(',') if !has_commas && (has_points || delimiter == ",") => {
+            Some(',') if !has_points && (has_commas || (delimiter == ";" && !texts.may_be_lists())) => {
+                convert(true, "with a decimal comma: 1,234 is 1.234")
+            }
+            Some(',') if !has_commas && !texts.may_be_lists() && (has_points || delimiter == ",") => {
                 convert(false, "with `,` between thousands: 1,234 is 1234")
             }
             _ => texts.why_text(nulls).map(|reason| format!("as text because {reason}")),

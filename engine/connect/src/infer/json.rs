@@ -144,7 +144,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Vec<Column>> {
         content.read(path, bytes, &mut text)?;
     }
     let fields = record.fields.unwrap_or_default().named;
-    Ok(fields.into_iter().filter(|(name, _)| !name.is_empty()).map(|(name, shape)| Column { name, kind: shape.kind() }).collect())
+    Ok(fields.into_iter().map(|(name, shape)| Column { name, kind: shape.kind() }).collect())
 }
 
 /// Samples all complete records of `text`; returns where they end.

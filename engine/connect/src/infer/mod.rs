@@ -21,6 +21,7 @@ mod texts;
 
 use std::path::Path;
 
+pub use crate::format::csv::header::folded;
 pub use given::Given;
 pub use name::{literal, of_path, quoted};
 pub use statement::FoundTable;
@@ -75,6 +76,8 @@ struct Inspection {
     notes: Vec<String>,
     /// Whether a text file continues beyond its sample.
     is_partial: bool,
+    /// Whether the sample has keys that no column reads.
+    ignores_keys: bool,
 }
 
 /// Infers a table from `path`: a file, a folder or a glob.
@@ -129,7 +132,9 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
         return find(path, &given.clone().looking_at_all(true));
     }
     if inspection.has_names {
+        let count = inspection.columns.len();
         inspection.columns.retain(|column| !partitions.iter().any(|(other, _)| other.name == column.name));
+        inspection.ignores_keys |= inspection.columns.len() < count;
     }
     if partitions.iter().any(|(_, is_hive)| *is_hive) {
         inspection.options.push(("partition.default-name".to_owned(), HIVE_DEFAULT_NAME.to_owned()));
@@ -147,6 +152,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
         format: inspection.format,
         partitioned_by,
         is_partial,
+        ignores_keys: inspection.ignores_keys,
         columns: with_given(inspection.columns, path, given)?,
         options: inspection.options,
         left_out: inspection.left_out,
@@ -225,12 +231,14 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
     let is_partial = !given.looks_at_all && !content.is_at_end();
     let sample = Sample { path, content: &mut content, text, bytes };
     if format == "json" {
-        let columns = json::inspect(sample, given)?;
+        let mut columns = json::inspect(sample, given)?;
+        let ignores_keys = columns.iter().any(|column| column.name.is_empty());
+        columns.retain(|column| !column.name.is_empty());
         if columns.is_empty() {
             let message = format!("file '{}' has no JSON object at its start, whose fields would be columns", path.display());
             return Err(Diagnostic::new(Code::NoColumns, message));
         }
-        return Ok(Inspection { format, columns, options, has_names: true, is_partial, ..Inspection::default() });
+        return Ok(Inspection { format, columns, options, has_names: true, is_partial, ignores_keys, ..Inspection::default() });
     }
     let found = if format == "raw" { None } else { csv::inspect(sample, given, is_named_csv || format == "csv")? };
     Ok(match found {
@@ -243,7 +251,7 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
                 has_names: found.has_names,
                 notes: found.notes,
                 is_partial,
-                left_out: Vec::new(),
+                ..Inspection::default()
             }
         }
         None => {
@@ -283,6 +291,7 @@ fn both(mut one: Inspection, two: Inspection) -> Inspection {
     one.notes.extend(two.notes);
     one.notes.truncate(FILE_NOTES_MAX);
     one.is_partial |= two.is_partial;
+    one.ignores_keys |= two.ignores_keys;
     one.left_out.extend(two.left_out.into_iter().filter(|name| !one.left_out.contains(name)).collect::<Vec<_>>());
     one
 }

@@ -19,6 +19,7 @@ pub struct FoundTable {
     pub(super) files: usize,
     pub(super) files_seen: usize,
     pub(super) is_partial: bool,
+    pub(super) ignores_keys: bool,
 }
 
 impl FoundTable {
@@ -32,6 +33,12 @@ impl FoundTable {
     #[must_use]
     pub fn may_lack_columns(&self) -> bool {
         self.is_partial && (self.format == "json" || self.files_seen < self.files)
+    }
+
+    /// Whether the sample has keys that no column reads: an empty one, or the name of a partition column.
+    #[must_use]
+    pub fn ignores_keys(&self) -> bool {
+        self.ignores_keys
     }
 
     /// Its columns' names.

@@ -76,6 +76,8 @@ pub struct Texts {
     formatted: usize,
     /// Whether some text is digits with a leading zero.
     has_code: bool,
+    /// Whether some text is like `1,234` or `100,050`, which unlike `101,102` is hardly a list.
+    has_uneven_groups: bool,
 }
 
 impl Default for Texts {
@@ -87,6 +89,7 @@ impl Default for Texts {
             has_minus_or_fraction: false,
             formatted: 0,
             has_code: false,
+            has_uneven_groups: false,
             has_any: false,
             words: NullWords::default(),
             whole_digits: 0,
@@ -118,6 +121,7 @@ impl Texts {
             self.patterns = self.patterns.narrowed(text);
             self.has_plus |= text.starts_with('+');
             self.has_minus_or_fraction |= text.bytes().any(|byte| matches!(byte, b'-' | b'.' | b','));
+            self.has_uneven_groups |= text.split_once(',').is_some_and(|(first, rest)| first.len() != 3 || rest.starts_with('0'));
             // A postal code with a leading zero is no mistake.
             if readings != 0 || !self.patterns.is_empty() || !Patterns::ANY.narrowed(text).is_empty() {
                 self.typed += 1;
@@ -148,6 +152,7 @@ impl Texts {
         self.untyped += other.untyped;
         self.formatted += other.formatted;
         self.has_code |= other.has_code;
+        self.has_uneven_groups |= other.has_uneven_groups;
         self.first_untyped = self.first_untyped.take().or(other.first_untyped);
     }
 
@@ -184,6 +189,11 @@ impl Texts {
         if self.common & TypeFlags::DECIMAL == 0 { Some(',') } else { (self.fraction_digits > 0).then_some('.') }
     }
 
+    /// Whether the texts with a comma could all be lists, like `101,102`.
+    pub fn may_be_lists(&self) -> bool {
+        !self.has_uneven_groups
+    }
+
     /// Why texts that look like numbers or times are a STRING, to follow "because".
     pub fn why_text(&self, nulls: NullWords) -> Option<String> {
         if self.kind(nulls) != Kind::Text {
@@ -202,7 +212,7 @@ impl Texts {
         } else if self.has_ambiguous_dates() {
             "day and month can't be told apart; TO_DATE and TO_TIMESTAMP take a pattern such as 'd/M/yyyy'"
         } else if self.ambiguous_mark(nulls).is_some() {
-            "its commas may mark decimals or thousands; convert it with REPLACE and CAST"
+            "its commas may mark decimals, thousands or lists; convert it with REPLACE and CAST"
         } else if self.common != 0 {
             "its numbers may be codes; CAST converts them"
         } else {

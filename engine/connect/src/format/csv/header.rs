@@ -22,7 +22,8 @@ pub struct HeaderNames {
 }
 
 /// `Order-ID `, `order id`, `ORDER_ID` and `#order_id` are one name.
-fn folded(name: &str) -> String {
+#[must_use]
+pub fn folded(name: &str) -> String {
     let lower = name.trim_matches(|c: char| c.is_whitespace() || c == '#').to_lowercase();
     lower.chars().map(|c| if c == '-' || c.is_whitespace() { '_' } else { c }).collect()
 }
@@ -181,9 +182,17 @@ pub fn find(
 impl Candidate {
     fn start(mut self, names: &HeaderNames, marks: Marks) -> Start {
         for at in 0..self.width {
-            let name = unnamed_column(at);
-            let is_unnamed = self.header.get(at).is_none_or(String::is_empty);
-            if is_unnamed && names.exact.contains_key(&name) && !self.header.iter().any(|other| folded(other) == name) {
+            if self.header.get(at).is_some_and(|name| !name.is_empty()) {
+                continue;
+            }
+            // As in schema inference, a name that another cell has gets a suffix.
+            let (mut name, mut suffix) = (unnamed_column(at), 0);
+            while self.header.contains(&name) {
+                suffix += 1;
+                name = format!("{}_{suffix}", unnamed_column(at));
+            }
+            let is_rival = |other: &String| !names.exact.contains_key(other) && folded(other) == name;
+            if names.exact.contains_key(&name) && !self.header.iter().any(is_rival) {
                 self.header.resize(self.header.len().max(at + 1), String::new());
                 self.header[at] = name;
             }

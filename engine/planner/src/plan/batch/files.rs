@@ -45,16 +45,28 @@ struct Read<'s> {
     tables: Vec<(String, Arc<dyn TableProvider>)>,
     notes: Vec<String>,
     depth: usize,
+    /// Whether the query, and the views being resolved, select `*`.
+    selects_all: bool,
 }
 
 impl BatchSession {
     /// Starts a query and computes its first rows.
     pub(super) fn ask(&mut self, query: &Query, span: Span, reading: &Arc<Reading>) -> Result<Answer> {
+        self.with_retries(query, span, reading, |mut answer| answer.begin().map(|()| answer))
+    }
+
+    /// Passes a query's answer to `consume`, and starts again if that fails because a file's sample was too small.
+    pub(super) fn with_retries<T>(
+        &mut self,
+        query: &Query,
+        span: Span,
+        reading: &Arc<Reading>,
+        consume: impl Fn(Answer) -> Result<T>,
+    ) -> Result<T> {
         let mut notes = Vec::new();
         loop {
-            let mut answer = self.start(query, span, reading, notes.clone())?;
-            let error = match answer.begin() {
-                Ok(()) => return Ok(answer),
+            let error = match consume(self.start(query, span, reading, notes.clone())?) {
+                Ok(result) => return Ok(result),
                 Err(error) => error,
             };
             // No row has been returned yet, so infer the schema again from the whole file.
@@ -100,7 +112,7 @@ impl BatchSession {
             let schema = self.schema(query, place_of(query), &Arc::default())?;
             Ok(schema.fields().iter().map(|field| field.name().clone()).collect())
         })?;
-        let mut read = Read { session: self, reading, tables: Vec::new(), notes: Vec::new(), depth: 0 };
+        let mut read = Read { session: self, reading, tables: Vec::new(), notes: Vec::new(), depth: 0, selects_all: true };
         read.resolve(&mut query)?;
         sql::write_out_numbers_of(&mut query);
         name_fields(&mut query);
@@ -150,7 +162,11 @@ impl BatchSession {
 impl Read<'_> {
     /// Replaces each relation with the table or subquery that provides its rows.
     fn resolve(&mut self, query: &mut Query) -> Result<()> {
-        relations::change(query, |factor| self.relation(factor))
+        let outer = self.selects_all;
+        self.selects_all &= relations::selects_all(query);
+        relations::change(query, |factor| self.relation(factor))?;
+        self.selects_all = outer;
+        Ok(())
     }
 
     fn relation(&mut self, factor: &mut TableFactor) -> Result<()> {
@@ -287,8 +303,8 @@ impl Read<'_> {
         if found.may_lack_columns() {
             self.reading.suggest_full_scan(&full_scan);
         }
-        let may_lack_keys = found.may_lack_columns() && function == "read_json";
-        let again = (!looks_at_all).then_some(Found { looks_at_all: full_scan, path, may_lack_keys });
+        let rejects_new_keys = self.selects_all && found.may_lack_columns() && !found.ignores_keys() && function == "read_json";
+        let again = (!looks_at_all).then_some(Found { looks_at_all: full_scan, path, rejects_new_keys });
         let table = Table::new(&def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(&name, table.found(again));
         match found.query(&key) {
@@ -456,7 +472,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             continue;
         }
         let is_csv = format == Some("csv");
-        if is_csv && matches!(key.as_deref(), Some("types" | "dtypes" | "column_types")) {
+        if (is_csv || format == Some("parquet")) && matches!(key.as_deref(), Some("types" | "dtypes" | "column_types")) {
             let Expr::Dictionary(types) = value else { return Err(wrong("write types = {'column': 'TYPE', …}".to_owned())) };
             for field in types {
                 let sql_type = constant(&field.value).filter(|text| is_type(text));

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Ident, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart, Query, Select, TableAlias, TableFactor, Visitor, VisitorMut,
+    Ident, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart, Query, Select, SelectItem, TableAlias, TableFactor, Visitor,
+    VisitorMut,
 };
 
 use crate::error::{Code, Diagnostic, Result};
@@ -93,6 +94,24 @@ pub(super) fn has_right_using(query: &Query) -> bool {
         }
     }
     walk::tree(query, &mut Search).is_break()
+}
+
+/// Whether every SELECT has a `*`, so that a further column of an input would be part of the result.
+pub(super) fn selects_all(query: &Query) -> bool {
+    struct Search;
+    impl Visitor for Search {
+        type Break = ();
+
+        fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+            let is_star = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+            if select.projection.is_empty() || select.projection.iter().any(is_star) {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        }
+    }
+    walk::tree(query, &mut Search).is_continue()
 }
 
 /// Builds the FROM item `name AS alias`.

@@ -46,24 +46,28 @@ impl BatchSession {
             return Ok(());
         }
         let limit = self.options.memory_bytes;
-        let mut answer = self.ask(&create.query.query, create.span, reading)?;
-        let memory = MemoryConsumer::new("table").register(&self.environment.memory_pool);
-        let mut rows = Stored { schema: answer.schema().clone(), batches: Vec::new(), memory };
-        let mut seen = HashSet::new();
-        while let Some(batch) = answer.next_batch()? {
-            let sizes = batch.columns().iter().map(|column| new_bytes(&column.to_data(), &mut seen));
-            rows.memory.try_grow(sizes.sum()).map_err(|error| {
-                to_diagnostic(&error, limit).hint("a table is kept in memory: use CREATE VIEW, or write a file with -o")
-            })?;
-            rows.batches.push(batch);
-        }
+        let pool = self.environment.memory_pool.clone();
+        let (rows, notes) = self.with_retries(&create.query.query, create.span, reading, |mut answer| {
+            answer.begin()?;
+            let memory = MemoryConsumer::new("table").register(&pool);
+            let mut rows = Stored { schema: answer.schema().clone(), batches: Vec::new(), memory };
+            let mut seen = HashSet::new();
+            while let Some(batch) = answer.next_batch()? {
+                let sizes = batch.columns().iter().map(|column| new_bytes(&column.to_data(), &mut seen));
+                rows.memory.try_grow(sizes.sum()).map_err(|error| {
+                    to_diagnostic(&error, limit).hint("a table is kept in memory: use CREATE VIEW, or write a file with -o")
+                })?;
+                rows.batches.push(batch);
+            }
+            Ok((rows, answer.notes().to_vec()))
+        })?;
         let table =
             StreamingTable::try_new(rows.schema.clone(), vec![Arc::new(rows)]).map_err(|error| to_diagnostic(&error, limit))?;
         if let Some(name) = self.catalog.create_view(create, table.schema())? {
             self.forget(&name);
             self.stored.insert(name, Arc::new(table));
         }
-        self.notes = answer.notes().to_vec();
+        self.notes = notes;
         Ok(())
     }
 }

@@ -67,8 +67,8 @@ pub(super) struct Found {
     pub path: String,
     /// The FROM item that infers the schema from the whole file.
     pub looks_at_all: String,
-    /// Whether JSON records outside the sample may have more keys.
-    pub may_lack_keys: bool,
+    /// Whether a JSON key that the sample lacked is an error, because `*` would omit it.
+    pub rejects_new_keys: bool,
 }
 
 impl Table {
@@ -123,7 +123,7 @@ impl Table {
         let make = make.ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is no source", self.name)))?;
         // A query for all columns must not silently omit a key that the sample lacked.
         let is_strict =
-            !self.skips && columns.len() >= self.physical && self.found.as_ref().is_some_and(|found| found.may_lack_keys);
+            !self.skips && columns.len() >= self.physical && self.found.as_ref().is_some_and(|found| found.rejects_new_keys);
         let strict = is_strict.then(|| ("json.fail-on-unknown-field".to_owned(), "true".to_owned()));
         let options = Options::new(self.options.iter().chain(&strict).map(|(key, value)| (key.clone(), value.clone(), None)));
         let metadata = columns.iter().enumerate().filter(|(_, column)| **column >= self.physical);

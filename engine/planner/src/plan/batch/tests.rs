@@ -113,7 +113,25 @@ fn untidy_files_are_read_like_clean_ones_or_the_cause_is_named() {
         ("id,amount,\n1,2,3\n4,5,6\n", "1|2|3\n4|5|6", ""),
         ("Sales,,\nby,Ann,\n\n,a,b\n0,x,2\n", "0|x|2", "line 4 is the header"),
         ("Date,2024-05-01\n\nid,n\n1,2\n", "1|2", "line 3 is the header"),
-        ("Report,Sales,\na,b,c\nx,y,z\n", "a|b|c\nx|y|z", "skip = 1"),
+        ("Report,Sales,\na,b,c\nx,y,z\n", "x|y|z", "line 2 is the header"),
+        ("Report,Sales,\nBy,Ann,\na,b,c\nx,y,z\nu,v,w\n", "x|y|z\nu|v|w", "line 3 is the header"),
+        ("Report,Sales,\nk,n,note\nx,1,\n", "x|1|", "line 2 is the header"),
+        ("Report,\nk,city\nx,\ny,\nz,Rome\n", "x|\ny|\nz|Rome", "line 2 is the header"),
+        ("a,1\nb,2\n\nc,unknown\nd,4\n", "a|1\nb|2\nc|unknown\nd|4", "no header"),
+        ("k,n,\na,1,\n\nb,absent,ill\nc,3,\n", "a|1|\nb|absent|ill\nc|3|", "as text"),
+        ("Sales, by region, 2024\nk,n\na,1\n", "a|1", "line 2 is the header"),
+        ("Sales, by region\n\nk,n\na,1\n", "a|1", "line 3 is the header"),
+        ("Sales, by region\nk;n\na;1,5\nb;2,5\n", "a|1.5\nb|2.5", "line 2 is the header"),
+        ("k, n\na,unknown\nb,1\nc,2\n", "a|unknown\nb|1\nc|2", "as text"),
+        ("Title\n\nn\n1\n2\n", "1\n2", "line 3 is the header"),
+        ("name\n\nAl\nBo\n", "Al\nBo", "skip = 1"),
+        ("k,city\na,Rome\nk,city\nb,Oslo\n", "a|Rome\nb|Oslo", "repeat the header"),
+        ("a,x\nb,y\na,x\nb,y\n", "a|x\nb|y\na|x\nb|y", "no header"),
+        ("k,ids\na,\"101,102\"\nb,103\n", "a|101,102\nb|103", "lists"),
+        ("Name,City\nAl,Rome\nName,City\n", "Al|Rome", "repeat the header"),
+        ("Al,2019,2020\nBo,1850,1900\n", "Al|2019|2020\nBo|1850|1900", "no header"),
+        ("a,,column2\n1,2,3\n", "1|2|3", ""),
+        ("a,,Column2\n1,2,3\n", "1|2|3", ""),
         ("Title,,\na,b,c\nx,,\n", "x||", "line 2 is the header"),
         (",Q1,Q2\nk,a,b\nx,1,2\n", "x|1|2", "line 2 is the header"),
         (",Ann\n2,Bob\n", "|Ann\n2|Bob", "no header"),
@@ -154,6 +172,30 @@ fn errors_name_what_inference_missed() {
     {
         assert!(ask(dir.path(), sql).unwrap_err().hint.unwrap().contains(part), "{sql}");
     }
+}
+
+#[test]
+fn only_a_star_needs_late_json_keys() {
+    let rows = |more: &str| format!("{{\"s\": \"{}\"{more}}}\n", "x".repeat(100)).repeat(20_000);
+    let dir = folder(&[("late.json", &(rows("") + "{\"z\": 1}\n")), ("empty.json", &rows(", \"\": 1"))]);
+    assert_eq!(ask(dir.path(), "SELECT length(s) FROM '@/late.json'").unwrap().lines().count(), 20_001);
+    assert_eq!(ask(dir.path(), "CREATE TABLE t AS FROM '@/late.json'; SELECT count(*), sum(z) FROM t").unwrap(), "20001|1\n");
+    std::fs::create_dir(dir.path().join("d=1")).unwrap();
+    std::fs::write(dir.path().join("d=1/a.json"), rows(", \"d\": 1")).unwrap();
+    for name in ["empty.json", "d=1"] {
+        let mut session = session();
+        ask_in(&mut session, &format!("FROM '{}' LIMIT 1", dir.path().join(name).display())).unwrap();
+        assert!(session.whole_files.is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn string_subscripts_nest() {
+    let nested = format!("SELECT {}city{} FROM # LIMIT 1", "(".repeat(10), ")[-1]".repeat(10));
+    assert_answers(&[
+        (&nested, "o"),
+        ("SELECT s[0], s[4:2], s[NULL] IS NULL, s[-9:2], s[3:99] FROM (SELECT 'größe' s)", "||true|gr|öße"),
+    ]);
 }
 
 #[test]
