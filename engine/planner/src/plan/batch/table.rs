@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt32Array};
+use arrow::compute::take_record_batch;
 use arrow::datatypes::{Schema, SchemaRef};
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -199,7 +200,7 @@ impl PartitionStream for Scan {
         &self.schema
     }
 
-    fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
+    fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
         if let Some(bytes) = self.source.bytes_hint() {
             self.reading.expect(bytes);
         }
@@ -213,12 +214,31 @@ impl PartitionStream for Scan {
             reading.leave_out(&batch.rejected);
             Ok(batch.rows.with_schema(schema.clone())?)
         };
+        let rows_max = context.session_config().batch_size();
+        let pieces = move |batch: Result<RecordBatch, DataFusionError>| match batch {
+            Ok(batch) if batch.num_rows() > rows_max && batch.num_columns() > 0 => split(&batch, rows_max),
+            other => vec![other],
+        };
         let batches: Box<dyn Iterator<Item = Result<RecordBatch, DataFusionError>> + Send> = match rows {
-            Ok(rows) => Box::new(rows.map(checked)),
+            Ok(rows) => Box::new(rows.map(checked).flat_map(pieces)),
             Err(error) => Box::new(std::iter::once(Err(external(error)))),
         };
         Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), futures::stream::iter(batches)))
     }
+}
+
+/// Splits a batch into pieces that own their buffers. A sort would otherwise split it itself, count the shared text once per
+/// piece, and have no memory left to spill with.
+fn split(batch: &RecordBatch, rows_max: usize) -> Vec<Result<RecordBatch, DataFusionError>> {
+    let rows = batch.num_rows();
+    let step = rows.div_ceil(rows.div_ceil(rows_max));
+    let compact =
+        |column: &ArrayRef| column.as_string_view_opt().map_or_else(|| column.clone(), |texts| Arc::new(texts.gc()) as ArrayRef);
+    let piece = |from: usize| {
+        let taken = take_record_batch(batch, &UInt32Array::from_iter_values(from as u32..rows.min(from + step) as u32))?;
+        Ok(RecordBatch::try_new(batch.schema(), taken.columns().iter().map(compact).collect())?)
+    };
+    (0..rows).step_by(step).map(piece).collect()
 }
 
 /// The error for a bad record. The user running the query may see the record.
