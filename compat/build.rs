@@ -27,7 +27,11 @@ fn main() {
     let unpacked = Command::new("tar").arg("-xzf").arg("1/programs.tar.gz").arg("-C").arg(&folder).status();
     assert!(unpacked.is_ok_and(|status| status.success()), "tar can't unpack 1/programs.tar.gz");
     let corrected = fs::read_to_string("1/corrected").unwrap();
-    adapt(&folder, &corrected);
+    let mut skipped = Vec::new();
+    adapt(&folder, &corrected, &mut skipped);
+    for (test, _) in skipped_tests(&corrected) {
+        assert!(skipped.contains(&test), "1/corrected skips the test {test}, which the release doesn't have");
+    }
     for (name, from, modules) in PROGRAMS {
         let mut text = String::new();
         for module in *modules {
@@ -39,17 +43,25 @@ fn main() {
     }
 }
 
-/// Paths into the release's own crates lead to where they were unpacked; tests that `corrected` names are left out, with its reason.
-fn adapt(folder: &Path, corrected: &str) {
+/// The names of the tests that `corrected` skips, with the reasons.
+fn skipped_tests(corrected: &str) -> impl Iterator<Item = (&str, &str)> {
+    corrected.lines().filter_map(|line| line.strip_prefix("program ")?.split_once(": "))
+}
+
+/// Points the release's paths at the unpacked files and applies `corrected`. Adds the tests that were found and skipped to `skipped`.
+fn adapt<'a>(folder: &Path, corrected: &'a str, skipped: &mut Vec<&'a str>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            adapt(&path, corrected);
+            adapt(&path, corrected, skipped);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let mut text = fs::read_to_string(&path).unwrap();
             let package = path.ancestors().find(|above| above.join("tests").is_dir()).unwrap();
             text = text.replace("env!(\"CARGO_MANIFEST_DIR\")", &format!("{package:?}"));
-            for (test, reason) in corrected.lines().filter_map(|line| line.strip_prefix("program ")?.split_once(": ")) {
+            for (test, reason) in skipped_tests(corrected) {
+                if text.contains(&format!("\nfn {test}(")) {
+                    skipped.push(test);
+                }
                 text = text.replace(&format!("\nfn {test}("), &format!("\n#[ignore = {reason:?}]\nfn {test}("));
             }
             for (old, new) in corrected.lines().filter_map(|line| line.strip_prefix("line ")?.split_once(" => ")) {

@@ -1,12 +1,16 @@
-//! Each public Rust item of a release, by its path: it compiles.
-#![allow(warnings, clippy::all, clippy::pedantic, reason = "written by a program")]
+//! The public Rust items of each release. The test is that this file compiles.
+#![allow(warnings, clippy::all, clippy::pedantic, reason = "generated")]
 
 mod first {
     include!("../1/items.rs");
 }
 
+mod second {
+    include!("../2/items.rs");
+}
+
 #[test]
 fn public_items_of_a_release_are_there() {
-    // That this file compiles is the test.
     assert!(include_str!("../1/items.rs").lines().count() > 1000);
+    assert!(include_str!("../2/items.rs").lines().count() > 2000);
 }

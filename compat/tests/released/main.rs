@@ -11,13 +11,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The folders of the releases that have jobs: one a format of stored data. Only the newest is ever recorded.
+/// The folders of the releases that recorded jobs.
 fn releases() -> Vec<PathBuf> {
+    releases_with("jobs")
+}
+
+/// The folders of the releases that recorded `part`. When recording, only the newest.
+fn releases_with(part: &str) -> Vec<PathBuf> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut all: Vec<PathBuf> = fs::read_dir(here)
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.file_name().unwrap().to_str().unwrap().parse::<u32>().is_ok() && path.join("jobs").exists())
+        .filter(|path| path.file_name().unwrap().to_str().unwrap().parse::<u32>().is_ok() && path.join(part).exists())
         .collect();
     all.sort();
     assert!(!all.is_empty());

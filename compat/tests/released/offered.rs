@@ -1,14 +1,16 @@
-//! Everything that has a name: options, settings, functions, metrics, flags, routes, fields of manifests and values of the chart. A line each,
-//! in words that only change when what they name does; a release's lines are all there today.
+//! Everything that has a name: options, settings, functions, metrics, flags, routes, manifest fields and chart values. Each is a line of text,
+//! and every line that a release recorded must still be produced today.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use clap::CommandFactory;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tiderace_operator::decide::Job;
+use tiderace_operator::metrics::Metrics;
 
-use crate::{corrected, is_recording, releases};
+use crate::{corrected, is_recording, releases_with};
 
 /// The table rows of a generated page: the heading they stand under, and their cells.
 fn tables(page: &str) -> Vec<(String, Vec<String>)> {
@@ -80,6 +82,46 @@ fn yaml(path: &str) -> Value {
     serde_saphyr::from_str(&fs::read_to_string(root().join(path)).unwrap()).unwrap()
 }
 
+/// The operator's metrics as Prometheus would scrape them. Each is set first, since a metric without a series isn't listed.
+fn operator_metrics(lines: &mut BTreeSet<String>) {
+    let metrics = Metrics::new();
+    metrics.end("StreamingJob", 1.0, Some("Conflict"));
+    metrics.set_crd_missing("podmonitors", true);
+    metrics.count_request("GET", "pods", 200);
+    metrics.count_verdict("allowed");
+    metrics.connections("health").set(1);
+    metrics.count_dropped_connection("health");
+    let job = Job {
+        name: "orders".into(),
+        namespace: "shop".into(),
+        uid: "1".into(),
+        labels: Default::default(),
+        generation: 1,
+        deleted_at: None,
+        is_orphaning: false,
+        has_finalizer: true,
+        restart_nonce: None,
+        spec: serde_json::from_value(json!({"sql": {"inline": "SELECT 1"}})).unwrap(),
+    };
+    // A step's duration is recorded when the next one begins.
+    for step in ["Stopping", "Starting"] {
+        let time = "2026-01-01T00:00:00Z";
+        let operation = json!({
+            "id": "1", "type": "Restart", "step": step, "targetGeneration": 1, "fromEpoch": 1, "toEpoch": 2,
+            "startedAt": time, "stepAt": time,
+        });
+        let status = json!({"phase": "Running", "lag": {"seconds": 1}, "operation": operation});
+        metrics.show(&job, &serde_json::from_value(status).unwrap());
+    }
+    for line in metrics.text().unwrap().lines() {
+        if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+            lines.insert(format!("metric {name_and_type}"));
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            lines.extend(labels.split(',').map(|label| format!("label {name} {}", label.split('=').next().unwrap())));
+        }
+    }
+}
+
 /// What today's checkout offers.
 fn offered() -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
@@ -104,6 +146,9 @@ fn offered() -> BTreeSet<String> {
         lines.insert(format!("error {}", row[0].split(']').next().unwrap()));
     }
     arguments(&mut lines, "tiderace", &tiderace_worker::command::Cli::command());
+    arguments(&mut lines, "tiderace-operator", &tiderace_operator::command::Cli::command());
+    arguments(&mut lines, "kubectl-tiderace", &tiderace_operator::plugin::Cli::command());
+    operator_metrics(&mut lines);
     let api: Value = serde_json::from_str(&fs::read_to_string(root().join("docs/reference/admin-api.json")).unwrap()).unwrap();
     for (path, methods) in api["paths"].as_object().unwrap() {
         lines.extend(methods.as_object().unwrap().keys().map(|method| format!("route {method} {path}")));
@@ -131,7 +176,7 @@ fn offered() -> BTreeSet<String> {
 #[test]
 fn all_that_a_release_offered_is_there() {
     let today = offered();
-    for release in releases() {
+    for release in releases_with("offered") {
         let file = release.join("offered");
         if is_recording() {
             fs::write(&file, today.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
