@@ -1,12 +1,12 @@
-# Two commands: `make run` shows a job, `make test` is all that CI asks. `make help` lists the rest.
+# `make run` runs an example job, `make test` is what CI runs, and `make help` lists the rest.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-# Build outputs live in a cache outside the checkout: quick on the second run, nothing to clean up in the sources.
+# Build outputs go to a cache outside the checkout, so that a second clone reuses them.
 CACHE := $(if $(XDG_CACHE_HOME),$(XDG_CACHE_HOME),$(HOME)/.cache)/tiderace
 export CARGO_TARGET_DIR ?= $(CACHE)/target
-# Incremental builds help who edits; a machine that builds once pays for them in time and space.
+# CI builds only once, so incremental compilation would only cost time and space.
 ifdef CI
 export CARGO_INCREMENTAL := 0
 endif
@@ -15,110 +15,142 @@ export RUST_BACKTRACE ?= 0
 TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
-.PHONY: help run test compat mistakes soak miri e2e bench bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
+.PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust check-arm64 test-package e2e e2e-core
+.PHONY: help run compat mutants mistakes soak miri bench bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: ## Check for compiler and tools; as root, install the Debian packages that are missing
+setup: ## Check for the compiler and tools; as root, install missing Debian packages
 	@.ci/setup
 
-services: ## The same, and what the tests of connectors run: Java, Kafka, a schema registry, PostgreSQL
+services: ## Also install the servers that connector tests use: Kafka, a schema registry, PostgreSQL
 	@.ci/setup services
 	@e2e/services/kafka.sh install
 	@e2e/services/schema-registry.sh install
 	@e2e/services/postgres.sh install
 
-run: setup ## Build in release and run an example job on real input
+run: setup ## Build in release mode and run an example job
 	cargo build --release --locked --bin tiderace
 	@echo
 	$(TIDERACE) run examples/bids-by-channel.yaml -D events=$(EVENTS)
 	@examples/what-next $(TIDERACE)
 
-test: services ## All that CI asks: format, lints, tests, documentation, generated files
+# Steps run in this order. Everything is compiled before the first test starts, as some tests have timeouts that load would break.
+BUILD_STEPS := services check-format lint rustdoc build-tests build-cluster
+
+test: ## Run what CI runs: format, lints, rustdoc, all Rust tests, the core Kubernetes scenarios (KEEP_GOING=1 continues after a failure)
+	+@.ci/steps --early build-cluster $(BUILD_STEPS) test-rust e2e-core
+
+test-all: ## Also run all Kubernetes scenarios, longer kill loops, mutation tests, the arm64 check, the package and cargo install
+	+@TIDERACE_KILL_ROUNDS=60 .ci/steps --early build-cluster $(BUILD_STEPS) test-rust e2e mutants check-arm64 test-package try-install
+
+test-crate: ## Run one crate's unit and integration tests (CRATE=planner, optionally TEST=filter)
+	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
+
+check-format:
 	cargo fmt --all --check
+
+lint: ## Run clippy on all code
 	cargo clippy --workspace --all-targets --locked -- -D warnings
-	cargo test --workspace --locked --quiet --no-fail-fast
-	$(MAKE) --no-print-directory mistakes
+
+rustdoc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
+
+build-tests:
+	cargo test --workspace --locked --no-run
+	cargo build --workspace --bins --locked
+
+build-cluster:
+	e2e/run --build-only
+
+test-rust:
+	cargo test --workspace --locked --no-fail-fast -- --quiet
+
+check-arm64:
 	.ci/arm64
+
+test-package:
 	cargo build --workspace --bins --locked
 	packages/try $(CARGO_TARGET_DIR)/debug
-	$(MAKE) --no-print-directory e2e
-	@echo "make test: all is well"
 
-compat: ## What earlier releases offered and stored goes on working: programs, jobs, options, checkpoints (part of make test)
+compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (part of make test)
 	cargo build --workspace --bin tiderace --locked
 	cargo test --workspace --locked --quiet --test released --test items --test engine_programs --test storage_programs
 
-e2e: ## The tests on a real Kubernetes, which runs on this machine: root and Go (E2E="bad_image --keep" narrows it)
+e2e: ## Run all scenarios on a local Kubernetes; needs root and Go (E2E="bad_image --keep" selects some)
 	cargo build --workspace --bins --locked
 	e2e/run $(E2E)
 
+e2e-core: ## Run only the Kubernetes scenarios that CI runs
+	cargo build --workspace --bins --locked
+	e2e/run --core
+
 DEMO_PROFILE ?= release
-demo-k8s: setup ## A Kubernetes on this machine with the operator, a broker and two example jobs: root and Go
+demo-k8s: setup ## Start a local Kubernetes with the operator, Kafka and two example jobs; needs root and Go
 	cargo build --profile $(DEMO_PROFILE) --workspace --bins --locked
 	@examples/kubernetes/demo up $(CARGO_TARGET_DIR)/$(DEMO_PROFILE:dev=debug)
 
-demo-k8s-down: ## Remove it, without a trace but the build cache
+demo-k8s-down: ## Remove the demo cluster, keeping the build cache
 	@examples/kubernetes/demo down
 
-mistakes: ## Storage with mistakes made on purpose: each must make its tests fail (MISTAKES=all runs all tests with each)
-	TIDERACE_MISTAKES=$(MISTAKES) cargo test --locked --quiet --workspace --features tiderace-storage/bugs --test crash_points -- mistakes:: --nocapture
+mutants: ## Mutation tests: inject bugs into storage and check that its tests fail (MUTANTS=all runs every test with each)
+	TIDERACE_MISTAKES=$(or $(MUTANTS),$(MISTAKES)) cargo test --locked --quiet --workspace --features tiderace-storage/bugs --test crash_points -- mistakes:: --nocapture
 
-soak: services ## Storage and Kafka for hours: millions of crash points, kills and interleavings (SEED=1 ROUNDS=5000)
+mistakes: mutants # its former name
+
+soak: services ## Stress storage and Kafka for hours with crashes, kills and thread interleavings (SEED=1 ROUNDS=5000)
 	TIDERACE_CRASH_SEED=$(or $(SEED),1) TIDERACE_CRASH_ROUNDS=$(or $(ROUNDS),5000) TIDERACE_KILL_ROUNDS=300 TIDERACE_INTERLEAVINGS=20000 \
 	cargo test --locked -p tiderace-storage --test crash_points --test processes --test interleavings -- --nocapture
-	$(MAKE) --no-print-directory mistakes MISTAKES=all
+	$(MAKE) --no-print-directory mutants MUTANTS=all
 	TIDERACE_KILL_ROUNDS=200 TIDERACE_OUTAGE_SECONDS=330 cargo test --locked -p tiderace-kafka -p tiderace-compat --lib
 
-miri: ## Storage's tables, shards and devices in memory under Miri: needs a nightly toolchain with it (rustup +nightly component add miri)
+miri: ## Run storage's in-memory tests under Miri; needs nightly Rust (rustup +nightly component add miri)
 	PROPTEST_CASES=$(or $(CASES),4) MIRIFLAGS="-Zmiri-disable-isolation -Zmiri-tree-borrows" CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/miri \
 	cargo +nightly miri test --locked -p tiderace-storage --lib -- point:: ordered:: raw:: page_store:: shard::
 
-update: ## Write the generated files anew (definitions, reference pages, deploy/tiderace.yaml)
+update: ## Regenerate the CRDs, reference pages and deploy/tiderace.yaml
 	UPDATE=1 cargo test --workspace --locked --lib -- up_to_date
 	@if PATH=$$PATH:/usr/local/go/bin command -v go >/dev/null; then UPDATE=1 cargo run --quiet --bin tiderace-e2e --locked -- render; \
-	else echo "deploy/tiderace.yaml is left as it is: Go is missing"; fi
+	else echo "deploy/tiderace.yaml was not regenerated: Go is missing"; fi
 
-bench: setup ## Nexmark: events per second and core, CPU per event, memory, digests (BENCH="q0 q17 --cores 1 --rounds 1" narrows it)
+bench: setup ## Run the benchmarks: Nexmark, storage, queries, operator (BENCH="q0 q17 --cores 1 --rounds 1" runs only those queries)
 	cargo bench --locked --bench nexmark -- $(BENCH)
 	$(if $(BENCH),,cargo bench --locked --bench replayed -- $(if $(PEER),--peer $(abspath $(PEER))))
 	$(if $(BENCH),,cargo bench --locked --bench ycsb -- $(YCSB))
 	$(if $(BENCH),,$(MAKE) --no-print-directory bench-query bench-operator)
 
-bench-flink: setup ## Nexmark beside Flink, which pip fetches: 20 minutes (BENCH="q4 q7" narrows it, PEER=program takes another engine)
+bench-flink: setup ## Compare Nexmark with Flink, installed by pip; takes 20 minutes (BENCH="q4 q7" selects queries, PEER=program another engine)
 	cargo bench --locked --bench replayed -- $(BENCH) --plain --peer $(abspath $(or $(PEER),engine/benches/flink/rate))
 
 DUCKDB ?= $(CACHE)/duckdb/duckdb_cli/duckdb
-bench-query: setup ## Questions about files beside DuckDB's shell, which pip fetches (DUCKDB=path takes yours)
+bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DUCKDB=path uses yours)
 	cargo build --release --locked --bin tiderace
 	[ -x $(DUCKDB) ] || python3 -m pip install --quiet --target $(CACHE)/duckdb duckdb-cli==2.0.1
 	worker/benches/beside-duckdb $(TIDERACE) $(DUCKDB)
 
-bench-storage: setup ## The concurrent store under YCSB beside a plain hash map, appends to the log (YCSB="--keys 250000 --threads 1")
+bench-storage: setup ## Benchmark storage: YCSB against a plain hash map, log appends, checkpoints (YCSB="--keys 250000 --threads 1")
 	cargo bench --locked -p tiderace-storage --bench ycsb -- $(YCSB)
 	$(if $(YCSB),,cargo bench --locked -p tiderace-storage --bench checkpoints)
 
-bench-kafka: services ## From a broker on this machine: records a second, CPU of all threads, memory (KAFKA="--records 500000")
+bench-kafka: services ## Measure throughput, CPU and memory with a local Kafka broker (KAFKA="--records 500000")
 	cargo build --release --locked --bin tiderace
 	engine/connectors/kafka/bench $(TIDERACE) $(KAFKA)
 
 JOBS ?= 1000
-bench-operator: ## One operator with 1000 jobs on a real API server, pods faked: memory, CPU, writes, reaction (JOBS=100)
+bench-operator: ## Measure the operator with 1000 jobs, a real API server and simulated pods (JOBS=100)
 	cargo build --release --locked --bin tiderace-operator --bin tiderace-e2e
 	$(CARGO_TARGET_DIR)/release/tiderace-e2e bench --jobs $(JOBS)
 
-package: setup ## A Debian package and a tarball of the release build, tried in an empty root
+package: setup ## Build a Debian package and a tarball, and test them in an empty root
 	cargo build --release --workspace --locked --bin tiderace --bin kubectl-tiderace
 	packages/try $(CARGO_TARGET_DIR)/release
 	packages/build
 
-try-install: setup ## cargo install by --path and by --git, each tried outside the checkout: compiles all dependencies again, unoptimized
+try-install: setup ## Test cargo install with --path and --git; recompiles all dependencies
 	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/install packages/try-install --debug
 
-doc: setup ## Build the book (with mdbook, if it is there) and the API documentation
-	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
+doc: setup rustdoc ## Build the API documentation and, if mdbook is installed, the book
 	@if command -v mdbook >/dev/null; then mdbook build docs --dest-dir $(CACHE)/book && echo "book: $(CACHE)/book/index.html"; \
-	else echo "the book needs mdbook (cargo install mdbook); its pages are plain Markdown, from docs/SUMMARY.md on"; fi
+	else echo "the book needs mdbook (cargo install mdbook); its pages are plain Markdown, listed in docs/SUMMARY.md"; fi
 	@echo "API: $(CARGO_TARGET_DIR)/doc/tiderace_engine/index.html"

@@ -16,23 +16,26 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Order {
-    /// Run scenarios on a cluster of this machine.
+    /// Run scenarios on a local cluster.
     Run {
-        /// Parts of names of scenarios; none: all.
+        /// Run only scenarios whose name contains one of these.
         filters: Vec<String>,
+        /// Run only the core scenarios, as `make test` does.
+        #[arg(long)]
+        core: bool,
         /// Nodes of the cluster.
         #[arg(long, default_value_t = 5)]
         nodes: usize,
-        /// How many scenarios at the same time.
+        /// Number of concurrent scenarios.
         #[arg(long, default_value_t = 4)]
         parallel: usize,
         /// Keep the cluster, and the namespaces of failed scenarios.
         #[arg(long)]
         keep: bool,
     },
-    /// Name the scenarios.
+    /// List the scenarios.
     List,
-    /// Bring up the cluster with the product in it, and leave it.
+    /// Start the cluster, install the product and leave it running.
     Up {
         /// Nodes of the cluster.
         #[arg(long, default_value_t = 5)]
@@ -46,12 +49,12 @@ enum Order {
         #[arg(long, default_value_t = 1000)]
         jobs: usize,
     },
-    /// Break things by chance while jobs are changed, and see that none has two workers and each ends as it should.
+    /// Inject random faults while changing jobs; check that no worker runs twice and that each job ends as specified.
     Chaos {
         /// How long.
         #[arg(long, default_value_t = 5)]
         minutes: u64,
-        /// Gives the order of events; a failed run names its own.
+        /// Seed for the order of events; a failed run prints its seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// Nodes of the cluster.
@@ -61,7 +64,7 @@ enum Order {
         #[arg(long)]
         keep: bool,
     },
-    /// Compare deploy/tiderace.yaml with the charts; with UPDATE=1, write it anew.
+    /// Compare deploy/tiderace.yaml with the charts; with UPDATE=1, regenerate it.
     Render,
 }
 
@@ -83,7 +86,9 @@ async fn run(order: Order) -> Result<ExitCode> {
     match order {
         Order::List => {
             for scenario in scenarios::ALL {
-                println!("{}{}", scenario.name, if scenario.alone { "  (alone)" } else { "" });
+                let alone = if scenario.alone { "  (alone)" } else { "" };
+                let core = if runner::CORE.contains(&scenario.name) { "  (core)" } else { "" };
+                println!("{}{alone}{core}", scenario.name);
             }
         }
         Order::Down => Cluster::down()?,
@@ -110,14 +115,15 @@ async fn run(order: Order) -> Result<ExitCode> {
             }
             up(nodes).await?;
         }
-        Order::Run { filters, nodes, parallel, keep } => {
+        Order::Run { filters, core, nodes, parallel, keep } => {
             if let Some(code) = skipped() {
                 return Ok(code);
             }
             charts::check_rendered(&cluster::checkout(), false)?;
+            let selected: Vec<_> = scenarios::ALL.iter().copied().filter(|s| !core || runner::CORE.contains(&s.name)).collect();
             let outcome = async {
                 let cluster = up(nodes).await?;
-                runner::run(&cluster, scenarios::ALL, &runner::Plan { filters, parallel, keep }).await
+                runner::run(&cluster, &selected, &runner::Plan { filters, parallel, keep }).await
             }
             .await;
             if !keep {
@@ -140,6 +146,6 @@ async fn up(nodes: usize) -> Result<Cluster> {
 fn skipped() -> Option<ExitCode> {
     let why = cluster::obstacle()?;
     let ci = std::env::var_os("CI").is_some_and(|ci| !ci.is_empty());
-    eprintln!("e2e: SKIPPED{}: {why}", if ci { " where it must not be (CI is set)" } else { "" });
+    eprintln!("e2e: SKIPPED{}: {why}", if ci { ", which is an error as CI is set" } else { "" });
     Some(if ci { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -14,6 +14,23 @@ use crate::wait::secs;
 /// Time limit for one scenario.
 const SCENARIO_MAX: Duration = secs(420);
 
+/// The scenarios that `make test` runs: quick ones that cover a job's life from deployment to deletion. `make test-all` runs all.
+pub const CORE: &[&str] = &[
+    "three_workers",
+    "example_writes_rows",
+    "suspend_and_resume",
+    "bounded_job_finishes",
+    "changed_sql_replaces_the_worker",
+    "bad_sql_leaves_the_old_running",
+    "webhook_refuses_bad_sql",
+    "killed_worker_comes_back",
+    "deleted_objects_come_back",
+    "plugin_commands",
+    "volume_outlives_the_job",
+    "api_server_refuses_what_the_rules_refuse",
+    "topics_outboxes_and_slots",
+];
+
 /// One test.
 #[derive(Clone, Copy)]
 pub struct Scenario {
@@ -61,7 +78,7 @@ pub async fn run(cluster: &Cluster, scenarios: &[Scenario], plan: &Plan) -> Resu
         println!("  FAILED {}: {}", outcome.name, first_words(outcome.error.as_deref().unwrap_or_default()));
     }
     if outcomes.is_empty() {
-        return Err(anyhow!("no scenario has such a name"));
+        return Err(anyhow!("no scenario matches the filters"));
     }
     if failed.is_empty() { Ok(()) } else { Err(anyhow!("{} scenarios failed", failed.len())) }
 }
@@ -109,6 +126,19 @@ async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<()
                 let _ = space.delete().await;
             }
             Err(error)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenarios::ALL;
+
+    #[test]
+    fn every_core_scenario_exists() {
+        for name in CORE {
+            assert!(ALL.iter().any(|scenario| scenario.name == *name), "CORE names {name}, which is not a scenario");
         }
     }
 }
