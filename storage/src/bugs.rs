@@ -5,43 +5,43 @@
 pub(crate) enum Bug {
     /// Pages leave memory before they are durable.
     EvictsUndurable,
-    /// A removal leaves no trace in the log (R6).
+    /// A removal leaves no trace in the log.
     ForgetsTombstones,
-    /// Compaction mistakes live records of pages on the device for dead ones (R3).
+    /// Compaction mistakes live records of pages on the device for dead ones.
     CompactionLosesCold,
-    /// A change to a record on the device finds nothing (R2).
+    /// A change to a record on the device finds nothing.
     RmwMissesCold,
-    /// A checkpoint writes records as they are when they are written, not as they were at the cut (R5).
+    /// A checkpoint writes records as they are when they are written, not as they were at the cut.
     CaptureIsLate,
     /// Pending operations on one key complete out of order.
     PendingOutOfOrder,
     /// A segment is removed while a manifest references it.
     RemovesPinnedSegments,
-    /// Growth of the index sends entries to the wrong half (R4).
+    /// Growth of the index sends entries to the wrong half.
     SplitsWrong,
-    /// The checksum of a page isn't compared (R14).
+    /// The checksum of a page isn't compared.
     TrustsPages,
-    /// A modified block of an ordered table is written with its old content (R5).
+    /// A modified block of an ordered table is written with its old content.
     StaleBlocks,
     /// The manifest is made durable before the data it references.
     ManifestFirst,
-    /// Records that change while they are captured aren't saved as they were (R5).
+    /// Records that change while they are captured aren't saved as they were.
     CaptureSavesNothing,
     /// An incremental checkpoint omits removals.
     ChangesForgetRemovals,
-    /// An incremental checkpoint is read without its predecessors (R7).
+    /// An incremental checkpoint is read without its predecessors.
     ForgetsBase,
-    /// A concurrent store's shards are cut when they are written, not at their sessions' cut (R5).
+    /// A concurrent store's shards are cut when they are written, not at their sessions' cut.
     ShardsCutLate,
-    /// A read-modify-write releases the lock between the read and the write (R1).
+    /// A read-modify-write releases the lock between the read and the write.
     RmwBetweenLocks,
-    /// A checkpoint waits for sessions that do nothing (R13).
+    /// A checkpoint waits for sessions that do nothing.
     WaitsForIdle,
-    /// A log reports records as durable as soon as they are appended (R8, R10, R11).
+    /// A log reports records as durable as soon as they are appended.
     AcknowledgesEarly,
-    /// A segment's name isn't made durable (R9).
+    /// A segment's name isn't made durable.
     ForgetsDirectory,
-    /// The checksum of a log's record isn't compared (R14).
+    /// The checksum of a log's record isn't compared.
     TrustsRecords,
 }
 

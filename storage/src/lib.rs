@@ -4,8 +4,10 @@
 //! operator ──▶ Shard (one a core, !Sync) ──▶ PointTable   key → fixed or variable value, batch calls first
 //!                                       └──▶ OrderedTable  key → value in key order
 //!                              └── Image ──▶ Checkpoints (data file, then manifest) ──┐
-//! journal  ──▶ Wal ──▶ Device (FileDevice: pread/pwrite, UringDevice: io_uring, SimDevice: a disk in memory that can be switched off)
+//! Wal, Log ──▶ Device (FileDevice: pread/pwrite, UringDevice: io_uring, SimDevice: a disk in memory that can be switched off)
 //! ```
+//!
+//! Jobs don't use `Wal`, `Log` or `ShardedKv`; these are for programs that use this crate as a library.
 #![deny(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
 
 mod bugs;

@@ -22,8 +22,6 @@ fn each_defect_of_other_stores_has_a_test_that_is_there() {
             tests += 1;
         }
     }
-    for row in 1..=14 {
-        assert!(defects.contains(&format!("R{row}, ")), "R{row} has no test");
-    }
+    assert_eq!(defects.matches("oxifaster").count(), 14, "each defect of oxifaster needs a row");
     assert!(tests > 35, "{tests}");
 }

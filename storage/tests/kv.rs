@@ -1,5 +1,5 @@
 //! The concurrent store: nothing is lost between threads, and every checkpoint holds exactly each session's changes up to one
-//! serial. Rows R1, R5 and R13 of the storage design and the defects of other stores that apply are named at their tests.
+//! serial. Defects of other stores that apply are named at their tests.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ fn number(value: Option<Vec<u8>>) -> u64 {
     value.map_or(0, |v| u64::from_le_bytes(v.try_into().unwrap()))
 }
 
-/// R1, and FASTER #533: read-modify-writes of one key by several threads all count.
+/// FASTER #533: read-modify-writes of one key by several threads all count.
 #[test]
 fn no_update_of_a_hot_key_is_lost() {
     let kv = ShardedKv::open(SimDevice::new(1), KvOptions::new(2)).unwrap();
@@ -104,7 +104,7 @@ fn change_until(session: &mut Session, stop: &AtomicBool, last: u64) {
     }
 }
 
-/// R5, and FASTER #322: while twelve threads write, each checkpoint holds exactly the changes up to the serials that it reports,
+/// FASTER #322: while twelve threads write, each checkpoint holds exactly the changes up to the serials that it reports,
 /// over all keys.
 #[test]
 fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
@@ -177,7 +177,7 @@ fn sessions_go_on_where_the_checkpoint_has_them() {
     assert_eq!(content(&kv), expected(&(0..10).map(|id| (id, goal)).collect::<Vec<_>>()));
 }
 
-/// R13, and FASTER #227, #280, #153: sessions that are idle, dropped, or started meanwhile don't hold up a checkpoint; nor does an empty store.
+/// FASTER #227, #280, #153: sessions that are idle, dropped, or started meanwhile don't hold up a checkpoint; nor does an empty store.
 #[test]
 fn idle_dropped_and_fresh_sessions_never_hold_up_a_checkpoint() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,5 +1,4 @@
-//! The log under concurrent appenders, waiters, scans and readers. Rows R8 to R12 of the storage design and the defects of other
-//! logs that apply are named at their tests.
+//! The log under concurrent appenders, waiters, scans and readers. Defects of other logs that apply are named at their tests.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -33,7 +32,7 @@ fn all(log: &Log) -> Vec<(Lsn, Vec<u8>)> {
     records
 }
 
-/// R8: a thousand appends into a small buffer are refused or kept, never overwritten.
+/// A thousand appends into a small buffer are refused or kept, never overwritten.
 #[test]
 fn appends_beyond_the_buffer_are_refused_and_none_that_was_accepted_is_lost() {
     let directory = tempfile::tempdir().unwrap();
@@ -59,7 +58,7 @@ fn appends_beyond_the_buffer_are_refused_and_none_that_was_accepted_is_lost() {
     assert!(all(&open(directory.path(), 2)) == expected);
 }
 
-/// R9, and FASTER #165: committed records survive many reopenings that each append a little.
+/// FASTER #165: committed records survive many reopenings that each append a little.
 #[test]
 fn a_log_opened_again_and_again_goes_on_where_it_was() {
     let directory = tempfile::tempdir().unwrap();
@@ -143,7 +142,7 @@ impl Device for SharedDevice {
     }
 }
 
-/// R10: a full disk fails waiters immediately, and nothing counts as durable that isn't.
+/// A full disk fails waiters immediately, and nothing counts as durable that isn't.
 #[test]
 fn waiting_for_a_commit_on_a_full_disk_ends_with_an_error() {
     let mut sim = SimDevice::new(1);
@@ -170,7 +169,7 @@ fn waiting_for_a_commit_on_a_full_disk_ends_with_an_error() {
     assert_eq!(all(&again).len() as u64, (durable.0 - 40) / 920);
 }
 
-/// R11: several threads race appends and commits, and each record is intact and in its thread's order; batches stay together.
+/// Several threads race appends and commits, and each record is intact and in its thread's order; batches stay together.
 #[test]
 fn records_of_racing_appenders_are_whole_and_in_order_and_batches_stay_together() {
     let directory = tempfile::tempdir().unwrap();
@@ -213,7 +212,7 @@ fn records_of_racing_appenders_are_whole_and_in_order_and_batches_stay_together(
     assert!(next.len() == 6 && next.values().all(|n| *n == 800), "{next:?}");
 }
 
-/// R12: a commit is one write with its sync, and nothing else; neither a metadata page nor a second sync.
+/// A commit is one write with its sync, and nothing else; neither a metadata page nor a second sync.
 #[test]
 fn a_commit_costs_one_write_and_its_sync() {
     let device = SharedDevice::new(SimDevice::new(1));

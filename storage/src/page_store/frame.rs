@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    // R14: a checksum that adds words up misses these two.
+    // A checksum that adds words up misses these two.
     #[test]
     fn swapped_words_and_zeroed_repeats_are_noticed() {
         let mut page = vec![0xAB; 4096];

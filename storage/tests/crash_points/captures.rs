@@ -191,9 +191,9 @@ fn whole(seed: u64, rounds: u64) -> (SimDevice, History) {
     (device, history)
 }
 
-// R5, R7: records changed during a capture are checkpointed as of the cut; layers restore to one state.
+// Records changed during a capture are checkpointed as of the cut; layers restore to one state.
 #[test]
-fn r5_r7_changes_that_are_captured_beside_the_work_come_back_as_they_were_cut() {
+fn changes_that_are_captured_beside_the_work_come_back_as_they_were_cut() {
     let base = setting("TIDERACE_CRASH_SEED", 1);
     let (mut changes, mut abandoned, mut taken) = (0, 0, 0);
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 150).min(20_000) {

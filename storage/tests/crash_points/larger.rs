@@ -156,9 +156,9 @@ fn a_shard_larger_than_its_memory_answers_as_a_map_and_keeps_its_budget() {
     }
 }
 
-// R4: the index doubles many times while most records are on the device.
+// The index doubles many times while most records are on the device.
 #[test]
-fn r4_the_index_grows_while_records_are_on_the_device() {
+fn the_index_grows_while_records_are_on_the_device() {
     let mut shard = open(4, SMALL, 352 << 10);
     for key in 0..6000_u64 {
         patiently(&mut shard, |s| s.submit(TABLE, WIDTH, hash(key), &key.to_be_bytes(), Operation::Upsert(vec![key as u8; 60])));
@@ -173,9 +173,9 @@ fn r4_the_index_grows_while_records_are_on_the_device() {
     check(&mut shard, &model, 6000, 4);
 }
 
-// R2, and FASTER's lost updates: rmw of a key that is on the device sees its value; none of many updates of one key is lost.
+// FASTER's lost updates: rmw of a key that is on the device sees its value; none of many updates of one key is lost.
 #[test]
-fn r2_rmw_of_a_key_on_the_device_sees_it() {
+fn rmw_of_a_key_on_the_device_sees_it() {
     let mut shard = open(2, SMALL, 128 << 10);
     for key in 0..1500_u64 {
         patiently(&mut shard, |s| s.submit(TABLE, 8, hash(key), &key.to_be_bytes(), Operation::Upsert(vec![1; 100])));

@@ -1,6 +1,6 @@
 //! Injects bugs known from other stores, one at a time: the tests named for each must fail with it, and pass without.
 //!
-//! `cargo test -p tiderace-storage --features bugs --test crash_points -- mistakes::` (`make mistakes`). `TIDERACE_MISTAKES=all`
+//! `cargo test -p tiderace-storage --features bugs --test crash_points -- mistakes::` (`make mutants`). `TIDERACE_MISTAKES=all`
 //! runs every test of this binary with each bug and reports how many detect it.
 
 use std::process::{Command, Stdio};
@@ -14,17 +14,20 @@ const NOTICED_BY: &[(&str, &[&str])] = &[
     ("EvictsUndurable", &["larger::a_shard_larger_than_its_memory"]),
     ("ForgetsTombstones", &["shard::checkpoints_of_pages"]),
     ("CompactionLosesCold", &["compaction::", "larger::a_shard_larger_than_its_memory"]),
-    ("RmwMissesCold", &["larger::r2_rmw"]),
+    ("RmwMissesCold", &["larger::rmw_of_a_key"]),
     ("CaptureIsLate", &["shard::checkpoints_of_pages"]),
-    ("PendingOutOfOrder", &["larger::r2_rmw"]),
+    ("PendingOutOfOrder", &["larger::rmw_of_a_key"]),
     ("RemovesPinnedSegments", &["shard::checkpoints_of_pages"]),
-    ("SplitsWrong", &["larger::r4_the_index"]),
-    ("TrustsPages", &["shard::r14"]),
+    ("SplitsWrong", &["larger::the_index_grows_while"]),
+    ("TrustsPages", &["shard::every_damaged_byte"]),
     ("StaleBlocks", &["ordered::ordered_tables_behave", "ordered::an_ordered_table_larger"]),
     ("ManifestFirst", &["shard::checkpoints_of_pages", "captures::checkpoints_of_changes"]),
-    ("CaptureSavesNothing", &["captures::r5_r7", "captures::checkpoints_of_changes", "threads::each_checkpoint_under_load"]),
-    ("ChangesForgetRemovals", &["captures::r5_r7"]),
-    ("ForgetsBase", &["captures::r5_r7"]),
+    (
+        "CaptureSavesNothing",
+        &["captures::changes_that_are_captured", "captures::checkpoints_of_changes", "threads::each_checkpoint_under_load"],
+    ),
+    ("ChangesForgetRemovals", &["captures::changes_that_are_captured"]),
+    ("ForgetsBase", &["captures::changes_that_are_captured"]),
     ("ShardsCutLate", &["threads::each_checkpoint_under_load"]),
     ("RmwBetweenLocks", &["threads::no_update_of_a_hot_key"]),
     ("WaitsForIdle", &["threads::idle_dropped"]),

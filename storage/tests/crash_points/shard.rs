@@ -163,7 +163,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
         // The shard keeps changing while the checkpoint is written.
         let mut turns = 0;
         while shard.is_checkpointing() {
-            // R5: the checkpoint has every change before the cut, and none made while it is written.
+            // The checkpoint has every change before the cut, and none made while it is written.
             if random.below(3) == 0 {
                 change(&mut shard, &mut model, &mut random, 4)?;
             }
@@ -326,9 +326,9 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
     tally.finish("shard errors", 500);
 }
 
-// R6, R14: damage anywhere in a checkpoint's data is an error; never wrong content, never an empty shard.
+// Damage anywhere in a checkpoint's data is an error; never wrong content, never an empty shard.
 #[test]
-fn r14_every_damaged_byte_of_a_page_or_manifest_is_an_error() {
+fn every_damaged_byte_of_a_page_or_manifest_is_an_error() {
     let (device, mut history) = (Shared::new(SimDevice::new(5)), History::default());
     work(&device, 5, 2, &mut history).unwrap();
     let Done::Files(files) = device.with(|d| d.execute(DeviceOp::List)).unwrap() else { panic!("files") };
@@ -375,9 +375,9 @@ fn an_unreadable_newest_manifest_fails_the_open_unless_told_otherwise() {
     assert!(content(&mut shard) == history.cuts[&(newest - 1)]);
 }
 
-// R3: compaction preserves evicted records and reclaims space.
+// Compaction preserves evicted records and reclaims space.
 #[test]
-fn r3_compaction_keeps_what_lives_and_gives_space_back() {
+fn compaction_keeps_what_lives_and_gives_space_back() {
     let device = Shared::new(SimDevice::new(3));
     let (mut shard, _) = open(&device, 2, OpenAt::Newest).unwrap();
     let mut model = Model::new();
@@ -403,9 +403,9 @@ fn r3_compaction_keeps_what_lives_and_gives_space_back() {
     assert!(!content(&mut shard).is_empty());
 }
 
-// R7: a checkpoint that follows another writes only the changes, yet is complete.
+// A checkpoint that follows another writes only the changes, yet is complete.
 #[test]
-fn r7_a_checkpoint_after_another_writes_only_what_has_changed() {
+fn a_checkpoint_after_another_writes_only_what_has_changed() {
     let device = Shared::new(SimDevice::new(7));
     let store = StoreOptions { shard: 5, segment_bytes: 64 << 10, batch_bytes: 8 << 10 };
     let layout = TableLayout { page_bits: 12, tag_bits: 24, index_bits: 8, segment_bits: 8, block_bits: 10, ..LAYOUT };
@@ -436,9 +436,9 @@ fn r7_a_checkpoint_after_another_writes_only_what_has_changed() {
     assert!(content(&mut shard) == model);
 }
 
-// R6: state four times the memory, checkpoint, recover: every key.
+// State four times the memory, checkpoint, recover: every key.
 #[test]
-fn r6_a_shard_larger_than_its_memory_comes_back_whole() {
+fn a_shard_larger_than_its_memory_comes_back_whole() {
     let device = Shared::new(SimDevice::new(6));
     let store = StoreOptions { shard: 5, segment_bytes: 64 << 10, batch_bytes: 8 << 10 };
     let layout = TableLayout { page_bits: 12, tag_bits: 24, index_bits: 8, segment_bits: 8, ..LAYOUT };

@@ -98,7 +98,7 @@ fn records(log: &Log) -> Vec<Vec<u8>> {
     found
 }
 
-/// R11: whatever the order of appends, commits and the log's own thread, each record is intact, appears exactly once, and is
+/// Whatever the order of appends, commits and the log's own thread, each record is intact, appears exactly once, and is
 /// durable when reported so.
 #[test]
 fn appends_race_commits_and_closing() {
@@ -197,7 +197,7 @@ fn change_alone(session: &mut Session) {
     session.rmw(&key, plus_one).unwrap();
 }
 
-/// R5, R13, the CPR prefix: a checkpoint holds exactly each session's changes up to the reported serial, while racing batches,
+/// The CPR prefix: a checkpoint holds exactly each session's changes up to the reported serial, while racing batches,
 /// single changes, and sessions that start, end or idle.
 #[test]
 fn checkpoints_race_batches_and_sessions() {
