@@ -16,7 +16,8 @@ pub enum Class {
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $class:ident, $title:literal;)*) => {
         /// A kind of problem, `TR-nnnn`. Ranges: 1000 SQL text and names, 1500 refused features and streaming properties,
-        /// 2000 rows at run time, 3000 connectors and formats, 4000 storage, 7000 configuration and command line, 9000 our bugs.
+        /// 2000 rows at run time, 3000 connectors and formats, 4000 storage, 5000 several workers, 7000 configuration and
+        /// command line, 9000 our bugs.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum Code {
@@ -138,6 +139,14 @@ codes! {
     CheckpointFailed = 4004, Retryable, "Checkpoints can't be written or read";
     CheckpointUnsupported = 4005, User, "A part of the job can't be checkpointed";
     CheckpointTooLarge = 4010, User, "A checkpoint is too large to be read again";
+    // --- several workers
+    RunInterrupted = 5000, Retryable, "The run was interrupted by another worker";
+    PeerMismatch = 5001, User, "A worker belongs to another job, build or plan";
+    BadFrame = 5002, Retryable, "A message between workers is damaged or too large";
+    StateLost = 5003, Fatal, "A worker's volume is empty or outdated";
+    NeedsOneWorker = 5004, User, "The job cannot run on several workers";
+    InputDiffers = 5005, Retryable, "Workers see different input";
+    RaftFailed = 5006, Fatal, "The Raft log cannot be read or written";
     // --- configuration, command line
     InvalidManifest = 7000, User, "The manifest is not valid";
     FileUnreadable = 7001, User, "A file can't be read";

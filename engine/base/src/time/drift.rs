@@ -48,6 +48,12 @@ impl DriftSlot {
         self.members[self.index].store(watermark.unwrap_or(Watermark::MAX).0, Ordering::Relaxed);
     }
 
+    /// What this member has published; `None` while it doesn't count.
+    #[must_use]
+    pub fn published(&self) -> Option<Watermark> {
+        Some(Watermark(self.members[self.index].load(Ordering::Relaxed))).filter(|watermark| *watermark != Watermark::MAX)
+    }
+
     /// The limit for splits: the group's minimum watermark plus the drift. `i64::MAX`: no waiting.
     #[must_use]
     pub fn limit_us(&self) -> i64 {

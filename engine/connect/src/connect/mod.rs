@@ -115,6 +115,15 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn is_resumable(&self) -> bool {
         false
     }
+    /// Whether its readers may run in several processes ([`JobRun::workers`]). Otherwise such a job is refused.
+    fn supports_workers(&self) -> bool {
+        false
+    }
+    /// A digest of what all workers must see alike, such as a listing of files. Called after this worker's readers are opened;
+    /// no row flows unless all workers report the same.
+    fn input_digest(&self) -> Option<u64> {
+        None
+    }
     /// Called once at the start of a run, before readers are opened. The place to list splits for all cores. The job can't be
     /// stopped yet, so waits need a timeout.
     fn begin(&self, _run: &JobRun) -> Result<()> {
@@ -289,6 +298,14 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     }
     /// Where its writers run.
     fn ring(&self) -> Ring;
+    /// Whether its writers may run in several processes ([`JobRun::workers`]). Otherwise such a job is refused.
+    fn supports_workers(&self) -> bool {
+        false
+    }
+    /// Whether one process must write all rows. With several workers they then go to core 0; other writers get none.
+    fn needs_one_publisher(&self) -> bool {
+        false
+    }
     /// The first call of a run, made once. The job can't be stopped before writers are opened, so waits until then need a
     /// timeout.
     fn begin(&self, _run: &JobRun) -> Result<()> {

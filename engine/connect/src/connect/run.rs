@@ -1,6 +1,7 @@
 //! The run context passed to sources and sinks, and the status that they report.
 
 use std::fmt;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,22 +21,57 @@ pub trait RunFlags: fmt::Debug + Send + Sync {
 pub struct JobRun {
     /// The user's name of the job.
     pub name: String,
-    /// How many cores it has.
+    /// How many cores it has, over all workers.
     pub cores: usize,
-    /// Its memory budget over all cores.
+    /// Its memory budget in this process.
     pub memory_bytes: usize,
-    /// The budget of one source or sink for in-flight records, over all cores.
+    /// The budget of one source or sink for in-flight records, in this process.
     pub buffer_bytes: usize,
     /// `None` if the job keeps no checkpoints.
     pub checkpoints: Option<RunCheckpoints>,
     flags: Option<Arc<dyn RunFlags>>,
+    worker: usize,
+    /// How many other workers there are.
+    peers: usize,
+    agreed_now_us: Option<i64>,
 }
 
 impl JobRun {
     /// A run without checkpoints.
     #[must_use]
     pub fn new(name: &str, cores: usize, memory_bytes: usize, flags: Arc<dyn RunFlags>) -> Self {
-        Self { name: name.to_owned(), cores, memory_bytes, buffer_bytes: 0, checkpoints: None, flags: Some(flags) }.shared_by(1)
+        Self { name: name.to_owned(), cores, memory_bytes, flags: Some(flags), ..Self::default() }.shared_by(1)
+    }
+
+    /// The same run as `worker` of `workers` sees it. `now_us` is [`Self::agreed_now_us`].
+    #[must_use]
+    pub fn on_worker(self, worker: usize, workers: usize, now_us: i64) -> Self {
+        Self { worker, peers: workers.saturating_sub(1), agreed_now_us: (workers > 1).then_some(now_us), ..self }
+    }
+
+    /// The ordinal of this process among the job's workers.
+    #[must_use]
+    pub fn worker(&self) -> usize {
+        self.worker
+    }
+
+    /// How many processes run the job. Each has the same number of cores, and its own instance of every source and sink.
+    #[must_use]
+    pub fn workers(&self) -> usize {
+        self.peers + 1
+    }
+
+    /// The cores of this process. Readers and writers are opened only for these.
+    #[must_use]
+    pub fn local_cores(&self) -> Range<usize> {
+        let each = self.cores / self.workers();
+        self.worker * each..(self.worker + 1) * each
+    }
+
+    /// The time that all workers take as the start of the run, µs since 1970; `None` with one worker.
+    #[must_use]
+    pub fn agreed_now_us(&self) -> Option<i64> {
+        self.agreed_now_us
     }
 
     /// Divides the buffer budget among `tables` sources and sinks. Their total is a third of the state budget, which in a pod is
@@ -74,6 +110,7 @@ pub struct RunCheckpoints {
     /// A folder of the table's own beside the checkpoints. It may not exist yet.
     pub folder: PathBuf,
     /// The positions of all cores in that checkpoint, for a source that [follows checkpoints](super::Source::follows_checkpoints).
+    /// Those of other workers' cores are empty.
     pub positions: Vec<Position>,
 }
 

@@ -133,8 +133,10 @@ impl ViewHandle {
         self.shared.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The content at the end of the job, once all cores have ended.
-    fn ended(&self) -> Option<(Epoch, Vec<DeltaBatch>)> {
+    /// The last epoch and the weighted rows of this process's cores, once they have ended. The parts of all workers together
+    /// are the view: see [`Self::merge_parts`].
+    #[doc(hidden)]
+    pub fn ended(&self) -> Option<(Epoch, Vec<DeltaBatch>)> {
         let parts = self.parts();
         if self.shared.cores.get() != Some(&parts.len()) {
             return None;
@@ -150,7 +152,8 @@ impl ViewHandle {
     }
 
     /// The rows of all cores' parts, each repeated by its weight.
-    fn merge_parts(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
+    #[doc(hidden)]
+    pub fn merge_parts(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
         let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let is_negative = |part: &DeltaBatch| matches!(&part.weights, Weights::Signed(w) if w.iter().any(|w| *w < 0));
         let parts = if parts.iter().any(is_negative) { vec![self.net(&parts)?] } else { parts };

@@ -124,6 +124,12 @@ pub trait Operator: Send {
         false
     }
 
+    /// A digest of input that it reads by itself and that all workers of a job must see alike. Polled after
+    /// [`open`](Self::open) until it is ready, and only if there are several workers.
+    fn input_digest(&self) -> Result<std::task::Poll<Option<u64>>> {
+        Ok(std::task::Poll::Ready(None))
+    }
+
     /// Lookup counters, if this is a lookup join.
     fn lookups(&self) -> Option<lookup::LookupCounts> {
         None

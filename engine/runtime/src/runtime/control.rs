@@ -8,6 +8,8 @@ use std::task::Waker;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use super::checkpoint::CheckpointMeter;
+use super::cluster::Placement;
 use super::progress::CoreSnapshot;
 use super::wake::Wake;
 use crate::connect::RunFlags;
@@ -37,17 +39,20 @@ pub struct Control {
     failure: Mutex<Option<Diagnostic>>,
     /// The record that caused the first failure.
     refused: Mutex<Option<RefusedRecord>>,
-    wakes: Arc<[Wake]>,
+    placement: Placement,
+    /// By local core, like `snapshots`.
+    wakes: Vec<Wake>,
+    /// An I/O thread was abandoned in a blocking call.
+    has_stuck_threads: AtomicBool,
     io_threads: Mutex<Vec<(IoThread, JoinHandle<()>)>>,
     snapshots: Vec<Mutex<CoreSnapshot>>,
-    /// Cores that have opened, and their sources that have answered once.
+    /// Cores that have opened, their sources that have answered once, and the driver once the run has started.
     opened: AtomicUsize,
-    /// Nodes that multiply their rows, over all cores.
+    /// Nodes that multiply their rows, over all local cores, and other workers that have such nodes.
     pub(super) multiplying: AtomicUsize,
     /// Checkpoint blocks read so far.
     blocks_read: Arc<AtomicU64>,
-    /// Checkpoints that were completed, and the time of the last one.
-    completed: Mutex<(u64, Option<i64>)>,
+    pub(super) checkpoints: CheckpointMeter,
     /// Called when the last core ends.
     at_end: Mutex<Vec<Waker>>,
 }
@@ -58,22 +63,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Control {
-    /// Creates the state for a job with `wakes.len()` cores.
+    /// Creates the state for this worker's cores.
     #[must_use]
-    pub fn new(name: &str, wakes: Arc<[Wake]>) -> Self {
+    pub(super) fn new(name: &str, placement: Placement) -> Self {
         Self {
             name: name.to_owned(),
             stopped: AtomicBool::new(false),
             aborted: AtomicBool::new(false),
             failure: Mutex::new(None),
             refused: Mutex::new(None),
-            snapshots: wakes.iter().map(|_| Mutex::new(CoreSnapshot::default())).collect(),
-            wakes,
+            snapshots: placement.local().map(|_| Mutex::new(CoreSnapshot::default())).collect(),
+            placement,
+            wakes: placement.local().map(|_| Wake::default()).collect(),
+            has_stuck_threads: AtomicBool::new(false),
             io_threads: Mutex::new(Vec::new()),
             opened: AtomicUsize::new(0),
             multiplying: AtomicUsize::new(0),
             blocks_read: Arc::default(),
-            completed: Mutex::default(),
+            checkpoints: CheckpointMeter::default(),
             at_end: Mutex::default(),
         }
     }
@@ -141,17 +148,6 @@ impl Control {
         self.blocks_read.clone()
     }
 
-    /// A checkpoint with that time is complete.
-    pub fn completed_checkpoint(&self, time_us: i64) {
-        let mut completed = lock(&self.completed);
-        *completed = (completed.0 + 1, Some(time_us));
-    }
-
-    /// The number of completed checkpoints, and the time of the last one.
-    pub fn completed_checkpoints(&self) -> (u64, Option<i64>) {
-        *lock(&self.completed)
-    }
-
     /// Registers a waker to call when the last core ends.
     pub fn call_at_end(&self, waker: Waker) {
         lock(&self.at_end).push(waker);
@@ -165,10 +161,11 @@ impl Control {
 
     /// Wakes one core.
     pub fn wake_core(&self, core: CoreId) {
-        self.wakes[core.0 as usize].notify();
+        self.wakes[self.placement.index(core)].notify();
     }
 
-    fn wake_all(&self) {
+    /// Wakes all cores and I/O threads.
+    pub fn wake_all(&self) {
         self.wakes.iter().for_each(Wake::notify);
         for (_, thread) in &*lock(&self.io_threads) {
             thread.thread().unpark();
@@ -177,19 +174,19 @@ impl Control {
 
     /// A core's sleep and wake-up handle.
     pub fn wake(&self, core: CoreId) -> &Wake {
-        &self.wakes[core.0 as usize]
+        &self.wakes[self.placement.index(core)]
     }
 
     /// Publishes the progress of a core; skipped while someone is reading, so that the core never waits.
     pub fn publish(&self, core: CoreId, fill: impl FnOnce(&mut CoreSnapshot)) {
-        if let Ok(mut snapshot) = self.snapshots[core.0 as usize].try_lock() {
+        if let Ok(mut snapshot) = self.snapshots[self.placement.index(core)].try_lock() {
             fill(&mut snapshot);
         }
     }
 
     /// Publishes the final progress of a core.
     pub fn publish_last(&self, core: CoreId, fill: impl FnOnce(&mut CoreSnapshot)) {
-        fill(&mut lock(&self.snapshots[core.0 as usize]));
+        fill(&mut lock(&self.snapshots[self.placement.index(core)]));
     }
 
     /// The progress of all cores.
@@ -230,6 +227,11 @@ impl Control {
         lock(&self.io_threads).iter().any(|(_, thread)| !thread.is_finished())
     }
 
+    /// Whether [`Self::join_io`] has abandoned a thread.
+    pub fn has_stuck_threads(&self) -> bool {
+        self.has_stuck_threads.load(Ordering::Relaxed)
+    }
+
     /// Waits for the I/O threads to end. After an abort, one that is stuck in a blocking call is abandoned, with a warning.
     pub fn join_io(&self) {
         let threads = std::mem::take(&mut *lock(&self.io_threads));
@@ -248,6 +250,7 @@ impl Control {
                 // The body's panics are caught inside.
                 drop(thread.join());
             } else {
+                self.has_stuck_threads.store(true, Ordering::Relaxed);
                 tracing::warn!(job = %self.name, node = %io.node, core = %io.core, "a {} is stuck in a blocking call and was left behind", io.kind);
             }
         }

@@ -9,12 +9,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 
 use arrow::array::{Int64Array, RecordBatch, StringArray};
+use tiderace_protocol::Ending;
 
-use super::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreNote, NodeNote, SharedPosition};
+use super::alignment::Alignment;
+use super::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreNote, NodeNote, NodeState, SharedPosition};
+use super::cluster::Placement;
 use super::control::{Control, at_node};
-use super::env::Env;
+use super::env::{Env, EnvFactory};
 use super::exchange::{Exchange, Links, lane_bytes_max};
 use super::fan_out::{self, FanOut};
 use super::graph::{Graph, Role};
@@ -22,6 +26,7 @@ use super::inbox::{Inbox, LaneMark};
 use super::options::JobOptions;
 use super::profile::{Profile, Profiler};
 use super::progress::{CoreProgress, CoreSnapshot, NodeKind, NodeProgress, SilentSource};
+use super::scatter::VnodeMap;
 use super::sink::SinkStage;
 use super::source::{Polled, Reading, Resume, SourceStage};
 use super::state::CoreState;
@@ -29,12 +34,11 @@ use crate::batch::DeltaBatch;
 use crate::connect::{CoreInit, Rejected};
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::ids::{CoreId, Epoch, NodeId};
-use crate::key;
 use crate::operators::{
     OpCx, Operator, Output, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, RowPolicy, Watermark, rejected_schema,
 };
 use crate::state::Tables;
-use crate::time::{DriftGroups, TickSchedule};
+use crate::time::TickSchedule;
 
 /// Maximum batches and slices per turn, before rings, sources and the clock are checked again.
 const STEPS_MAX: usize = 32;
@@ -120,25 +124,53 @@ enum Stepped {
 }
 
 /// Everything a core needs to start.
-pub struct CorePlan {
+pub(super) struct CorePlan {
     /// The dataflow.
     pub graph: Arc<Graph>,
     /// How the job runs.
     pub options: JobOptions,
-    /// When epochs end.
-    pub schedule: TickSchedule,
+    /// Which cores are in this process.
+    pub placement: Placement,
+    /// Which core owns each vnode.
+    pub owners: VnodeMap,
+    /// Creates a core's clock.
+    pub env: EnvFactory,
     /// Sources that wait for each other (`max_drift`).
-    pub drift: Arc<DriftGroups>,
+    pub alignment: Arc<Alignment>,
     /// Shared with the other threads.
     pub control: Arc<Control>,
-    /// The job's checkpoints, and how many epochs there are from one to the next.
-    pub checkpoints: Option<(Arc<Coordinator>, u64)>,
+    /// The job's checkpoints.
+    pub checkpoints: Option<Arc<Coordinator>>,
     /// Collects measurements if profiling is enabled.
     pub profile: Option<Arc<Profile>>,
 }
 
+/// A core's state, loaded and checked against the plan. Nothing is open yet.
+pub(super) struct LoadedCore {
+    state: CoreState,
+    checkpoints: Option<CoreCheckpoints>,
+    operators: Vec<Option<Box<dyn Operator>>>,
+    catalog: Catalog,
+    /// In the order of the graph.
+    saved: Option<Vec<NodeState>>,
+}
+
+impl LoadedCore {
+    pub fn load(plan: &CorePlan, id: CoreId) -> Result<Self> {
+        let mut state = CoreState::open(&plan.options, id)?;
+        let (mut checkpoints, mut saved) = (None, None);
+        if let Some(coordinator) = &plan.checkpoints {
+            let (opened, states) = CoreCheckpoints::open(coordinator, &plan.control, id, &mut state.shard)?;
+            (checkpoints, saved) = (Some(opened), states);
+        }
+        let (operators, catalog) = make_operators(&plan.graph, id)?;
+        let saved = saved.map(|saved| catalog.restore(&plan.graph, saved, &mut state.shard)).transpose()?;
+        Ok(Self { state, checkpoints, operators, catalog, saved })
+    }
+}
+
 /// One core of a job.
-pub struct Core {
+pub(super) struct Core {
     id: CoreId,
     control: Arc<Control>,
     env: Box<dyn Env>,
@@ -168,44 +200,29 @@ pub struct Core {
 
 impl Core {
     /// Opens this core's instance of every node.
-    pub fn open(plan: &CorePlan, links: Links, mut env: Box<dyn Env>) -> Result<Self> {
+    pub fn open(plan: &CorePlan, loaded: LoadedCore, links: Links) -> Result<Self> {
         let id = links.core();
         let (graph, options) = (&plan.graph, &plan.options);
-        let init = CoreInit { core: id, cores: options.cores };
-        let mut state = CoreState::open(options, id)?;
-        let (mut checkpoints, mut found) = (None, None);
-        if let Some((coordinator, every)) = &plan.checkpoints {
-            let (opened, states) = CoreCheckpoints::open(coordinator, &plan.control, id, &mut state.shard, *every)?;
-            (checkpoints, found) = (Some(opened), states);
-        }
-        let (mut operators, catalog) = make_operators(graph, id)?;
-        let found = found.map(|saved| catalog.restore(graph, saved, &mut state.shard)).transpose()?;
-        let states = found.as_deref();
-        let start_us = plan.schedule.time_us(Epoch(0));
+        let init = CoreInit { core: id, cores: plan.placement.cores() };
+        let LoadedCore { mut state, checkpoints, mut operators, catalog, saved } = loaded;
+        let states = saved.as_deref();
         let mut nodes = Vec::with_capacity(graph.nodes.len());
-        let mut drift_index = 0;
         for (at, node) in graph.nodes.iter().enumerate() {
             let saved = states.map(|states| &states[at]);
             let used = state.shard.used_bytes();
             let opened = match &node.role {
                 Role::Source(spec) => {
-                    let drift =
-                        spec.watermark.as_ref().and_then(|watermark| watermark.max_drift.as_ref()).and_then(|(group, us)| {
-                            let slot = plan.drift.slot(group, drift_index * options.cores + id.0 as usize, *us);
-                            drift_index += 1;
-                            slot
-                        });
+                    let drift = plan.alignment.slot(node, id);
                     let resume = match (&checkpoints, saved) {
                         (None, _) => Resume::Never,
                         (Some(_), None) => Resume::Start,
                         (Some(_), Some(saved)) => Resume::From(saved),
                     };
                     let reading = Reading { poll_rows: options.poll_rows, resume };
-                    SourceStage::open(node, spec, init, drift, plan.schedule, &plan.control, reading).map(Stage::Source)
+                    SourceStage::open(node, spec, init, drift, &plan.control, reading).map(Stage::Source)
                 }
                 Role::Operator(factory) => operators[at].take().map_or_else(|| factory(id), Ok).and_then(|mut operator| {
-                    let vnodes = options.max_parallelism;
-                    operator.place(&|hash| key::owner(key::vnode(hash, vnodes), vnodes, options.cores) == id);
+                    operator.place(&|hash| plan.owners.owner(hash) == id);
                     if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
                         operator.restore(&saved.numbers)?;
                     }
@@ -214,7 +231,7 @@ impl Core {
                 }),
                 Role::Union => Ok(Stage::Union),
                 Role::Sink(spec) => {
-                    let share = plan.checkpoints.as_ref().and_then(|(coordinator, _)| coordinator.share(id, &node.name));
+                    let share = plan.checkpoints.as_ref().and_then(|coordinator| coordinator.share(id, &node.name));
                     SinkStage::open(node, spec, &node.schema, init, &plan.control, share).map(Stage::Sink)
                 }
             };
@@ -242,17 +259,16 @@ impl Core {
                 graph.nodes[at].inputs.iter().for_each(|input| nodes[input.from.0 as usize].waits_for_time = true);
             }
         }
-        let (exchange, mut inboxes) = Exchange::new(graph, links, options.max_parallelism, options.exchange_rows, start_us)?;
+        let (exchange, mut inboxes) = Exchange::new(graph, links, plan.owners.clone(), options.exchange_rows)?;
         for (inbox, saved) in inboxes.iter_mut().zip(states.unwrap_or_default()) {
             if let Some(us) = saved.watermark_us {
                 inbox.resume(Watermark(us));
             }
         }
-        let started_us = env.now_us();
         Ok(Self {
             id,
             control: plan.control.clone(),
-            env,
+            env: (plan.env)(id),
             nodes,
             inboxes,
             exchange,
@@ -269,9 +285,22 @@ impl Core {
             poll_rows: options.poll_rows,
             progress: CoreProgress::default(),
             idle_us: 0,
-            started_us,
+            started_us: 0,
             marks_completed: false,
         })
+    }
+
+    /// The digests of what operators read by themselves, by node name, once all have read it.
+    pub fn input_digests(&self) -> Result<Poll<Vec<(String, u64)>>> {
+        let mut digests = Vec::new();
+        for node in &self.nodes {
+            let Stage::Operator(operator) = &node.stage else { continue };
+            match operator.input_digest().map_err(|failure| at_node(failure, "operator", &node.name))? {
+                Poll::Ready(digest) => digests.extend(digest.map(|digest| (node.name.clone(), digest))),
+                Poll::Pending => return Ok(Poll::Pending),
+            }
+        }
+        Ok(Poll::Ready(digests))
     }
 
     /// Notes the CPU that this core was pinned to.
@@ -285,7 +314,14 @@ impl Core {
     }
 
     /// Runs until everything is done, or the job is aborted. Publishes its progress in any case.
-    pub fn run(&mut self) -> Result<()> {
+    pub fn run(&mut self, schedule: TickSchedule) -> Result<()> {
+        for (node, inbox) in self.nodes.iter_mut().zip(&mut self.inboxes) {
+            inbox.start_at(schedule.time_us(Epoch(0)));
+            if let Stage::Source(source) = &mut node.stage {
+                source.start(schedule);
+            }
+        }
+        self.started_us = self.env.now_us();
         let ran = self.run_turns();
         self.control.clone().publish_last(self.id, |snapshot| self.fill(snapshot));
         ran.and(self.profiler.take().map_or(Ok(()), Profiler::finish))
@@ -299,7 +335,7 @@ impl Core {
             let each = lane_bytes_max(self.state.shard.budget_bytes(), self.used_bytes(), self.exchange.lane_count());
             self.lane_bytes_max = if self.multiplies() { 1 } else { each.clamp(1, self.edge_bytes_max.max(1)) };
             let idle_before = self.idle_us;
-            let mut worked = self.exchange.pump(&mut self.inboxes);
+            let mut worked = self.exchange.pump(&mut self.inboxes)?;
             worked |= self.run_nodes()?;
             worked |= self.poll_sources(turn_us)?;
             worked |= self.cut_marks(turn_us)?;
@@ -353,10 +389,11 @@ impl Core {
     /// do.
     fn advance_checkpoint(&mut self) -> Result<bool> {
         let Some(mut checkpoints) = self.checkpoints.take() else { return Ok(false) };
+        let has_moved = checkpoints.fix_next_cut();
         let worked = self.cut_when_due(&mut checkpoints);
         let more = checkpoints.turn(&mut self.state.shard);
         self.checkpoints = Some(checkpoints);
-        Ok(worked? | more)
+        Ok(worked? | more | has_moved)
     }
 
     fn cut_when_due(&mut self, checkpoints: &mut CoreCheckpoints) -> Result<bool> {
@@ -384,7 +421,7 @@ impl Core {
                 Stage::Operator(_) | Stage::Union | Stage::Sink(_) => true,
             })
         };
-        let last = is_last.then(has_finished);
+        let ending = is_last.then(|| if has_finished() { Ending::Finished } else { Ending::Stopped });
         let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
             let (watermark, numbers, position) = match &node.stage {
                 Stage::Source(source) => (source.watermark(), Vec::new(), source.position()),
@@ -400,7 +437,7 @@ impl Core {
         });
         let time_us = times.max().unwrap_or(i64::MIN);
         let version = checkpoints.version();
-        checkpoints.cut(&mut self.state.shard, note, time_us, last)?;
+        checkpoints.cut(&mut self.state.shard, note, time_us, ending)?;
         for node in &mut self.nodes {
             if let Stage::Sink(sink) = &mut node.stage {
                 sink.prepare(version, is_last).map_err(|failure| at_node(failure, "sink", &node.name))?;
@@ -662,7 +699,7 @@ impl Core {
                 profiler.begin();
             }
             let polled = source
-                .poll(now_us, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
+                .poll(now_us, &mut *self.env, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
                 .map_err(|failure| at_node(failure, "source", &node.name))?;
             if polled == Polled::Some {
                 if let Some(profiler) = &mut self.profiler {
@@ -731,10 +768,8 @@ impl Core {
         }
         let Self { env, control, exchange, nodes, inboxes, id, checkpoints, .. } = self;
         let stopped = control.is_stopped();
-        let waits = checkpoints.as_ref().is_some_and(CoreCheckpoints::waits);
         let mut ready = || {
             control.is_aborted()
-                || waits && checkpoints.as_ref().is_some_and(|checkpoints| !checkpoints.waits())
                 || checkpoints.as_ref().is_some_and(CoreCheckpoints::has_news)
                 || control.is_stopped() != stopped
                 || exchange.has_news(inboxes)

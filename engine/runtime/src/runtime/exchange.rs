@@ -4,7 +4,8 @@
 //!            ┌ Local ───────────────────────────────────────────▶ the reader's inbox on this core
 //! node ─ edge┤
 //!            └ Hash, Single ─ scatter ─ gather ≥ 4096 rows ──┬──▶ the reader's inbox on this core
-//!                                                            └──▶ SPSC ring ─▶ the other core ─▶ its reader's inbox
+//!                                                            ├──▶ SPSC ring ─▶ another core ─▶ its reader's inbox
+//!                                                            └──▶ link ─▶ another worker's core ─▶ its reader's inbox
 //! ```
 //! Rows that wait in an inbox are charged to their lane (edge and sending core), up to a limit: a node runs, and a source is
 //! polled, only while all lanes that it writes to are below theirs. The limit is a core's queue budget, divided by its lanes
@@ -21,10 +22,12 @@ use arrow::error::ArrowError;
 use crossbeam_utils::CachePadded;
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use super::cluster::{Arrivals, Peers, Placement};
+use super::compact;
+use super::control::Control;
 use super::graph::{Graph, Route};
 use super::inbox::{Frame, Inbox, LaneMark};
 use super::scatter::{Scatter, Scattered, VnodeMap, gather};
-use super::wake::Wake;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
@@ -55,51 +58,66 @@ pub struct Packet {
     frame: Frame,
 }
 
-/// Bytes taken out of each lane so far, by edge, sender and receiver: written by the receiver, read by the sender.
+/// Bytes taken out of each lane so far, by edge, sender and receiver: written by the receiver, read by the sender. If they
+/// are on different workers, each has a copy.
 #[derive(Debug)]
-struct Credits {
+pub(super) struct Credits {
     taken: Vec<CachePadded<AtomicU64>>,
     cores: usize,
 }
 
 impl Credits {
-    fn at(&self, edge: usize, from: usize, to: usize) -> &AtomicU64 {
+    pub(super) fn new(graph: &Graph, cores: usize) -> Self {
+        let edges: usize = graph.nodes.iter().map(|node| node.inputs.len()).sum();
+        Self { taken: (0..edges * cores * cores).map(|_| CachePadded::new(AtomicU64::new(0))).collect(), cores }
+    }
+
+    pub(super) fn at(&self, edge: usize, from: usize, to: usize) -> &AtomicU64 {
         &self.taken[(edge * self.cores + from) * self.cores + to]
     }
 }
 
-/// One core's ends of the rings to and from the others.
+/// One core's connections to all others: rings within the process, and links to other workers.
 #[derive(Debug)]
-pub struct Links {
+pub(super) struct Links {
     core: usize,
+    /// By core of the job; `None` for this core and those of other workers.
     outbound: Vec<Option<Producer<Packet>>>,
     inbound: Vec<Option<Consumer<Packet>>>,
+    placement: Placement,
+    remote: Option<(Arc<Peers>, Arrivals)>,
     credits: Arc<Credits>,
-    wakes: Arc<[Wake]>,
+    control: Arc<Control>,
 }
 
 impl Links {
-    /// The links of `wakes.len()` cores, in their order, for a graph.
-    #[must_use]
-    pub fn mesh(graph: &Graph, wakes: &Arc<[Wake]>) -> Vec<Self> {
-        let cores = wakes.len();
-        let edges: usize = graph.nodes.iter().map(|node| node.inputs.len()).sum();
-        let taken = (0..edges * cores * cores).map(|_| CachePadded::new(AtomicU64::new(0))).collect();
-        let credits = Arc::new(Credits { taken, cores });
-        let mut links: Vec<Self> = (0..cores)
+    /// The links of this worker's cores, in their order.
+    pub fn mesh(
+        placement: Placement,
+        credits: &Arc<Credits>,
+        control: &Arc<Control>,
+        remote: Option<(Arc<Peers>, Vec<Arrivals>)>,
+    ) -> Vec<Self> {
+        let (cores, local) = (placement.cores(), placement.local());
+        let mut remote =
+            remote.into_iter().flat_map(|(peers, all)| all.into_iter().map(move |arrivals| (peers.clone(), arrivals)));
+        let mut links: Vec<Self> = local
+            .clone()
             .map(|core| Self {
                 core,
                 outbound: (0..cores).map(|_| None).collect(),
                 inbound: (0..cores).map(|_| None).collect(),
+                placement,
+                remote: remote.next(),
                 credits: credits.clone(),
-                wakes: wakes.clone(),
+                control: control.clone(),
             })
             .collect();
-        for from in 0..cores {
-            for to in (0..cores).filter(|to| *to != from) {
+        for from in local.clone() {
+            for to in local.clone().filter(|to| *to != from) {
                 let (producer, consumer) = RingBuffer::new(RING_FRAMES);
-                links[from].outbound[to] = Some(producer);
-                links[to].inbound[from] = Some(consumer);
+                links[from - local.start].outbound[to] = Some(producer);
+                links[to - local.start].inbound[from] = Some(consumer);
             }
         }
         links
@@ -113,6 +131,15 @@ impl Links {
 
     fn cores(&self) -> usize {
         self.outbound.len()
+    }
+
+    /// The links to other workers, if `core` is on one.
+    fn peers_of(&self, core: usize) -> Option<&Peers> {
+        self.remote.as_ref().filter(|_| !self.placement.local().contains(&core)).map(|(peers, _)| &**peers)
+    }
+
+    fn wake(&self, core: usize) {
+        self.control.wake_core(CoreId(core as u16));
     }
 }
 
@@ -145,7 +172,7 @@ struct Edge {
 
 /// The edges of a graph as one core uses them.
 #[derive(Debug)]
-pub struct Exchange {
+pub(super) struct Exchange {
     links: Links,
     waiting: Vec<VecDeque<Packet>>,
     edges: Vec<Edge>,
@@ -159,11 +186,13 @@ pub struct Exchange {
     scatter: Scatter,
     /// Lanes to other cores that were full when last checked, with the bytes that had been taken from them then.
     full: Vec<(usize, usize, u64)>,
+    /// Lanes from other workers, as edge and sending core, whose credit has yet to be sent.
+    owed: Vec<(usize, usize)>,
 }
 
 impl Exchange {
     /// The edges of `graph`, and an empty inbox for each node.
-    pub fn new(graph: &Graph, links: Links, vnodes: u32, piece_rows: usize, start_us: i64) -> Result<(Self, Vec<Inbox>)> {
+    pub fn new(graph: &Graph, links: Links, map: VnodeMap, piece_rows: usize) -> Result<(Self, Vec<Inbox>)> {
         let cores = links.cores();
         let mut edges = Vec::new();
         let mut outputs = vec![Vec::new(); graph.nodes.len()];
@@ -196,12 +225,12 @@ impl Exchange {
                 let gathered = (0..cores).map(|_| Gathered::default()).collect();
                 edges.push(Edge { port: input.port, to, lane, route, gathered });
             }
-            inboxes.push(Inbox::new(ports, start_us));
+            inboxes.push(Inbox::new(ports));
             node_lanes.push(lanes);
         }
         let exchange = Self {
             waiting: (0..cores).map(|_| VecDeque::new()).collect(),
-            map: VnodeMap::even(vnodes, cores),
+            map,
             links,
             edges,
             outputs,
@@ -210,6 +239,7 @@ impl Exchange {
             keys: Keys::default(),
             scatter: Scatter::default(),
             full: Vec::new(),
+            owed: Vec::new(),
         };
         Ok((exchange, inboxes))
     }
@@ -246,7 +276,7 @@ impl Exchange {
                     continue;
                 }
                 let taken = self.links.credits.at(*edge, self.links.core, to).load(Ordering::Acquire);
-                if gathered.sent_bytes - taken >= bytes_max as u64 {
+                if gathered.sent_bytes.saturating_sub(taken) >= bytes_max as u64 {
                     self.full.push((*edge, to, taken));
                     return false;
                 }
@@ -277,6 +307,7 @@ impl Exchange {
         let cores = self.links.cores();
         match &mut spec.route {
             EdgeRoute::Local => {
+                let batch = compact_if(inboxes[spec.to].lane_bytes(spec.lane) > 0, batch)?;
                 let bytes = batch.charged_bytes();
                 inboxes[spec.to].push(spec.lane, Frame::Delta(batch, bytes));
                 Ok(())
@@ -307,6 +338,8 @@ impl Exchange {
 
     /// Gathers rows for core `to` until there are enough.
     fn gather_for(&mut self, edge: usize, to: usize, piece: DeltaBatch, inboxes: &mut [Inbox]) -> Result<()> {
+        let must_wait = self.edges[edge].gathered[to].rows > 0 || !self.is_lane_empty(edge, to, inboxes);
+        let piece = compact_if(must_wait, piece)?;
         let bytes = piece.charged_bytes();
         let large = piece.num_rows() >= self.piece_rows || bytes >= PIECE_BYTES;
         if large {
@@ -326,13 +359,15 @@ impl Exchange {
         let Some(batch) = join(&mut gathered.pieces).map_err(|e| kernel_failed(&e))? else { return Ok(()) };
         (gathered.rows, gathered.bytes) = (0, 0);
         let bytes = batch.charged_bytes();
-        let frame = Frame::Delta(batch, bytes);
         if to == self.links.core {
-            inboxes[spec.to].push(spec.lane + to, frame);
-        } else {
-            gathered.sent_bytes += bytes as u64;
-            self.push(to, Packet { edge: edge as u32, frame });
+            inboxes[spec.to].push(spec.lane + to, Frame::Delta(batch, bytes));
+            return Ok(());
         }
+        gathered.sent_bytes += bytes as u64;
+        if let Some(peers) = self.links.peers_of(to) {
+            return peers.send_rows(edge, self.links.core, to, &batch, bytes);
+        }
+        self.push(to, Packet { edge: edge as u32, frame: Frame::Delta(batch, bytes) });
         Ok(())
     }
 
@@ -352,7 +387,7 @@ impl Exchange {
             any = true;
         }
         if any {
-            self.links.wakes[to].notify();
+            self.links.wake(to);
         }
         any
     }
@@ -371,19 +406,29 @@ impl Exchange {
                 if to == self.links.core {
                     let spec = &self.edges[edge];
                     inboxes[spec.to].push(spec.lane + to, Frame::Mark(mark));
-                } else {
+                } else if self.links.peers_of(to).is_none() {
                     self.push(to, Packet { edge: edge as u32, frame: Frame::Mark(mark) });
                 }
+            }
+            if let Some((peers, _)) = &self.links.remote {
+                peers.send_mark(edge, self.links.core, mark);
             }
         }
         Ok(())
     }
 
-    /// Moves frames from the rings to the inboxes, and waiting frames to the rings; returns whether anything moved.
-    pub fn pump(&mut self, inboxes: &mut [Inbox]) -> bool {
+    /// Moves frames from the rings and links to the inboxes, and waiting frames to the rings; returns whether anything moved.
+    pub fn pump(&mut self, inboxes: &mut [Inbox]) -> Result<bool> {
         self.full.clear();
         let mut any = false;
-        for from in 0..self.links.cores() {
+        if let Some((_, arrivals)) = &self.links.remote {
+            while let Some((edge, from, frame)) = arrivals.pop()? {
+                let spec = &self.edges[edge];
+                inboxes[spec.to].push(spec.lane + from, frame);
+                any = true;
+            }
+        }
+        for from in self.links.placement.local() {
             any |= !self.waiting[from].is_empty() && self.push_waiting(from);
             let Some(ring) = &mut self.links.inbound[from] else { continue };
             let mut popped = false;
@@ -394,15 +439,22 @@ impl Exchange {
             }
             if popped {
                 // The sender may be waiting for space in the ring.
-                self.links.wakes[from].notify();
+                self.links.wake(from);
                 any = true;
             }
         }
-        any
+        Ok(any)
     }
 
-    /// Sends gathered rows to readers that have nothing else to do; returns whether there were any.
+    /// Sends credit to other workers, and gathered rows to readers that have nothing else to do; returns whether there were
+    /// such rows.
     pub fn release_idle(&mut self, inboxes: &mut [Inbox]) -> Result<bool> {
+        if let Some((peers, _)) = &self.links.remote {
+            for (edge, from) in self.owed.drain(..) {
+                let taken = self.links.credits.at(edge, from, self.links.core).load(Ordering::Relaxed);
+                peers.send_credit(edge, from, self.links.core, taken);
+            }
+        }
         let mut any = false;
         for edge in 0..self.edges.len() {
             for to in 0..self.links.cores() {
@@ -417,25 +469,32 @@ impl Exchange {
 
     /// Whether rows are gathered for a reader that has nothing else to do.
     fn is_awaited(&self, edge: usize, to: usize, inboxes: &[Inbox]) -> bool {
+        self.edges[edge].gathered[to].rows > 0 && self.is_lane_empty(edge, to, inboxes)
+    }
+
+    /// Whether core `to` has taken all rows that were sent to it over an edge.
+    fn is_lane_empty(&self, edge: usize, to: usize, inboxes: &[Inbox]) -> bool {
         let spec = &self.edges[edge];
-        let gathered = &spec.gathered[to];
-        gathered.rows > 0
-            && if to == self.links.core {
-                inboxes[spec.to].lane_bytes(spec.lane + to) == 0
-            } else {
-                gathered.sent_bytes == self.links.credits.at(edge, self.links.core, to).load(Ordering::Acquire)
-            }
+        if to == self.links.core {
+            inboxes[spec.to].lane_bytes(spec.lane + to) == 0
+        } else {
+            spec.gathered[to].sent_bytes == self.links.credits.at(edge, self.links.core, to).load(Ordering::Acquire)
+        }
     }
 
     /// Credits the sender for rows taken from a lane of `node`.
-    pub fn took(&self, node: usize, lane: usize, bytes: usize) {
+    pub fn took(&mut self, node: usize, lane: usize, bytes: usize) {
         if let (edge, Some(from)) = self.lanes[node][lane]
             && from != self.links.core
         {
             // Only this core writes this counter.
             let taken = self.links.credits.at(edge, from, self.links.core);
             taken.store(taken.load(Ordering::Relaxed) + bytes as u64, Ordering::Release);
-            self.links.wakes[from].notify();
+            if self.links.peers_of(from).is_none() {
+                self.links.wake(from);
+            } else if !self.owed.contains(&(edge, from)) {
+                self.owed.push((edge, from));
+            }
         }
     }
 
@@ -443,6 +502,7 @@ impl Exchange {
     pub fn has_news(&self, inboxes: &[Inbox]) -> bool {
         let credits = &self.links.credits;
         self.links.inbound.iter().flatten().any(|ring| !ring.is_empty())
+            || self.links.remote.as_ref().is_some_and(|(_, arrivals)| !arrivals.is_empty())
             || self.full.iter().any(|(edge, to, taken)| credits.at(*edge, self.links.core, *to).load(Ordering::Acquire) != *taken)
             || self
                 .links
@@ -463,12 +523,17 @@ impl Exchange {
         let edges = self.outputs[node].iter().map(|edge| (*edge, &self.edges[*edge]));
         let pending = |edge: usize, to: usize, gathered: &Gathered| {
             let taken = self.links.credits.at(edge, self.links.core, to).load(Ordering::Relaxed);
-            gathered.sent_bytes - taken + gathered.bytes as u64
+            gathered.sent_bytes.saturating_sub(taken) + gathered.bytes as u64
         };
         edges
             .flat_map(|(edge, spec)| spec.gathered.iter().enumerate().map(move |(to, gathered)| pending(edge, to, gathered)))
             .sum()
     }
+}
+
+/// A batch that has to wait must not hold much more than it is charged for.
+fn compact_if(must_wait: bool, batch: DeltaBatch) -> Result<DeltaBatch> {
+    Ok(if must_wait { DeltaBatch { rows: compact::for_queue(batch.rows)?, ..batch } } else { batch })
 }
 
 /// All pieces as one batch; `None` when there is none.

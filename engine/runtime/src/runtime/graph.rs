@@ -7,7 +7,7 @@ use arrow::datatypes::SchemaRef;
 pub use tiderace_base::route::Route;
 
 use crate::connect::{ChangelogMode, Ring, SinkRef, SourceRef};
-use crate::error::Result;
+use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::operators::chain::FusedChain;
 use crate::operators::{Operator, Port, RowPolicy};
@@ -41,6 +41,28 @@ impl Graph {
             }
         }
         sinks
+    }
+
+    /// Refuses a job with a source or sink that cannot run on several workers.
+    pub fn check_workers(&self) -> Result<()> {
+        let sources = self.sources().filter(|(_, source)| !source.supports_workers()).map(|(name, _)| ("source", name));
+        let sinks = self.sinks().into_iter().filter(|(_, sink)| !sink.supports_workers()).map(|(name, _)| ("sink", name));
+        match sources.chain(sinks).next() {
+            None => Ok(()),
+            Some((kind, name)) => {
+                Err(Diagnostic::new(Code::NeedsOneWorker, format!("{kind} `{name}` cannot run on several workers"))
+                    .hint("run the job on one worker with more cores, or use another connector or other options for this table"))
+            }
+        }
+    }
+
+    /// Routes all rows of sinks that need one publisher to core 0.
+    pub(super) fn route_for_workers(&mut self) {
+        for node in &mut self.nodes {
+            if matches!(&node.role, Role::Sink(spec) if spec.sink.needs_one_publisher()) {
+                node.inputs.iter_mut().for_each(|input| input.route = Route::Single);
+            }
+        }
     }
 
     /// How many sources and sinks have dedicated threads.

@@ -52,7 +52,7 @@ pub struct Inbox {
 
 impl Inbox {
     /// Creates an empty lane for each entry of `ports`, before epoch 1.
-    pub fn new(ports: impl IntoIterator<Item = Port>, start_us: i64) -> Self {
+    pub fn new(ports: impl IntoIterator<Item = Port>) -> Self {
         let lane = |port| Lane {
             port,
             queue: VecDeque::new(),
@@ -66,14 +66,19 @@ impl Inbox {
         let unmarked = lanes.len();
         Self {
             lanes,
-            mark_time_us: start_us,
+            mark_time_us: 0,
             unmarked,
             epoch: Epoch(1),
-            time_us: start_us,
+            time_us: 0,
             watermark: Watermark::MIN,
             queued_bytes: 0,
             frames: 0,
         }
+    }
+
+    /// Sets the time at which epoch 1 begins.
+    pub fn start_at(&mut self, start_us: i64) {
+        (self.time_us, self.mark_time_us) = (start_us, start_us);
     }
 
     /// Restores the watermark of a previous run's last mark.
@@ -246,7 +251,7 @@ mod tests {
 
     #[test]
     fn later_epochs_wait_for_all_lanes_although_their_marks_come_in_opposite_order() {
-        let mut inbox = Inbox::new([0, 1], 0);
+        let mut inbox = Inbox::new([0, 1]);
         for frame in [rows(1), mark(1, 5), rows(2), mark(2, 9), rows(3)] {
             inbox.push(0, frame);
         }
@@ -263,7 +268,7 @@ mod tests {
 
     #[test]
     fn the_watermark_is_the_least_of_the_lanes_that_count_and_never_goes_back() {
-        let mut inbox = Inbox::new([0, 0, 0], 0);
+        let mut inbox = Inbox::new([0, 0, 0]);
         let epoch = |inbox: &mut Inbox, lanes: [(i64, bool); 3]| {
             let epoch = inbox.epoch().0;
             for (lane, (watermark, idle)) in lanes.into_iter().enumerate() {
@@ -286,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_lane_that_has_ended_delays_nobody_and_the_last_mark_is_that_of_all() {
-        let mut inbox = Inbox::new([0, 0], 0);
+        let mut inbox = Inbox::new([0, 0]);
         inbox.push(0, lane_mark(1, i64::MAX, false, true));
         inbox.push(1, mark(1, 3));
         inbox.push(1, rows(1));

@@ -1,17 +1,21 @@
 //! A running job: its threads, and how to wait for it, stop it and inspect it.
 
-use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::checkpoint::{Coordinator, Directory};
-use super::control::{Control, at_node, panicked, panicked_over_rows};
-use super::core::{Core, CorePlan};
-use super::env::{Env, OffsetClock, SystemEnv};
-use super::exchange::Links;
+use tiderace_protocol::{Outcome, StopReason, WORKERS_MAX};
+
+use super::alignment::Alignment;
+use super::checkpoint::{CheckpointStats, Directory};
+use super::cluster::{Monitor, NetworkStats, Peers, Placement, Seat, Worker};
+use super::control::{Control, IoThread};
+use super::core_thread::{CoreThread, cpus_for};
+use super::driver::{Driver, Setup};
+use super::exchange::{Credits, Links};
+use super::gate::Gate;
 use super::graph::{Graph, Role};
 use super::options::JobOptions;
 use super::profile::Profile;
@@ -20,55 +24,65 @@ use super::progress::{
 };
 use super::pulse::Pulse;
 use super::state::BUDGET_BYTES_MIN;
-use super::wake::Wake;
-use crate::connect::{ConnectorStatus, JobRun};
+use crate::connect::ConnectorStatus;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::ids::{CoreId, Epoch};
-use crate::time::{DriftGroups, TickSchedule};
 
-/// A running job. All methods may be called from any thread. Dropping it aborts what still runs.
+/// A running job, or one worker's share of one run of it. All methods may be called from any thread. Dropping it aborts what
+/// still runs.
 #[derive(Debug)]
 pub struct Job {
     control: Arc<Control>,
     graph: Arc<Graph>,
+    seat: Arc<Seat>,
+    /// Whether it was started by [`Self::start_as`], so that stops go through the log.
+    is_member: bool,
+    peers: Option<Arc<Peers>>,
     cores: Mutex<Vec<JoinHandle<()>>>,
     running: Arc<AtomicUsize>,
     started: Instant,
-    /// The number of cores and sources that must open.
+    /// The number of cores and sources that must open, and one for the start of the run.
     to_open: usize,
     keeps_checkpoints: bool,
     /// Set when all threads are joined.
     ended: Mutex<Option<Duration>>,
 }
 
-/// Stack size of a core's thread; large because expression trees are evaluated recursively. Only touched pages take memory.
-const CORE_STACK_BYTES: usize = 64 << 20;
-
-/// A clock that lags the last checkpoint by this much is logged, µs.
-const CLOCK_DIFFERENCE_US: i64 = 1_000_000;
-
 impl Job {
     /// Starts the threads of a job. Errors, even immediate ones, are returned by [`Self::wait`].
     #[must_use]
     pub fn start(graph: Graph, options: JobOptions) -> Self {
-        Self::launch(graph, options, None)
+        Self::launch(None, graph, options, None)
     }
 
     /// Like [`Self::start`], for a job that times its nodes and counts their keys, which makes it slower.
     #[must_use]
     pub fn start_profiled(graph: Graph, options: JobOptions) -> (Self, Arc<Profile>) {
         let profile = Arc::<Profile>::default();
-        (Self::launch(graph, options, Some(profile.clone())), profile)
+        (Self::launch(None, graph, options, Some(profile.clone())), profile)
     }
 
-    fn launch(graph: Graph, options: JobOptions, profile: Option<Arc<Profile>>) -> Self {
-        let cores = options.cores.clamp(1, JobOptions::CORES_MAX);
-        let wakes: Arc<[Wake]> = (0..cores).map(|_| Wake::default()).collect();
-        let control = Arc::new(Control::new(&options.name, wakes.clone()));
-        let sources = graph.nodes.iter().filter(|node| matches!(node.role, Role::Source(_))).count();
-        let job = Self {
-            control: control.clone(),
-            to_open: cores * (1 + sources),
+    /// Joins the next run of a job as one of its workers, and returns at once. `graph` must be newly planned, for the cores of all
+    /// workers; `options` has this worker's cores, memory and directories.
+    ///
+    /// [`Self::wait`] fails with [`Code::RunInterrupted`] if another worker has ended the run. Join again then.
+    #[must_use]
+    pub fn start_as(worker: &Worker, graph: Graph, options: JobOptions) -> Self {
+        Self::launch(Some(worker), graph, options, None)
+    }
+
+    fn launch(worker: Option<&Worker>, mut graph: Graph, options: JobOptions, profile: Option<Arc<Profile>>) -> Self {
+        let alone = Placement::alone(options.cores.clamp(1, JobOptions::CORES_MAX));
+        let placement = worker.map_or(alone, |worker| Placement { worker: worker.index, workers: worker.workers, ..alone });
+        if placement.workers > 1 {
+            graph.route_for_workers();
+        }
+        let mut job = Self {
+            control: Arc::new(Control::new(&options.name, placement)),
+            seat: Arc::new(worker.map_or_else(Seat::alone, Worker::next_seat)),
+            is_member: worker.is_some(),
+            peers: None,
+            to_open: placement.cores_each * (1 + graph.sources().count()) + 1,
             keeps_checkpoints: options.checkpoints.is_some(),
             graph: Arc::new(graph),
             cores: Mutex::new(Vec::new()),
@@ -76,114 +90,83 @@ impl Job {
             started: Instant::now(),
             ended: Mutex::new(None),
         };
-        match job.spawn(options, wakes, profile) {
-            Ok(threads) => *job.cores.lock().unwrap_or_else(PoisonError::into_inner) = threads,
-            Err(failure) => control.fail(failure),
+        if let Err(failure) = job.spawn(worker, placement, options, profile) {
+            job.control.fail(failure);
         }
         job
     }
 
-    fn spawn(&self, options: JobOptions, wakes: Arc<[Wake]>, profile: Option<Arc<Profile>>) -> Result<Vec<JoinHandle<()>>> {
-        check(&options)?;
-        let run = JobRun::new(&options.name, options.cores, options.memory_bytes, self.control.clone())
-            .shared_by(self.graph.io_tables());
-        let checkpoints = self.open_checkpoints(&options, &run)?;
-        let reopens = options.checkpoints.as_ref().is_some_and(|of| of.reopens_finished);
-        if !reopens && checkpoints.as_ref().is_some_and(|(coordinator, _)| coordinator.has_finished()) {
-            // An earlier run processed and published everything.
-            return Ok(Vec::new());
+    fn spawn(
+        &mut self,
+        worker: Option<&Worker>,
+        placement: Placement,
+        options: JobOptions,
+        profile: Option<Arc<Profile>>,
+    ) -> Result<()> {
+        check(&options, placement)?;
+        let peer = worker.filter(|worker| worker.workers > 1);
+        if peer.is_some_and(|worker| !worker.shares_process) {
+            self.graph.check_workers()?;
         }
-        match &checkpoints {
-            Some((coordinator, _)) => coordinator.begin(&self.graph, &run, &self.control)?,
-            None => self.begin_without_checkpoints(&run)?,
-        }
-        let base = SystemEnv::new(i64::try_from(options.spin_us).unwrap_or(0));
-        let machine = |core| match &options.env {
-            Some(factory) => factory(core),
-            None => Box::new(base.clone()) as Box<dyn Env>,
-        };
-        let now_us = machine(CoreId(0)).now_us();
-        let found_us = checkpoints.as_ref().and_then(|(coordinator, _)| coordinator.found_time_us());
-        let start_us = options.start_us.unwrap_or(now_us).max(found_us.unwrap_or(i64::MIN));
-        // The cores' clocks end epochs, so if the schedule starts in the future, the clocks must too.
-        let ahead_us = start_us.saturating_sub(now_us).max(0);
-        if found_us.is_some_and(|found_us| found_us.saturating_sub(now_us) >= CLOCK_DIFFERENCE_US) {
-            let seconds = ahead_us / 1_000_000;
-            tracing::warn!(job = %options.name, seconds, "the last checkpoint is of a later time than this machine's clock shows: the job's time goes on from there, at half speed until the clock has caught up");
-        }
-        let env = |core| match ahead_us {
-            0 => machine(core),
-            _ => Box::new(OffsetClock::new(machine(core), now_us, ahead_us)),
-        };
-        let interval_us = i64::try_from(options.interval_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
-        let cpus = if options.pin { cpus_for(options.cores) } else { None };
-        let links = Links::mesh(&self.graph, &wakes);
-        let opened = Arc::new(AtomicUsize::new(0));
-        let plan = Arc::new(CorePlan {
-            graph: self.graph.clone(),
-            schedule: TickSchedule::new(start_us, interval_us),
-            drift: Arc::new(DriftGroups::new(&drift_members(&self.graph, options.cores))),
-            control: self.control.clone(),
-            options: options.clone(),
-            checkpoints,
-            profile,
+        let directory = self.open_checkpoints(&options, placement)?;
+        let (graph, control, seat) = (self.graph.clone(), self.control.clone(), self.seat.clone());
+        let credits = Arc::new(Credits::new(&graph, placement.cores()));
+        let alignment = Arc::new(Alignment::new(&graph, placement));
+        let remote = peer.map(|worker| {
+            Peers::new(&graph, placement, worker.network.clone(), control.clone(), credits.clone(), alignment.clone())
         });
-        let mut threads = Vec::with_capacity(options.cores);
-        for links in links {
-            let core = links.core();
-            let (plan, opened, running) = (plan.clone(), opened.clone(), self.running.clone());
-            let (env, cpu) = (env(core), cpus.as_ref().map(|cpus| cpus[core.0 as usize]));
-            running.fetch_add(1, Ordering::Relaxed);
-            let thread = thread::Builder::new().name(format!("{}-core{core}", options.name)).stack_size(CORE_STACK_BYTES).spawn(
-                move || {
-                    plan.control.wake(core).attach();
-                    run_core(&plan, links, env, cpu, &opened);
-                    if running.fetch_sub(1, Ordering::Release) == 1 {
-                        plan.control.wake_at_end();
-                    }
-                },
-            );
-            match thread {
-                Ok(thread) => threads.push(thread),
-                Err(e) => {
-                    self.running.fetch_sub(1, Ordering::Relaxed);
-                    self.control.fail(Diagnostic::new(Code::Internal, format!("no thread can be started for core {core}: {e}")));
-                }
-            }
+        self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
+        let gate = Arc::<Gate>::default();
+        let mut cpus = cpus_for(&options).into_iter();
+        for links in Links::mesh(placement, &credits, &control, remote) {
+            let (control, gate, seat, running) = (control.clone(), gate.clone(), seat.clone(), self.running.clone());
+            let thread = CoreThread { control, gate, seat, running, cpu: cpus.next() }.spawn(&options.name, links)?;
+            self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
         }
-        Ok(threads)
+        let io_thread =
+            |node: &str| IoThread { node: node.to_owned(), kind: "coordination", core: CoreId(placement.local().start as u16) };
+        if self.is_member {
+            let monitor = Monitor { seat: seat.clone(), peers: self.peers.clone() };
+            control.clone().spawn_io(io_thread("monitor"), move |control| {
+                monitor.run(control);
+                Ok(())
+            })?;
+        }
+        // With nothing to load and nobody to wait for, sources and sinks have begun when this returns.
+        let (begun, has_begun) = channel();
+        let begun = (!self.is_member && directory.is_none()).then_some(begun);
+        let setup = Setup {
+            graph,
+            options,
+            placement,
+            control: control.clone(),
+            seat,
+            gate,
+            peers: self.peers.clone(),
+            alignment,
+            profile,
+        };
+        let driver = Driver::new(setup, directory, begun);
+        control.spawn_io(io_thread("driver"), move |_| {
+            driver.run();
+            Ok(())
+        })?;
+        has_begun.iter().for_each(drop);
+        Ok(())
     }
 
-    fn begin_without_checkpoints(&self, run: &JobRun) -> Result<()> {
-        self.graph.sinks().iter().try_for_each(|(name, sink)| sink.begin(run).map_err(|e| at_node(e, "sink", name)))?;
-        self.graph.sources().try_for_each(|(name, source)| source.begin(run).map_err(|e| at_node(e, "source", name)))
-    }
-
-    /// The job's checkpoints, when it keeps any, and how many epochs there are from one to the next.
-    fn open_checkpoints(&self, options: &JobOptions, run: &JobRun) -> Result<Option<(Arc<Coordinator>, u64)>> {
-        let Some(of) = &options.checkpoints else { return Ok(None) };
-        let unsupported = |what: String| Err(Diagnostic::new(Code::CheckpointUnsupported, what));
+    /// The directory of the job's checkpoints, if it keeps any.
+    fn open_checkpoints(&self, options: &JobOptions, placement: Placement) -> Result<Option<Directory>> {
+        let Some(checkpoints) = &options.checkpoints else { return Ok(None) };
+        let unsupported = |what: String| Diagnostic::new(Code::CheckpointUnsupported, what);
         if options.state_directory.is_some() {
-            return unsupported("a job with a state directory can't keep checkpoints yet".to_owned()).map_err(|e: Diagnostic| {
-                e.hint("leave out the one or the other; give a job with checkpoints the memory for all of its state")
-            });
+            return Err(unsupported("a job with a state directory can't keep checkpoints yet".to_owned())
+                .hint("leave out the one or the other; give a job with checkpoints the memory for all of its state"));
         }
-        let mut sinks = Vec::new();
-        for node in &self.graph.nodes {
-            match &node.role {
-                Role::Source(spec) if !spec.source.is_resumable() => {
-                    let message =
-                        format!("source `{}` can't go on from where it was, so the job can't keep checkpoints", node.name);
-                    return unsupported(message);
-                }
-                Role::Sink(spec) => sinks.push((node.name.clone(), spec.sink.clone())),
-                Role::Source(_) | Role::Operator(_) | Role::Union => {}
-            }
+        if let Some((name, _)) = self.graph.sources().find(|(_, source)| !source.is_resumable()) {
+            return Err(unsupported(format!("source `{name}` can't go on from where it was, so the job can't keep checkpoints")));
         }
-        let directory = Directory::open(of, options.cores, options.max_parallelism)?;
-        let coordinator = Coordinator::start(of, directory, run, options.max_parallelism, &self.graph, sinks)?;
-        let every = of.interval_ms.div_ceil(options.interval_ms).max(1);
-        Ok(Some((Arc::new(coordinator), every)))
+        Directory::open(checkpoints, placement, options.max_parallelism).map(Some)
     }
 
     /// Waits until the job has ended: bounded input is exhausted, a stop has drained, or something failed.
@@ -217,9 +200,44 @@ impl Job {
         self.control.refused()
     }
 
-    /// Stops the sources; all rows that were read reach the sinks, which then finish. Returns at once; see [`Self::wait`].
+    /// Stops the sources of all workers; all rows that were read reach the sinks, which then finish. Returns at once; see
+    /// [`Self::wait`].
     pub fn stop(&self) {
-        self.control.stop();
+        self.request_stop(StopReason::Shutdown);
+    }
+
+    /// Like [`Self::stop`], and tells the other workers not to wait for another run.
+    pub fn stop_by_order(&self, id: &str) {
+        self.request_stop(StopReason::Order(id.to_owned()));
+    }
+
+    fn request_stop(&self, reason: StopReason) {
+        if self.is_member {
+            self.seat.stop_request.get_or_init(|| reason);
+        } else {
+            self.control.stop();
+        }
+    }
+
+    /// Whether a run of [`Self::start_as`] has finished or stopped on all workers. `None` while it runs, and if it has failed or
+    /// this worker has left it.
+    #[must_use]
+    pub fn outcome(&self) -> Option<Outcome> {
+        self.seat.outcome.get().cloned()
+    }
+
+    /// What this worker is waiting for, such as "workers 1, 2 to join".
+    #[must_use]
+    pub fn waiting_for(&self) -> Option<String> {
+        let peers = self.peers.as_ref()?;
+        self.seat.waiting_for().or_else(|| Some(format!("a connection to worker {}", peers.unconnected()?)))
+    }
+
+    /// Whether [`Self::wait`] has abandoned a thread in a blocking call. That thread may still write and holds the lock of the
+    /// checkpoint directory, so the process must exit instead of starting another run.
+    #[must_use]
+    pub fn has_stuck_threads(&self) -> bool {
+        self.control.has_stuck_threads()
     }
 
     /// Ends at once, whatever is in progress. [`Self::wait`] returns the first failure, or the counts so far.
@@ -299,7 +317,19 @@ impl Job {
     /// The number of checkpoints completed since the start, and the time of the last one, µs since 1970; `None` without checkpoints.
     #[must_use]
     pub fn completed_checkpoints(&self) -> Option<(u64, Option<i64>)> {
-        self.keeps_checkpoints.then(|| self.control.completed_checkpoints())
+        self.checkpoint_stats().map(|stats| (stats.completed, stats.last_time_us))
+    }
+
+    /// The checkpoints since the start; `None` if the job keeps none.
+    #[must_use]
+    pub fn checkpoint_stats(&self) -> Option<CheckpointStats> {
+        self.keeps_checkpoints.then(|| self.control.checkpoints.stats(self.control.is_aborted()))
+    }
+
+    /// The traffic with other workers since the start.
+    #[must_use]
+    pub fn network_stats(&self) -> NetworkStats {
+        self.peers.as_ref().map(|peers| peers.stats()).unwrap_or_default()
     }
 
     /// A status handle that doesn't keep the job alive.
@@ -348,9 +378,10 @@ impl Drop for Job {
     }
 }
 
-fn check(options: &JobOptions) -> Result<()> {
+fn check(options: &JobOptions, placement: Placement) -> Result<()> {
     let limits = [
-        ("cores", options.cores as u64, 1, JobOptions::CORES_MAX as u64),
+        ("workers", placement.workers as u64, placement.worker as u64 + 1, WORKERS_MAX as u64),
+        ("cores", options.cores as u64, 1, (JobOptions::CORES_MAX / placement.workers.max(1)) as u64),
         ("max_parallelism", u64::from(options.max_parallelism), 1, 1 << 16),
         ("interval_ms", options.interval_ms, 1, 3_600_000),
         ("poll_rows", options.poll_rows as u64, 1, 1 << 24),
@@ -366,66 +397,4 @@ fn check(options: &JobOptions) -> Result<()> {
         return Err(Diagnostic::new(Code::InvalidConfig, message).hint("give the job more memory (`--memory`), or fewer cores"));
     }
     Ok(())
-}
-
-/// How many members each `max_drift` group has: its sources on all cores. Sources are numbered over all groups together.
-fn drift_members(graph: &Graph, cores: usize) -> BTreeMap<String, usize> {
-    let mut groups = BTreeMap::new();
-    let mut sources = 0;
-    for node in &graph.nodes {
-        if let Role::Source(spec) = &node.role
-            && let Some((group, _)) = spec.watermark.as_ref().and_then(|watermark| watermark.max_drift.as_ref())
-        {
-            sources += 1;
-            groups.insert(group.clone(), sources * cores);
-        }
-    }
-    groups
-}
-
-/// A CPU for each core, out of those that this thread may use; `None` when there are too few. Jobs of one process start at
-/// successive offsets.
-fn cpus_for(cores: usize) -> Option<Vec<usize>> {
-    static GIVEN_OUT: AtomicUsize = AtomicUsize::new(0);
-    let cpus = core_affinity::get_core_ids().filter(|cpus| cpus.len() >= cores)?;
-    let first = GIVEN_OUT.fetch_add(cores, Ordering::Relaxed);
-    Some((0..cores).map(|core| cpus[(first + core) % cpus.len()].id).collect())
-}
-
-/// The body of a core's thread.
-fn run_core(plan: &CorePlan, links: Links, env: Box<dyn Env>, cpu: Option<usize>, opened: &AtomicUsize) {
-    let (id, control) = (links.core(), &plan.control);
-    let open = catch_unwind(AssertUnwindSafe(|| Core::open(plan, links, env)));
-    let mut core = match open.unwrap_or_else(|panic| Err(panicked(&*panic))) {
-        Ok(core) => core,
-        Err(failure) => return control.fail(failure),
-    };
-    // Pin only after starting the I/O threads, which would otherwise inherit the affinity and compete for this CPU.
-    if let Some(cpu) = cpu
-        && core_affinity::set_for_current(core_affinity::CoreId { id: cpu })
-    {
-        core.pinned(cpu);
-    }
-    // Nothing is read or written before every node is open on every core.
-    opened.fetch_add(1, Ordering::AcqRel);
-    control.has_opened();
-    for other in 0..plan.options.cores {
-        control.wake_core(CoreId(other as u16));
-    }
-    while opened.load(Ordering::Acquire) < plan.options.cores {
-        if control.is_aborted() {
-            return;
-        }
-        let ready = || opened.load(Ordering::Acquire) == plan.options.cores || control.is_aborted();
-        control.wake(id).sleep(Duration::from_millis(100), ready);
-    }
-    match catch_unwind(AssertUnwindSafe(|| core.run())) {
-        Ok(Ok(())) => {}
-        Ok(Err(failure)) => control.fail_by(failure, core.refused()),
-        Err(panic) => {
-            let (kind, node) = core.current();
-            let (failure, text) = panicked_over_rows(&*panic);
-            control.fail_by(at_node(failure, kind, node), text);
-        }
-    }
 }

@@ -3,18 +3,25 @@
 //! ```text
 //! Job ── Control (stop, abort, first failure, counts)
 //!  ├─ core 0: Core ── SourceStage ─▶ Exchange ─▶ Inbox ─▶ Operator ─▶ … ─▶ SinkStage      (Ring 0: pinned, never blocks)
-//!  ├─ core 1: …            ▲  SPSC rings between all cores                      │
-//!  └─ I/O threads: SourceReader                                          SinkWriter       (Ring 1: may block)
+//!  ├─ core 1: …            ▲  SPSC rings between cores, links between workers   │
+//!  ├─ I/O threads: SourceReader                                          SinkWriter       (Ring 1: may block)
+//!  └─ Driver: starts the run and completes checkpoints, as agreed with the other workers
 //! ```
-//! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that [`exchange`] alone knows that all cores
-//! are in one process. For persistent state, see [`checkpoint`].
+//! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that [`exchange`] alone knows which cores
+//! are in this process. For persistent state, see [`checkpoint`]; for several workers, [`cluster`].
 
+mod alignment;
 mod checkpoint;
+mod cluster;
+mod compact;
 mod control;
 mod core;
+mod core_thread;
+mod driver;
 pub mod env;
 mod exchange;
 mod fan_out;
+mod gate;
 pub mod graph;
 mod inbox;
 mod job;
@@ -33,7 +40,8 @@ mod wake;
 pub use checkpoint::find_checkpoint as look;
 #[doc(hidden)]
 pub use checkpoint::positions;
-pub use checkpoint::{CheckpointOptions, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
+pub use checkpoint::{CheckpointOptions, CheckpointStats, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
+pub use cluster::{NetworkStats, Worker};
 #[doc(hidden)]
 pub use control::panicked;
 pub use job::Job;
@@ -42,3 +50,5 @@ pub use profile::{HotKey, NodeProfile, Profile};
 pub use progress::{CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo};
 #[doc(hidden)]
 pub use pulse::Pulse;
+pub use tiderace_protocol as protocol;
+pub use tiderace_protocol::{Outcome, StopReason};

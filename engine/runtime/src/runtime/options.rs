@@ -13,7 +13,7 @@ use super::env::EnvFactory;
 pub struct JobOptions {
     /// The job's name, in thread names and messages.
     pub name: String,
-    /// Ring 0 threads; 1 to 256.
+    /// Ring 0 threads in this process; 1 to 256 over all workers.
     pub cores: usize,
     /// Bytes that the state of all cores together may take. Queued rows share it: up to an eighth, less when state needs more.
     pub memory_bytes: usize,
@@ -29,7 +29,8 @@ pub struct JobOptions {
     pub pressure: PressureGauge,
     /// The length of an epoch, ms: 2–10 in latency mode, 100 by default.
     pub interval_ms: u64,
-    /// Whether each core stays on one CPU out of those that the process may use. Without effect when there are fewer CPUs than cores.
+    /// Whether each core stays on one CPU. Without effect unless the process may use exactly as many CPUs as it has cores: other
+    /// CPUs may be shared with processes that would choose the same ones.
     pub pin: bool,
     /// The number of vnodes: how finely keys can be spread over cores, for the job's whole life. 1 to 65,536.
     pub max_parallelism: u32,

@@ -6,6 +6,7 @@ use arrow::compute::take_record_batch;
 use arrow::error::ArrowError;
 
 use crate::batch::DeltaBatch;
+use crate::ids::CoreId;
 use crate::key;
 
 /// Up to this many cores, one pass per core beats a counting sort, in which each row waits for the previous row's counter.
@@ -24,6 +25,16 @@ impl VnodeMap {
     pub fn even(vnodes: u32, cores: usize) -> Self {
         let owner = |vnode| key::owner(crate::ids::VnodeId(vnode as u16), vnodes, cores).0;
         Self { owners: (0..vnodes).map(owner).collect(), cores }
+    }
+
+    /// The core of each vnode, out of `cores`.
+    pub(super) fn new(owners: Vec<u16>, cores: usize) -> Self {
+        Self { owners, cores }
+    }
+
+    /// The core that owns a key's hash.
+    pub(super) fn owner(&self, hash: u64) -> CoreId {
+        CoreId(self.owners[key::vnode(hash, self.owners.len() as u32).0 as usize])
     }
 
     /// How many cores there are.
@@ -106,7 +117,7 @@ impl Scatter {
     }
 }
 
-/// The rows of `batch` at `rows[from..to]`, copied, so that they don't hold on to the batch that they come from.
+/// The rows of `batch` at `rows[from..to]`, copied. View columns still share the text of the batch that they come from.
 pub fn gather(batch: &DeltaBatch, rows: &ScalarBuffer<u32>, from: u32, to: u32) -> Result<DeltaBatch, ArrowError> {
     let rows = rows.slice(from as usize, (to - from) as usize);
     let weights = batch.weights.take(&rows);
@@ -124,6 +135,7 @@ mod tests {
     fn every_vnode_has_an_owner_and_none_has_more_than_its_share() {
         for cores in [1, 2, 7, 256] {
             let map = VnodeMap::even(256, cores);
+            assert_eq!(map.owners, tiderace_protocol::even_owners(256, cores), "released checkpoints rely on this assignment");
             for core in 0..cores {
                 let owned = map.owners.iter().filter(|owner| **owner as usize == core).count();
                 assert!(owned == 256 / cores || owned == 256 / cores + 1, "core {core} of {cores} owns {owned}");

@@ -12,6 +12,7 @@ use arrow::datatypes::SchemaRef;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::checkpoint::SinkShare;
+use super::compact;
 use super::control::{Control, IoThread};
 use super::graph::{NodeSpec, SinkSpec};
 use super::netting::Netting;
@@ -102,7 +103,7 @@ impl SinkStage {
         self.account(accounts)?;
         let name = &accounts.node;
         if let Some(netting) = &mut self.netting {
-            return netting.add(batch);
+            return netting.add(DeltaBatch { rows: compact::for_queue(batch.rows)?, ..batch });
         }
         debug_assert_eq!(self.mode, ChangelogMode::Append);
         let rows = match &batch.weights {
@@ -181,7 +182,8 @@ impl SinkStage {
         match &mut self.writer {
             Writer::Core(writer) => writer.write(epoch, &changes),
             Writer::Io(io) => {
-                io.push(Command::Write(epoch, changes, bytes));
+                let rows = if io.has_written() { changes.rows } else { compact::for_queue(changes.rows)? };
+                io.push(Command::Write(epoch, Changes { rows, ..changes }, bytes));
                 Ok(())
             }
         }

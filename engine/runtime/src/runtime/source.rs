@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::checkpoint::{NodeState, SharedPosition};
 use super::control::{Control, IoThread};
+use super::env::Env;
 use super::graph::{NodeSpec, SourceSpec};
 use super::inbox::LaneMark;
 use super::wake::Wake;
@@ -85,6 +86,10 @@ pub struct SourceStage {
     /// Whether it wasn't polled at some time in this epoch although it may have had rows.
     held_back: bool,
     ending: Option<Ending>,
+    /// The job is stopping, so alignment no longer holds the source.
+    is_stopping: bool,
+    /// The first epoch lasts until the reader has reported where it starts, so that the first checkpoint has it.
+    awaits_position: bool,
     closed: bool,
     /// Counts the first answer of a reader on the core.
     unanswered: Option<Arc<Control>>,
@@ -102,13 +107,12 @@ pub struct SourceStage {
 }
 
 impl SourceStage {
-    /// Opens this core's share of `spec`.
+    /// Opens this core's share of `spec`. [`Self::start`] must follow.
     pub fn open(
         node: &NodeSpec,
         spec: &SourceSpec,
         init: CoreInit,
         drift: Option<DriftSlot>,
-        schedule: TickSchedule,
         control: &Arc<Control>,
         Reading { poll_rows, resume }: Reading<'_>,
     ) -> Result<Self> {
@@ -165,8 +169,8 @@ impl SourceStage {
             drift,
             holds_changed: false,
             epoch: Epoch(1),
-            time_us: schedule.time_us(Epoch(0)),
-            schedule,
+            time_us: 0,
+            schedule: TickSchedule::new(0, 1),
             watermark,
             keeps_time,
             is_idle: false,
@@ -174,6 +178,8 @@ impl SourceStage {
             starved: false,
             held_back: false,
             ending: None,
+            is_stopping: false,
+            awaits_position: resume == Resume::Start && spec.source.follows_checkpoints(),
             closed: false,
             unanswered: (spec.source.ring() == Ring::Core).then(|| control.clone()),
             retry_us: 0,
@@ -186,6 +192,11 @@ impl SourceStage {
             position,
             changed: Vec::new(),
         })
+    }
+
+    /// Begins epoch 1.
+    pub fn start(&mut self, schedule: TickSchedule) {
+        (self.time_us, self.schedule) = (schedule.time_us(Epoch(0)), schedule);
     }
 
     /// The reader's position after the last rows that were taken.
@@ -276,6 +287,7 @@ impl SourceStage {
 
     /// Stops the source; rows that the reader has passed on are still processed.
     pub fn stop(&mut self) {
+        self.is_stopping = true;
         if self.ending.is_none() && matches!(self.input, Input::Core(_)) {
             self.ending = Some(Ending::Stopped);
         }
@@ -284,6 +296,8 @@ impl SourceStage {
     /// Records that back-pressure prevented a poll.
     pub fn hold_back(&mut self) {
         self.held_back = true;
+        // A retry time in the past would keep the core from sleeping.
+        self.not_before_us = i64::MIN;
         if let Input::Io(io) = &mut self.input {
             io.was_empty = false; // rows that arrive meanwhile don't count for `has_news`
         }
@@ -303,11 +317,18 @@ impl SourceStage {
     }
 
     /// Takes about `rows_max` rows.
-    pub fn poll(&mut self, now_us: i64, rows_max: usize, rows: &mut RowAccounts, out: &mut Output) -> Result<Polled> {
+    pub fn poll(
+        &mut self,
+        now_us: i64,
+        env: &mut dyn Env,
+        rows_max: usize,
+        rows: &mut RowAccounts,
+        out: &mut Output,
+    ) -> Result<Polled> {
         if self.ending.is_some() || self.reported_end_us.is_some() || now_us < self.not_before_us {
             return Ok(Polled::Nothing);
         }
-        if let Some(drift) = &self.drift {
+        if let Some(drift) = self.drift.as_ref().filter(|_| !self.is_stopping) {
             self.holds_changed |= self.splits.hold_beyond(drift.limit_us());
             if self.holds_changed {
                 let held = self.splits.held();
@@ -332,7 +353,7 @@ impl SourceStage {
             self.reported_end_us = reader.epoch_end_us();
         }
         for event in events.drain(..) {
-            self.take(event, rows, out)?;
+            self.take(event, env, rows, out)?;
         }
         self.events = events;
         for (split, time) in self.reported_times.drain(..) {
@@ -356,6 +377,7 @@ impl SourceStage {
             Input::Core(reader) => {
                 let polled = reader.poll(rows_max, events)?;
                 reader.event_time(&mut self.reported_times);
+                self.awaits_position = false;
                 if let Some(control) = self.unanswered.take() {
                     control.has_opened();
                 }
@@ -378,7 +400,7 @@ impl SourceStage {
                 }
             }
             Input::Io(io) => match io.take(rows_max, events, &mut self.reported_times, &mut self.position) {
-                IoTaken::Some => {}
+                IoTaken::Some => self.awaits_position = false,
                 IoTaken::Nothing => {
                     self.starved |= io.shared.idle.load(Ordering::Relaxed);
                     return Ok(Polled::Nothing);
@@ -389,7 +411,7 @@ impl SourceStage {
         Ok(Polled::Some)
     }
 
-    fn take(&mut self, event: SourceEvent, rows: &mut RowAccounts, out: &mut Output) -> Result<()> {
+    fn take(&mut self, event: SourceEvent, env: &mut dyn Env, rows: &mut RowAccounts, out: &mut Output) -> Result<()> {
         match event {
             SourceEvent::SplitOpened(split) => self.splits.open(split),
             SourceEvent::SplitFinished(split) => self.splits.finish(split),
@@ -410,7 +432,9 @@ impl SourceStage {
                 let mut watermark_us = None;
                 if let Some(spec) = &self.watermark_spec {
                     for part in &mut parts {
-                        *part = refuse_future(part.clone(), spec, self.time_us, rows)?;
+                        // After a stall the last mark is far behind the clock.
+                        let now_us = || if self.keeps_time { self.time_us } else { env.now_us().max(self.time_us) };
+                        *part = refuse_future(part.clone(), spec, now_us, rows)?;
                         watermark_us = watermark_us.max(greatest(spec, part)?);
                     }
                 }
@@ -430,7 +454,7 @@ impl SourceStage {
 
     /// When the schedule ends the current epoch, µs since 1970; never if the reader ends epochs.
     pub fn due_us(&self) -> i64 {
-        if self.keeps_time { i64::MAX } else { self.schedule.time_us(self.epoch) }
+        if self.keeps_time || self.awaits_position { i64::MAX } else { self.schedule.time_us(self.epoch) }
     }
 
     /// Ends the current epoch.
@@ -480,10 +504,15 @@ fn greatest(spec: &WatermarkSpec, batch: &DeltaBatch) -> Result<Option<i64>> {
     }
 }
 
-/// Refuses rows whose event time is too far ahead of epoch time: one of them would close all windows.
-fn refuse_future(batch: DeltaBatch, spec: &WatermarkSpec, time_us: i64, rows: &mut RowAccounts) -> Result<DeltaBatch> {
+/// Refuses rows whose event time is too far ahead of the clock: one of them would close all windows.
+fn refuse_future(
+    batch: DeltaBatch,
+    spec: &WatermarkSpec,
+    now_us: impl FnOnce() -> i64,
+    rows: &mut RowAccounts,
+) -> Result<DeltaBatch> {
     let Some(max_future_us) = spec.max_future_us else { return Ok(batch) };
-    let limit_us = time_us.saturating_add(max_future_us);
+    let limit_us = now_us().saturating_add(max_future_us);
     let Some(times) = batch.rows.column(spec.column).as_primitive_opt::<TimestampMicrosecondType>() else {
         return Err(Diagnostic::new(Code::Internal, "the time column is not a TIMESTAMP in microseconds"));
     };
@@ -730,7 +759,8 @@ fn read_on(
             let (mut events, mut reported_times) = (Vec::new(), Vec::new());
             let answer = reader.poll(polls.rows, &mut events)?;
             reader.event_time(&mut reported_times);
-            if std::mem::take(&mut is_first) {
+            let was_first = std::mem::take(&mut is_first);
+            if was_first {
                 control.has_opened();
             }
             if polls.keeps_position {
@@ -739,7 +769,8 @@ fn read_on(
             io.idle.store(answer == SourcePoll::Idle, Ordering::Relaxed);
             io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
             io.report_split_name(&*reader);
-            let is_empty = events.is_empty() && reported_times.is_empty() && (changed.is_empty() || !polls.follows_checkpoints);
+            let has_position = polls.follows_checkpoints && (was_first || !changed.is_empty());
+            let is_empty = events.is_empty() && reported_times.is_empty() && !has_position;
             if !is_empty {
                 let sizes = events.iter().map(|event| match event {
                     SourceEvent::Rows(batch) => {

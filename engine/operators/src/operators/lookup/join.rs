@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Poll;
 
 use arrow::array::UInt32Builder;
 use arrow::datatypes::SchemaRef;
@@ -304,6 +305,15 @@ impl Operator for LookupJoin {
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
         self.digest = saved.first().copied();
         Ok(())
+    }
+
+    fn input_digest(&self) -> Result<Poll<Option<u64>>> {
+        // A row may be retracted on another worker than the one that joined it.
+        let (Backend::Loader(loader), Retractions::SameTable) = (&self.supplier, &self.plan.retractions) else {
+            return Ok(Poll::Ready(None));
+        };
+        let digest = loader.digest().map_err(|error| self.plan.of_table(error))?;
+        Ok(digest.map_or(Poll::Pending, |digest| Poll::Ready(Some(digest))))
     }
 
     fn is_woken(&self) -> bool {

@@ -54,6 +54,12 @@ pub(super) struct Loader {
 }
 
 impl Loader {
+    /// The digest of the newest rows, once they are loaded. Takes a lock, so call it before rows flow.
+    pub(super) fn digest(&self) -> Result<Option<u64>> {
+        let newest = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).newest.clone();
+        Ok(newest.transpose()?.map(|loaded| loaded.digest))
+    }
+
     /// The newest rows, and bad records that no core has taken. Never waits: `None` also while another thread holds the mailbox's
     /// lock.
     pub(super) fn newest(&self) -> Result<Option<(Loaded, Vec<Rejected>)>> {

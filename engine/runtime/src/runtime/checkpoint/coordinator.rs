@@ -1,30 +1,37 @@
-//! Completes checkpoints: when all cores' tables and all sinks' parts are durable, the checkpoint is committed and the sinks
-//! publish their parts.
+//! One worker's part in checkpoints. When its cores' tables and its sinks' pieces are durable it reports them to the log; once
+//! the checkpoint is committed there, it stores the manifest and publishes the pieces.
 //!
-//! Commits run on a dedicated thread, as a sink may block on its target for a long time. No core begins a checkpoint before the
-//! previous one is complete, so at most one is in flight.
+//! No core begins a checkpoint before the previous one is complete on all workers, so at most one is in flight.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, State};
+
+use super::Directory;
 use super::directory::table_folder;
-use super::manifest::{CoreNote, FORMAT, Manifest};
-use super::revisions::Revisions;
-use super::{CheckpointOptions, Directory};
+use super::manifest::CoreNote;
+use super::revisions::{Revisions, table_of};
 use crate::connect::{JobRun, Position, RunCheckpoints, SinkRef, SourceRef};
-use crate::error::Result;
-use crate::ids::CoreId;
-use crate::runtime::control::{Control, IoThread, at_node};
-use crate::runtime::graph::Graph;
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::{CoreId, Epoch};
+use crate::runtime::JobOptions;
+use crate::runtime::cluster::Seat;
+use crate::runtime::control::{Control, at_node};
+use crate::runtime::graph::{Graph, Role};
 
-/// Collects the parts of a checkpoint and commits it.
+/// Collects this worker's part of each checkpoint, and stores and publishes it.
 #[derive(Debug)]
 pub(in crate::runtime) struct Coordinator {
     pub(super) directory: Directory,
     pub(super) max_parallelism: u32,
+    /// Epochs from one checkpoint to the next.
+    pub(in crate::runtime) every: u64,
+    /// The first checkpoint is cut at epoch 1, as a source resolves its start position anew until there is one.
+    pub(in crate::runtime) cuts_at_once: bool,
+    seat: Arc<Seat>,
+    control: Arc<Control>,
     /// All sinks, with their nodes' names.
     sinks: Vec<(String, SinkRef)>,
     /// The distinct sinks; several statements may write to one.
@@ -32,155 +39,155 @@ pub(in crate::runtime) struct Coordinator {
     /// The sources that follow checkpoints.
     followers: Vec<(String, SourceRef)>,
     /// The result of [`crate::connect::Sink::begin_checkpoints`] for each of `sinks`.
-    committed: Vec<bool>,
-    /// The newest committed version whose parts the sinks have published.
+    committed: OnceLock<Vec<bool>>,
+    /// The newest version that all workers have published.
     complete: AtomicU64,
-    /// The job's other revisions, if it uses revision folders.
-    revisions: Option<Revisions>,
-    state: Mutex<State>,
+    /// The earliest epoch for the checkpoint after it.
+    next_cut: AtomicU64,
+    collected: Mutex<Collected>,
 }
 
 #[derive(Debug)]
-struct State {
+struct Collected {
+    /// By local core.
     cores: Vec<Reached>,
     time_us: i64,
-    /// Prepared since the last manifest, by sink.
+    /// Prepared since the last report, by sink.
     pieces: BTreeMap<usize, Vec<String>>,
-    /// Each follower's positions, by core.
+    /// Each follower's positions, by core of the job.
     positions: Vec<Vec<Position>>,
-    /// Channel to the commit thread; at most one manifest is in flight.
-    committer: Option<Sender<Manifest>>,
-    /// The last manifest is written or being written.
+    /// The last part was reported.
     is_over: bool,
+    /// The newest checkpoint on this volume.
+    stored: Option<Checkpoint>,
 }
 
 /// The progress of a core.
 #[derive(Debug, Clone)]
 struct Reached {
-    /// The version of its tables.
-    tables: u64,
+    tables: CorePart,
     /// The version up to which each of its sinks has prepared.
     sinks: Vec<u64>,
-    /// This is its last part.
-    last: bool,
-    /// Its sources have read all input.
-    finished: bool,
+    /// Set if this is its last part.
+    ending: Option<Ending>,
 }
 
 /// A sink's access to the coordinator on one core.
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct SinkShare {
-    pub(in crate::runtime) coordinator: Arc<Coordinator>,
-    pub(in crate::runtime) core: CoreId,
+    coordinator: Arc<Coordinator>,
+    core: CoreId,
     /// The sink's index.
-    pub(in crate::runtime) sink: usize,
-    /// The result of [`crate::connect::Sink::begin_checkpoints`].
-    pub(in crate::runtime) is_committed: bool,
+    sink: usize,
 }
 
 impl SinkShare {
     /// Whether its rows become visible with checkpoints.
     pub(in crate::runtime) fn is_committed(&self) -> bool {
-        self.is_committed
+        self.coordinator.committed.get().is_some_and(|committed| committed[self.sink])
     }
 
     /// The sink's part of checkpoint `version` is durable.
     pub(in crate::runtime) fn deliver(&self, version: u64, pieces: Vec<String>) {
-        self.coordinator.deliver(|state| {
-            state.cores[usize::from(self.core.0)].sinks[self.sink] = version;
-            state.pieces.entry(self.sink).or_default().extend(pieces);
+        let core = self.coordinator.directory.placement.index(self.core);
+        self.coordinator.deliver(|collected| {
+            collected.cores[core].sinks[self.sink] = version;
+            collected.pieces.entry(self.sink).or_default().extend(pieces);
         })
     }
 }
 
 impl Coordinator {
-    /// Requires an open directory. Commits or removes the sinks' prepared output according to the last checkpoint.
-    pub(in crate::runtime) fn start(
-        options: &CheckpointOptions,
-        directory: Directory,
-        run: &JobRun,
-        max_parallelism: u32,
+    /// Checks this worker's part of the agreed checkpoint. Changes nothing on disk.
+    pub(in crate::runtime) fn new(
+        mut directory: Directory,
+        state: &State,
         graph: &Graph,
-        sinks: Vec<(String, SinkRef)>,
+        options: &JobOptions,
+        seat: Arc<Seat>,
+        control: Arc<Control>,
     ) -> Result<Self> {
-        let found = directory.found.as_ref();
-        let cores = run.cores;
-        let tables: Vec<_> = graph.sinks().into_iter().map(|(name, sink)| (name.to_owned(), sink.clone())).collect();
-        for (name, sink) in &tables {
-            sink.begin(&run.with_checkpoints(of_table(&directory, name))).map_err(|failure| at_node(failure, "sink", name))?;
-        }
-        let mut committed = Vec::new();
-        for (name, sink) in &sinks {
-            let begun = sink.begin_checkpoints(&directory.job, directory.run());
-            committed.push(begun.map_err(|failure| at_node(failure, "sink", name))?);
-        }
-        if let Some(found) = found.filter(|_| !directory.is_published) {
-            publish_pieces(&tables, &sinks, found.version, &found.pieces)?;
-            directory.mark_published(found.version)?;
-        }
-        // After all commits, as two sinks may write to one folder.
-        for (name, sink) in &sinks {
-            sink.remove_uncommitted().map_err(|failure| at_node(failure, "sink", name))?;
-        }
-        let revisions = Revisions::beside(options, cores, max_parallelism);
-        if let Some(revisions) = &revisions {
-            revisions.commit_unpublished(&tables)?;
-            revisions.remove_unfinished(&sinks);
-        }
-        let version = found.map_or(0, |found| found.version);
-        let reached = Reached { tables: version, sinks: vec![version; sinks.len()], last: false, finished: false };
-        let time_us = found.map_or(i64::MIN, |found| found.time_us);
+        directory.resume_from(state)?;
+        let placement = directory.placement;
+        let sinks = graph.nodes.iter().filter_map(|node| match &node.role {
+            Role::Sink(spec) => Some((node.name.clone(), spec.sink.clone())),
+            Role::Source(_) | Role::Operator(_) | Role::Union => None,
+        });
+        let sinks: Vec<_> = sinks.collect();
         let followers = graph.sources().filter(|(_, source)| source.follows_checkpoints());
         let followers: Vec<_> = followers.map(|(name, source)| (name.to_owned(), source.clone())).collect();
-        let positions = vec![vec![Position::new(); cores]; followers.len()];
-        Ok(Self {
-            tables,
-            followers,
-            max_parallelism,
+        let version = state.version();
+        let reached = Reached { tables: CorePart { version, checksum: None }, sinks: vec![version; sinks.len()], ending: None };
+        let interval_ms = options.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.interval_ms);
+        let this = Self {
+            max_parallelism: options.max_parallelism,
+            every: interval_ms.div_ceil(options.interval_ms).max(1),
+            cuts_at_once: state.checkpoint.is_none() && !followers.is_empty(),
+            seat,
+            control,
+            tables: graph.sinks().into_iter().map(|(name, sink)| (name.to_owned(), sink.clone())).collect(),
             sinks,
-            committed,
+            committed: OnceLock::new(),
             complete: AtomicU64::new(version),
-            revisions,
-            state: Mutex::new(State {
-                cores: vec![reached; cores],
-                time_us,
+            next_cut: AtomicU64::new(0),
+            collected: Mutex::new(Collected {
+                cores: vec![reached; placement.cores_each],
+                time_us: i64::MIN,
                 pieces: BTreeMap::new(),
-                positions,
-                committer: None,
+                positions: vec![vec![Position::new(); placement.cores()]; followers.len()],
                 is_over: false,
+                stored: state.checkpoint.clone(),
             }),
+            followers,
             directory,
-        })
+        };
+        if !this.directory.is_published {
+            this.pieces_by_table()?;
+        }
+        Ok(this)
     }
 
-    /// Begins the run of the sources, and starts the thread that commits.
-    pub(in crate::runtime) fn begin(self: &Arc<Self>, graph: &Graph, run: &JobRun, control: &Arc<Control>) -> Result<()> {
-        if !self.followers.is_empty() {
-            for core in (0..run.cores).map(|core| CoreId(core as u16)) {
-                if let Some((_, note)) = self.directory.note(core)? {
-                    self.note_positions(core, &note);
-                }
-            }
+    /// Records the run on the volume, and has the sinks fence earlier runs.
+    pub(in crate::runtime) fn begin(&self, state: &State, run: &JobRun) -> Result<()> {
+        self.directory.record_run()?;
+        if let Some(revisions) = self.revisions() {
+            revisions.store(&state.revisions)?;
         }
-        for (name, source) in graph.sources() {
-            let follower = self.followers.iter().position(|(of, _)| of == name).filter(|_| self.directory.found.is_some());
-            let positions = follower.map_or_else(Vec::new, |at| self.state().positions[at].clone());
-            let run = run.with_checkpoints(RunCheckpoints { positions, ..of_table(&self.directory, name) });
-            source.begin(&run).map_err(|failure| at_node(failure, "source", name))?;
+        for (name, sink) in &self.tables {
+            sink.begin(&run.with_checkpoints(self.of_table(name))).map_err(|failure| at_node(failure, "sink", name))?;
         }
-        let (committer, manifests) = channel();
-        self.state().committer = Some(committer);
-        let (this, thread) = (self.clone(), IoThread { node: "commit".to_owned(), kind: "checkpoints", core: CoreId(0) });
-        control.clone().spawn_io(thread, move |control| {
-            while !control.is_aborted() {
-                match manifests.recv_timeout(Duration::from_millis(100)).map(|manifest| this.commit(manifest, control)) {
-                    Ok(Err(failure)) if !control.is_aborted() => control.fail(failure),
-                    Ok(_) | Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => break,
-                }
-            }
-            Ok(())
-        })
+        let begin = |(name, sink): &(String, SinkRef)| {
+            sink.begin_checkpoints(&self.directory.job, self.directory.run).map_err(|failure| at_node(failure, "sink", name))
+        };
+        let committed = self.sinks.iter().map(begin).collect::<Result<_>>()?;
+        self.committed.get_or_init(|| committed);
+        Ok(())
+    }
+
+    /// Publishes what earlier runs and revisions have committed but not published.
+    pub(in crate::runtime) fn publish_leftovers(&self) -> Result<()> {
+        if !self.directory.is_published {
+            self.publish()?;
+        }
+        self.revisions().map_or(Ok(()), |revisions| revisions.commit_unpublished(&self.tables))
+    }
+
+    /// Deletes output that no checkpoint names. Call it after all workers have published, as sinks may share a folder.
+    pub(in crate::runtime) fn remove_uncommitted(&self) -> Result<()> {
+        for (name, sink) in &self.sinks {
+            sink.remove_uncommitted().map_err(|failure| at_node(failure, "sink", name))?;
+        }
+        if let Some(revisions) = self.revisions() {
+            revisions.remove_unfinished(&self.sinks);
+        }
+        Ok(())
+    }
+
+    /// The run as the source of this name sees it.
+    pub(in crate::runtime) fn run_of_source(&self, run: &JobRun, name: &str) -> JobRun {
+        let follower = self.followers.iter().position(|(of, _)| of == name).filter(|_| self.directory.found.is_some());
+        let positions = follower.map_or_else(Vec::new, |at| self.collected().positions[at].clone());
+        run.with_checkpoints(RunCheckpoints { positions, ..self.of_table(name) })
     }
 
     /// Records the followers' positions from a core's part of a checkpoint.
@@ -188,125 +195,133 @@ impl Coordinator {
         for (at, (name, _)) in self.followers.iter().enumerate() {
             // A sink of the same table may have the same name, and has no position.
             let node = note.nodes.iter().find(|node| node.name == *name && !node.position.is_empty());
-            self.state().positions[at][usize::from(core.0)] = node.map(|node| node.position.clone().into()).unwrap_or_default();
+            self.collected().positions[at][usize::from(core.0)] =
+                node.map(|node| node.position.clone().into()).unwrap_or_default();
         }
     }
 
     /// The share of the sink of this name on a core.
     pub(in crate::runtime) fn share(self: &Arc<Self>, core: CoreId, name: &str) -> Option<SinkShare> {
         let sink = self.sinks.iter().position(|(of, _)| of == name)?;
-        Some(SinkShare { coordinator: self.clone(), core, sink, is_committed: self.committed[sink] })
+        Some(SinkShare { coordinator: self.clone(), core, sink })
     }
 
-    /// Whether a previous run finished the job.
-    pub(in crate::runtime) fn has_finished(&self) -> bool {
-        self.directory.found.as_ref().is_some_and(|found| found.finished)
-    }
-
-    /// The time of the last checkpoint, a lower bound for the job's clock.
-    pub(in crate::runtime) fn found_time_us(&self) -> Option<i64> {
-        self.directory.found.as_ref().map(|found| found.time_us)
-    }
-
-    /// The newest committed version whose parts the sinks have published.
+    /// The newest version that all workers have published.
     pub(in crate::runtime) fn complete(&self) -> u64 {
         self.complete.load(Ordering::Acquire)
     }
 
-    /// A core's tables are durable. `last`: this is its last part; `Some(true)`: because all input was read.
-    pub(super) fn written(&self, core: CoreId, version: u64, time_us: i64, last: Option<bool>) {
-        self.deliver(|state| {
-            let reached = &mut state.cores[usize::from(core.0)];
-            reached.tables = version;
-            (reached.last, reached.finished) = (last.is_some(), last == Some(true));
-            state.time_us = state.time_us.max(time_us);
+    /// The earliest epoch for the checkpoint after [`Self::complete`].
+    pub(super) fn next_cut(&self) -> Epoch {
+        Epoch(self.next_cut.load(Ordering::Acquire))
+    }
+
+    /// A core's tables are durable. `ending` is set if this is its last part.
+    pub(super) fn written(&self, core: CoreId, tables: CorePart, time_us: i64, ending: Option<Ending>) {
+        self.deliver(|collected| {
+            let reached = &mut collected.cores[self.directory.placement.index(core)];
+            (reached.tables, reached.ending) = (tables, ending);
+            collected.time_us = collected.time_us.max(time_us);
         })
     }
 
-    fn deliver(&self, part: impl FnOnce(&mut State)) {
-        let Some(manifest) = self.take_part(part) else { return };
-        let mut state = self.state();
-        if let Some(committer) = &state.committer {
-            // The thread is only gone when the job was aborted.
-            drop(committer.send(manifest));
+    /// Adds to this worker's part, and reports it once it is whole.
+    fn deliver(&self, add: impl FnOnce(&mut Collected)) {
+        let mut collected = self.collected();
+        add(&mut collected);
+        let version = self.complete() + 1;
+        let is_ready = |core: &Reached| {
+            core.sinks.iter().all(|sink| *sink >= core.tables.version)
+                && (core.tables.version >= version || core.ending.is_some())
+        };
+        if collected.is_over || !collected.cores.iter().all(is_ready) {
+            return;
         }
-        if state.is_over {
-            state.committer = None;
-        }
+        let endings: Option<Vec<Ending>> = collected.cores.iter().map(|core| core.ending).collect();
+        let ending = endings.map(|all| if all.contains(&Ending::Stopped) { Ending::Stopped } else { Ending::Finished });
+        collected.is_over = ending.is_some();
+        let named = |(sink, pieces): (usize, Vec<String>)| (self.sinks[sink].0.clone(), pieces);
+        let pieces = std::mem::take(&mut collected.pieces).into_iter().map(named).filter(|(_, pieces)| !pieces.is_empty());
+        let part = Part { pieces: pieces.collect(), cores: collected.cores.iter().map(|core| core.tables).collect() };
+        self.seat.propose(Command::Prepared { version, part, time_us: collected.time_us, ending });
     }
 
-    fn commit(&self, manifest: Manifest, control: &Control) -> Result<()> {
-        let (version, cores, time_us) = (manifest.version, manifest.cores.clone(), manifest.time_us);
-        let pieces = manifest.pieces.clone();
-        self.directory.commit(manifest)?;
-        publish_pieces(&self.tables, &self.sinks, version, &pieces)?;
-        self.directory.mark_published(version)?;
-        let positions = self.state().positions.clone();
+    /// Writes the manifest of the checkpoint that was just committed.
+    pub(in crate::runtime) fn store(&self, state: &State) -> Result<()> {
+        if let Some(checkpoint) = &state.checkpoint {
+            self.directory.store(checkpoint)?;
+            self.collected().stored = Some(checkpoint.clone());
+        }
+        Ok(())
+    }
+
+    /// Has the sinks publish this worker's pieces of the stored checkpoint.
+    pub(in crate::runtime) fn publish(&self) -> Result<()> {
+        let Some(version) = self.collected().stored.as_ref().map(|stored| stored.version) else { return Ok(()) };
+        for ((name, table), pieces) in self.tables.iter().zip(self.pieces_by_table()?) {
+            table.commit_version(version, &pieces).map_err(|failure| at_node(failure, "sink", name))?;
+        }
+        self.directory.mark_published(version)
+    }
+
+    /// All workers have published the stored checkpoint: earlier input and files are no longer needed.
+    pub(in crate::runtime) fn completed(&self, next_cut: Epoch) -> Result<()> {
+        let (stored, positions) = {
+            let collected = self.collected();
+            (collected.stored.clone(), collected.positions.clone())
+        };
+        let Some(stored) = stored else { return Ok(()) };
         for ((name, source), positions) in self.followers.iter().zip(&positions) {
             source.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
         }
-        self.directory.clean(version, &cores);
-        self.complete.store(version, Ordering::Release);
-        control.completed_checkpoint(time_us);
-        tracing::debug!(version, "a checkpoint is complete");
-        (0..cores.len()).for_each(|core| control.wake_core(CoreId(core as u16)));
-        let is_first = version == self.directory.found.as_ref().map_or(0, |found| found.version) + 1;
-        if let Some(revisions) = self.revisions.as_ref().filter(|_| is_first) {
+        self.directory.clean(&stored);
+        self.control.checkpoints.completed(stored.version, stored.time_us);
+        self.next_cut.store(next_cut.0, Ordering::Release);
+        self.complete.store(stored.version, Ordering::Release);
+        tracing::debug!(version = stored.version, "a checkpoint is complete");
+        self.directory.placement.local_ids().for_each(|core| self.control.wake_core(core));
+        let is_first = stored.version == self.directory.found.as_ref().map_or(0, |found| found.version) + 1;
+        if let Some(revisions) = self.revisions().filter(|_| is_first) {
             revisions.remove_old(&self.sinks);
         }
         Ok(())
     }
 
-    /// Adds a part; returns the manifest to commit once all parts have arrived.
-    fn take_part(&self, part: impl FnOnce(&mut State)) -> Option<Manifest> {
-        let mut state = self.state();
-        part(&mut state);
-        let version = self.complete() + 1;
-        let has_come = |core: &Reached| {
-            let sinks = core.sinks.iter().all(|sink| *sink >= core.tables);
-            sinks && (core.tables >= version || core.last)
-        };
-        let over = state.cores.iter().all(|core| core.last);
-        if state.is_over || !state.cores.iter().all(has_come) {
-            return None;
+    /// This worker's pieces of the stored checkpoint, for each of `tables`. A node's name depends on its place in the plan, so
+    /// a piece of an unknown node goes to the node's table.
+    fn pieces_by_table(&self) -> Result<Vec<Vec<String>>> {
+        let mut by_table = vec![Vec::new(); self.tables.len()];
+        let collected = self.collected();
+        let own = collected.stored.iter().flat_map(|stored| &stored.parts[self.directory.placement.worker].pieces);
+        for (node, pieces) in own {
+            let exact = self.sinks.iter().find(|(name, _)| name == node);
+            let sink = exact.or_else(|| self.sinks.iter().find(|(name, _)| table_of(name) == table_of(node)));
+            let Some(table) = sink.and_then(|(_, sink)| self.tables.iter().position(|(_, table)| Arc::ptr_eq(table, sink)))
+            else {
+                let message = format!(
+                    "the checkpoint in {} has unpublished output of sink `{}`, which this plan lacks",
+                    self.directory.path().display(),
+                    table_of(node)
+                );
+                return Err(Diagnostic::new(Code::CheckpointMismatch, message).hint("resume with the job as it was"));
+            };
+            by_table[table].extend_from_slice(pieces);
         }
-        state.is_over = over;
-        let named = |(sink, pieces): (usize, Vec<String>)| (self.sinks[sink].0.clone(), pieces);
-        let pieces = std::mem::take(&mut state.pieces).into_iter().map(named).filter(|(_, pieces)| !pieces.is_empty());
-        Some(Manifest {
-            format: FORMAT,
-            version,
-            run: self.directory.run(),
-            definition: String::new(),
-            max_parallelism: self.max_parallelism,
-            pieces: pieces.collect(),
-            cores: state.cores.iter().map(|core| core.tables).collect(),
-            time_us: state.time_us,
-            finished: over && state.cores.iter().all(|core| core.finished),
-        })
+        Ok(by_table)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn revisions(&self) -> Option<&Revisions> {
+        self.directory.revisions.as_ref()
+    }
+
+    fn of_table(&self, name: &str) -> RunCheckpoints {
+        let Directory { job, found, .. } = &self.directory;
+        let version = found.as_ref().map_or(0, |found| found.version);
+        RunCheckpoints { job: job.clone(), version, folder: table_folder(self.directory.path(), name), positions: Vec::new() }
+    }
+
+    fn collected(&self) -> MutexGuard<'_, Collected> {
         // Each change is complete before the lock is released.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.collected.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn of_table(directory: &Directory, name: &str) -> RunCheckpoints {
-    let version = directory.found.as_ref().map_or(0, |found| found.version);
-    RunCheckpoints { job: directory.job.clone(), version, folder: table_folder(directory.path(), name), positions: Vec::new() }
-}
-
-/// Has each of `tables` publish the pieces of all its nodes among `sinks`.
-fn publish_pieces(
-    tables: &[(String, SinkRef)],
-    sinks: &[(String, SinkRef)],
-    version: u64,
-    pieces: &[(String, Vec<String>)],
-) -> Result<()> {
-    tables.iter().try_for_each(|(name, table)| {
-        let is_own = |node: &String| sinks.iter().any(|(of, sink)| of == node && Arc::ptr_eq(sink, table));
-        let own: Vec<String> = pieces.iter().filter(|(node, _)| is_own(node)).flat_map(|(_, pieces)| pieces.clone()).collect();
-        table.commit_version(version, &own).map_err(|failure| at_node(failure, "sink", name))
-    })
 }

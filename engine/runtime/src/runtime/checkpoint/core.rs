@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
+use tiderace_protocol::{CorePart, Ending};
 use tiderace_storage::{CaptureKind, CapturedBlock, CheckpointError, Checkpoints, Device, DeviceError, Shard, open_device};
 
 use super::catalog::CatalogEntry;
@@ -42,7 +43,7 @@ pub(in crate::runtime) struct NodeState {
 struct Cut {
     note: CoreNote,
     time_us: i64,
-    last: Option<bool>,
+    ending: Option<Ending>,
     /// The state is too large for periodic full captures.
     is_large: bool,
 }
@@ -56,10 +57,10 @@ enum ToWriter {
 /// The checkpoint state of one core.
 pub(in crate::runtime) struct CoreCheckpoints {
     coordinator: Arc<Coordinator>,
-    /// Epochs from one checkpoint to the next.
-    every: u64,
     /// The epoch at whose end the core cuts next; nothing of a later epoch is processed before.
     at: Epoch,
+    /// The previous checkpoint isn't known to be complete. When it is, `at` may move to a later epoch.
+    awaits_previous: bool,
     /// The number of that checkpoint.
     version: u64,
     /// The previous version, if the next capture may be incremental on top of it.
@@ -87,7 +88,6 @@ impl CoreCheckpoints {
         control: &Arc<Control>,
         core: CoreId,
         shard: &mut Shard,
-        every: u64,
     ) -> Result<(Self, Option<Vec<NodeState>>)> {
         let directory = &coordinator.directory;
         let folder = directory.folder(core);
@@ -104,6 +104,7 @@ impl CoreCheckpoints {
                 None
             }
             Some((version, mut note)) => {
+                coordinator.note_positions(core, &note);
                 // A previous run may have left captures without a manifest.
                 checkpoints.forget_newer(version).map_err(failed)?;
                 let checkpoint = checkpoints.load(version).map_err(failed)?;
@@ -152,8 +153,8 @@ impl CoreCheckpoints {
         let version = coordinator.complete() + 1;
         let this = Self {
             coordinator: coordinator.clone(),
-            every,
-            at: Epoch(every),
+            at: Epoch(if coordinator.cuts_at_once { 1 } else { coordinator.every }),
+            awaits_previous: false,
             version,
             base,
             is_damaged,
@@ -181,17 +182,26 @@ impl CoreCheckpoints {
 
     /// Whether the core may cut, as the previous checkpoint is complete.
     pub(in crate::runtime) fn may_cut(&self) -> bool {
-        self.cut.is_none() && self.waiting.is_empty() && !self.waits()
+        self.cut.is_none() && self.waiting.is_empty() && !self.awaits_previous
+    }
+
+    /// Fixes the next cut once the previous checkpoint is complete; returns whether it did. No core has passed the planned
+    /// epoch by then, so all choose the same one.
+    pub(in crate::runtime) fn fix_next_cut(&mut self) -> bool {
+        let is_due = self.can_fix_next_cut();
+        if is_due {
+            (self.at, self.awaits_previous) = (self.at.max(self.coordinator.next_cut()), false);
+        }
+        is_due
+    }
+
+    fn can_fix_next_cut(&self) -> bool {
+        self.awaits_previous && self.coordinator.complete() + 1 >= self.version
     }
 
     /// Whether the last cut was made.
     pub(in crate::runtime) fn has_cut_last(&self) -> bool {
         self.has_cut_last
-    }
-
-    /// Whether the core's cut is waiting for the previous checkpoint.
-    pub(in crate::runtime) fn waits(&self) -> bool {
-        self.coordinator.complete() + 1 < self.version
     }
 
     /// Whether the last cut was handed to the writers, so that the core is done.
@@ -204,9 +214,15 @@ impl CoreCheckpoints {
         self.version
     }
 
-    /// Cuts: the shard's present state and `note` are this core's part of the next checkpoint. `last`: it is the core's last one;
-    /// `Some(true)`: because all input was read.
-    pub(in crate::runtime) fn cut(&mut self, shard: &mut Shard, note: CoreNote, time_us: i64, last: Option<bool>) -> Result<()> {
+    /// Cuts: the shard's present state and `note` are this core's part of the next checkpoint. `ending` is set if it is
+    /// the core's last one.
+    pub(in crate::runtime) fn cut(
+        &mut self,
+        shard: &mut Shard,
+        note: CoreNote,
+        time_us: i64,
+        ending: Option<Ending>,
+    ) -> Result<()> {
         let is_large = shard.used_bytes() > WHOLE_BYTES_MAX;
         let wants_whole = self.is_damaged.load(Ordering::Relaxed) || !is_large && self.is_outgrown.load(Ordering::Relaxed);
         let base = self.base.filter(|_| !wants_whole);
@@ -214,11 +230,11 @@ impl CoreCheckpoints {
             .begin_capture(self.version, base)
             .map_err(|e| Diagnostic::new(Code::Internal, format!("a checkpoint can't be cut: {e}")))?;
         self.waiting.push_back(ToWriter::Begin(self.version, kind));
-        self.cut = Some(Box::new(Cut { note, time_us, last, is_large }));
-        self.has_cut_last = last.is_some();
+        self.cut = Some(Box::new(Cut { note, time_us, ending, is_large }));
+        self.has_cut_last = ending.is_some();
         self.base = Some(self.version);
         self.version += 1;
-        self.at = Epoch(self.at.0 + self.every);
+        (self.at, self.awaits_previous) = (Epoch(self.at.0 + self.coordinator.every), true);
         Ok(())
     }
 
@@ -261,9 +277,9 @@ impl CoreCheckpoints {
 }
 
 impl CoreCheckpoints {
-    /// Whether the writer's queue was full and now has capacity.
+    /// Whether the previous checkpoint has completed, or the writer's queue was full and now has capacity.
     pub(in crate::runtime) fn has_news(&self) -> bool {
-        self.full_at.is_some_and(|taken| taken != self.taken.load(Ordering::Acquire))
+        self.can_fix_next_cut() || self.full_at.is_some_and(|taken| taken != self.taken.load(Ordering::Acquire))
     }
 }
 
@@ -304,6 +320,7 @@ impl Writer {
             let ToWriter::Begin(version, kind) = first else {
                 return Err(Diagnostic::new(Code::Internal, "a block of a checkpoint that was not begun"));
             };
+            control.checkpoints.add(0);
             let mut writer = self.checkpoints.begin(version, self.vnodes).map_err(failed)?;
             writer.begin_all(kind);
             let cut = loop {
@@ -315,7 +332,7 @@ impl Writer {
                 }
             };
             // A stop waits for the last checkpoint, so merging is left to the next run.
-            let compacted = if cut.last.is_some() || !cut.is_large { Ok(()) } else { writer.compact() };
+            let compacted = if cut.ending.is_some() || !cut.is_large { Ok(()) } else { writer.compact() };
             let is_damaged = match compacted {
                 Ok(()) => false,
                 Err(error @ CheckpointError::Damaged { .. }) => {
@@ -329,10 +346,12 @@ impl Writer {
             writer.commit(cut.note.records, &columns).map_err(failed)?;
             self.is_damaged.store(is_damaged, Ordering::Relaxed);
             self.is_outgrown.store(!self.checkpoints.parts_to_rewrite().is_empty(), Ordering::Relaxed);
-            self.coordinator.directory.write_note(version, core, &cut.note)?;
+            let checksum = Some(self.coordinator.directory.write_note(version, core, &cut.note)?);
+            let data = std::fs::metadata(folder.join(format!("shard-{version:020}.data")));
+            control.checkpoints.add(data.map_or(0, |file| file.len()));
             self.coordinator.note_positions(core, &cut.note);
-            self.coordinator.written(core, version, cut.time_us, cut.last);
-            if cut.last.is_some() {
+            self.coordinator.written(core, CorePart { version, checksum }, cut.time_us, cut.ending);
+            if cut.ending.is_some() {
                 return Ok(());
             }
         }
@@ -354,9 +373,10 @@ fn next_of(blocks: &Receiver<ToWriter>, control: &Control) -> Option<ToWriter> {
 
 fn failed(folder: &Path, error: &CheckpointError) -> Diagnostic {
     match error {
-        CheckpointError::Damaged { .. }
-        | CheckpointError::NoSuchVersion { .. }
-        | CheckpointError::Device(DeviceError::NotFound { .. }) => damaged(folder, "", error.to_string().as_str()),
+        CheckpointError::NoSuchVersion { version } => damaged(folder, &format!("manifest-{version:020}"), "it is not there"),
+        CheckpointError::Damaged { .. } | CheckpointError::Device(DeviceError::NotFound { .. }) => {
+            damaged(folder, "", error.to_string().as_str())
+        }
         _ => unusable(folder, error),
     }
 }

@@ -8,30 +8,43 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures::executor::block_on;
 use rustix::fs::{FlockOperation, flock};
+use tiderace_protocol::{Checkpoint, Join, State};
 use tiderace_storage::{CheckpointStore as _, CheckpointStoreError, DirectoryStore, FileName};
+use twox_hash::XxHash3_64;
 
-use super::manifest::{CoreNote, FORMAT, Form, Found, Manifest, NodeNote, decode, encode, fingerprint};
+use super::manifest::{CoreNote, FORMAT, Form, Format, Found, Manifest, NodeNote, decode, encode, fingerprint};
+use super::revisions::Revisions;
 use super::{CheckpointOptions, KEPT};
 use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
+use crate::runtime::cluster::{Placement, state_lost};
 
 /// Maximum size of a manifest or note, written or read: enough for a million unread files with long paths.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 pub(super) const JOB_FILE: &str = "job.json";
 pub(super) const LOCK_FILE: &str = ".lock";
+/// Followed by the number of a run.
+const RUN_PREFIX: &str = "run-";
 
 /// A job's checkpoint directory. Holds the lock until dropped.
 #[derive(Debug)]
 pub(in crate::runtime) struct Directory {
     path: PathBuf,
     store: DirectoryStore,
+    pub(super) placement: Placement,
     /// The job's unique name.
-    pub(in crate::runtime) job: String,
+    pub(super) job: String,
+    /// The newest run that has used the directory; after [`Self::resume_from`], this run.
+    pub(super) run: u64,
     /// Maximum size of a manifest or note.
     file_bytes_max: u64,
-    /// The checkpoint that the job resumes from.
-    pub(super) found: Option<Manifest>,
+    /// The newest checkpoint in the directory; after [`Self::resume_from`], the one that the workers have agreed on.
+    pub(super) found: Option<Checkpoint>,
+    /// That checkpoint was known only to other workers.
+    is_adopted: bool,
+    /// The job's other revisions, if it uses revision folders.
+    pub(super) revisions: Option<Revisions>,
     /// The sinks have published all output of that checkpoint.
     pub(super) is_published: bool,
     definition: String,
@@ -97,7 +110,7 @@ pub(super) fn is_published(path: &Path, store: &DirectoryStore, found: &Manifest
 
 impl Directory {
     /// Opens or creates the directory of a job with the given number of cores and vnodes.
-    pub(in crate::runtime) fn open(options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<Self> {
+    pub(in crate::runtime) fn open(options: &CheckpointOptions, placement: Placement, max_parallelism: u32) -> Result<Self> {
         let path = options.directory.clone();
         let store = DirectoryStore::open(&path).map_err(|e| failed(&path, &e))?;
         let lock = File::options()
@@ -120,32 +133,95 @@ impl Directory {
         let found = newest(&path, &store)?;
         let definition = fingerprint(&options.definition);
         if let Some(found) = &found {
-            found.check(options, cores, max_parallelism)?;
+            found.check_workers(options, placement.workers)?;
+            found.check(options, placement.cores(), max_parallelism)?;
         }
         let is_published = match &found {
             Some(found) => is_published(&path, &store, found)?,
             None => false,
         };
-        Ok(Self { path, store, job, file_bytes_max: FILE_BYTES_MAX, found, is_published, definition, _lock: lock })
+        let runs = block_on(store.list(RUN_PREFIX)).map_err(|e| failed(&path, &e))?;
+        let runs = runs.iter().filter_map(|(file, _)| file.as_str().strip_prefix(RUN_PREFIX)?.parse().ok());
+        Ok(Self {
+            run: runs.max().unwrap_or(0),
+            found: found.map(|manifest| manifest.checkpoint(&job)),
+            is_adopted: false,
+            revisions: Revisions::beside(options, placement, max_parallelism),
+            path,
+            store,
+            placement,
+            job,
+            file_bytes_max: FILE_BYTES_MAX,
+            is_published,
+            definition,
+            _lock: lock,
+        })
     }
 
-    /// The number of this run of the job, from 1.
-    pub(in crate::runtime) fn run(&self) -> u64 {
-        self.found.as_ref().map_or(1, |found| found.run + 1)
+    /// Tells the other workers what the directory holds.
+    pub(in crate::runtime) fn describe(&self, join: &mut Join) -> Result<()> {
+        (join.job, join.definition) = (self.job.clone(), self.definition.clone());
+        (join.last_run, join.checkpoint) = (self.run, self.found.clone());
+        if let Some(revisions) = self.revisions.as_ref().filter(|_| self.placement.workers > 1) {
+            join.revisions = revisions.checkpoints().map_err(|e| unusable(&self.path, &e))?;
+        }
+        Ok(())
     }
 
-    /// A core's version and note in the checkpoint that the job resumes from.
-    pub(super) fn note(&self, core: CoreId) -> Result<Option<(u64, CoreNote)>> {
-        let Some(version) = self.found.as_ref().and_then(|found| found.cores.get(usize::from(core.0))).copied() else {
-            return Ok(None);
+    /// Takes the agreed job ID, run and checkpoint, and checks that this worker's part is here. Changes nothing on disk.
+    pub(super) fn resume_from(&mut self, state: &State) -> Result<()> {
+        let key = |checkpoint: &Checkpoint| (checkpoint.run, checkpoint.version);
+        self.is_adopted = self.found.as_ref().map(key) != state.checkpoint.as_ref().map(key);
+        self.is_published &= !self.is_adopted;
+        (self.job, self.run, self.found) = (state.job.clone(), state.run, state.checkpoint.clone());
+        if self.is_adopted {
+            self.placement.local_ids().try_for_each(|core| self.note(core).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Writes what [`Self::resume_from`] has taken.
+    pub(super) fn record_run(&self) -> Result<()> {
+        let create = |file: &FileName, bytes: Result<Vec<u8>, String>| {
+            let bytes = bytes.map_err(|because| unusable(&self.path, &because))?;
+            block_on(self.store.create(file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
         };
-        let file = note_name(version, core);
+        if job_name(&self.path, &self.store)? != self.job {
+            // Only before the first checkpoint: nothing refers to the volume's own ID.
+            let temporary = name(&format!("{RUN_PREFIX}{}-{JOB_FILE}", self.run));
+            block_on(self.store.remove(&temporary)).map_err(|e| failed(&self.path, &e))?;
+            create(&temporary, encode(&self.job, Form::Readable))?;
+            fs::rename(self.path.join(temporary.as_str()), self.path.join(JOB_FILE)).map_err(|e| unusable(&self.path, &e))?;
+        }
+        // This also makes the rename durable.
+        let own = name(&format!("{RUN_PREFIX}{:020}", self.run));
+        create(&own, encode(&self.run, Form::Readable))?;
+        let runs = block_on(self.store.list(RUN_PREFIX)).map_err(|e| failed(&self.path, &e))?;
+        for (file, _) in runs.iter().filter(|(file, _)| *file != own) {
+            block_on(self.store.remove(file)).map_err(|e| failed(&self.path, &e))?;
+        }
+        self.found.as_ref().filter(|_| self.is_adopted).map_or(Ok(()), |found| self.store(found))
+    }
+
+    /// A local core's version and note in the checkpoint that the job resumes from.
+    pub(super) fn note(&self, core: CoreId) -> Result<Option<(u64, CoreNote)>> {
+        let Some(found) = &self.found else { return Ok(None) };
+        let part = found.parts[self.placement.worker].cores[self.placement.index(core)];
+        let file = note_name(part.version, core);
+        let lost = || {
+            let (worker, path) = (self.placement.worker, self.path.display());
+            state_lost(&format!("{path} is empty or outdated: it lacks worker {worker}'s part of checkpoint {}", found.version))
+        };
         let bytes = block_on(self.store.read(&file, FILE_BYTES_MAX)).map_err(|e| match e {
+            CheckpointStoreError::NotFound { .. } if self.placement.workers > 1 => lost(),
             CheckpointStoreError::NotFound { .. } => damaged(&self.path, file.as_str(), "it is not there"),
             e => failed(&self.path, &e),
         })?;
         let note = decode(&bytes).map_err(|because| damaged(&self.path, file.as_str(), &because))?;
-        Ok(Some((version, note)))
+        if part.checksum.is_some_and(|checksum| checksum != XxHash3_64::oneshot(&bytes)) {
+            return Err(lost());
+        }
+        Ok(Some((part.version, note)))
     }
 
     /// A core's folder.
@@ -157,8 +233,8 @@ impl Directory {
         &self.path
     }
 
-    /// Writes a core's note. It takes effect once a manifest references it.
-    pub(super) fn write_note(&self, version: u64, core: CoreId, note: &CoreNote) -> Result<()> {
+    /// Writes a core's note, and returns its checksum. It takes effect once a manifest references it.
+    pub(super) fn write_note(&self, version: u64, core: CoreId, note: &CoreNote) -> Result<u64> {
         let file = note_name(version, core);
         let bytes = encode(note, Form::Dense).map_err(|because| unusable(&self.path, &because))?;
         self.check_length(&file, bytes.len(), || {
@@ -170,7 +246,8 @@ impl Directory {
         })?;
         // A leftover of a run that wrote no manifest for it.
         block_on(self.store.remove(&file)).map_err(|e| failed(&self.path, &e))?;
-        block_on(self.store.create(&file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
+        let checksum = XxHash3_64::oneshot(&bytes);
+        block_on(self.store.create(&file, Bytes::from(bytes))).map(|_| checksum).map_err(|e| failed(&self.path, &e))
     }
 
     /// Rejects a note that is too long to read back, before a checkpoint depends on it.
@@ -189,15 +266,13 @@ impl Directory {
         ))
     }
 
-    /// Commits a checkpoint: it is in effect once this returns.
-    pub(super) fn commit(&self, mut manifest: Manifest) -> Result<()> {
-        manifest.definition.clone_from(&self.definition);
-        let bytes = encode(&manifest, Form::Readable).map_err(|because| unusable(&self.path, &because))?;
-        let files =
-            || format!("; it names {} files of sinks", manifest.pieces.iter().map(|(_, pieces)| pieces.len()).sum::<usize>());
-        self.check_length(&manifest_name(manifest.version), bytes.len(), files)?;
-        block_on(self.store.create(&manifest_name(manifest.version), Bytes::from(bytes))).map_err(|e| failed(&self.path, &e))?;
-        Ok(())
+    /// Writes the manifest of a checkpoint: every later run resumes from it, or from a newer one.
+    pub(super) fn store(&self, checkpoint: &Checkpoint) -> Result<()> {
+        let bytes = encode(&Manifest::new(checkpoint), Form::Readable).map_err(|because| unusable(&self.path, &because))?;
+        let pieces = checkpoint.parts.iter().flat_map(|part| &part.pieces).map(|(_, pieces)| pieces.len()).sum::<usize>();
+        let file = manifest_name(checkpoint.version);
+        self.check_length(&file, bytes.len(), || format!("; it names {pieces} files of sinks"))?;
+        block_on(self.store.create(&file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
     }
 
     /// Records that sinks have published all output of a checkpoint, so that consumers may remove the files.
@@ -207,7 +282,9 @@ impl Directory {
     }
 
     /// Removes manifests and notes that are older than the kept ones. Failures are tried again next time.
-    pub(super) fn clean(&self, newest: u64, cores: &[u64]) {
+    pub(super) fn clean(&self, complete: &Checkpoint) {
+        let newest = complete.version;
+        let cores: Vec<u64> = complete.parts.iter().flat_map(|part| &part.cores).map(|core| core.version).collect();
         let Ok(files) = block_on(self.store.list("v")) else { return };
         for (file, _) in files {
             let Some((version, kind)) = parse_name(file.as_str()) else { continue };
@@ -225,6 +302,20 @@ impl Directory {
 }
 
 impl Manifest {
+    /// Refuses the checkpoint of a job with another number of workers.
+    fn check_workers(&self, options: &CheckpointOptions, workers: usize) -> Result<()> {
+        let had = self.workers();
+        if had == workers {
+            return Ok(());
+        }
+        let (path, plural) = (options.directory.display(), if had == 1 { "" } else { "s" });
+        Err(Diagnostic::new(
+            Code::CheckpointMismatch,
+            format!("the checkpoint in {path} has {had} worker{plural}, not {workers}"),
+        )
+        .hint("resume with the same number of workers; it cannot be changed yet"))
+    }
+
     /// Refuses the checkpoint of another job.
     fn check(&self, options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<()> {
         let differs = |what: &str| {
@@ -288,12 +379,16 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
     }
     let Some((version, file)) = manifest else { return Ok(None) };
     let bytes = block_on(store.read(file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
-    let manifest: Manifest = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
-    if manifest.format > FORMAT {
-        let message =
-            format!("the checkpoint in {} is of format {}, and this build reads up to {FORMAT}", path.display(), manifest.format);
+    // A newer format may have fields that this build would take for damage.
+    let Format { format } = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
+    if format > FORMAT {
+        let message = format!("the checkpoint in {} is of format {format}, and this build reads up to {FORMAT}", path.display());
         return Err(Diagnostic::new(Code::CheckpointMismatch, message)
-            .hint("go on with the build of Tiderace that made it, or a later one"));
+            .hint("resume with the version of Tiderace that wrote it, or a later one"));
+    }
+    let manifest: Manifest = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
+    if !manifest.is_consistent() {
+        return Err(damaged(path, file.as_str(), "its numbers of workers, cores and vnodes contradict each other"));
     }
     if manifest.format == 0 || manifest.version != version {
         return Err(damaged(
@@ -315,7 +410,7 @@ fn name(text: &str) -> FileName {
     FileName::new(text).expect("a plain name")
 }
 
-fn manifest_name(version: u64) -> FileName {
+pub(super) fn manifest_name(version: u64) -> FileName {
     name(&format!("v{version:020}.json"))
 }
 
@@ -358,19 +453,30 @@ pub(super) fn unusable(path: &Path, because: &dyn std::fmt::Display) -> Diagnost
         .hint("look at the disk of the directory (space, rights, who else uses it), then start the job again: it goes on from the last checkpoint")
 }
 
-fn failed(path: &Path, error: &CheckpointStoreError) -> Diagnostic {
+pub(super) fn failed(path: &Path, error: &CheckpointStoreError) -> Diagnostic {
     unusable(path, error)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use tiderace_protocol::{CorePart, Part};
+
     use super::*;
 
     fn node(name: &str, files: usize) -> NodeNote {
         let position = (0..files as u64).map(|file| (file, serde_json::json!({ "path": format!("/in/{file}.json") })));
         let position = position.collect::<crate::connect::Position>().into();
         NodeNote { name: name.to_owned(), watermark_us: 0, numbers: Vec::new(), position, catalog: None }
+    }
+
+    #[test]
+    fn a_newer_format_is_not_reported_as_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        let manifest = serde_json::json!({ "format": FORMAT + 1, "version": 1, "unknown": true });
+        fs::write(folder.path().join(manifest_name(1).as_str()), encode(&manifest, Form::Readable).unwrap()).unwrap();
+        let refused = newest(folder.path(), &DirectoryStore::open(folder.path()).unwrap()).unwrap_err();
+        assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("format 4"), "{refused}");
     }
 
     #[test]
@@ -382,28 +488,30 @@ mod tests {
             definition: "SELECT 1".to_owned(),
             reopens_finished: false,
         };
-        let manifest = |version, pieces: usize| Manifest {
-            format: FORMAT,
-            version,
+        let checkpoint = |version, pieces: usize| Checkpoint {
+            job: String::new(),
+            definition: fingerprint("SELECT 1"),
             run: 1,
-            definition: String::new(),
-            max_parallelism: 256,
-            cores: vec![version],
+            version,
             time_us: 0,
             finished: false,
-            pieces: vec![("out".to_owned(), vec!["part-1.json".to_owned(); pieces])],
+            owners: vec![0; 256],
+            parts: vec![Part {
+                cores: vec![CorePart { version, checksum: None }],
+                pieces: vec![("out".to_owned(), vec!["part-1.json".to_owned(); pieces])],
+            }],
         };
         let note = |files| CoreNote { records: 0, nodes: vec![node("few", 1), node("orders", files), node("none", 0)] };
-        let mut directory = Directory::open(&options, 1, 256).unwrap();
+        let mut directory = Directory::open(&options, Placement::alone(1), 256).unwrap();
         directory.file_bytes_max = 4096;
         directory.write_note(1, CoreId(0), &note(10)).unwrap();
-        directory.commit(manifest(1, 1)).unwrap();
+        directory.store(&checkpoint(1, 1)).unwrap();
         let refused = directory.write_note(2, CoreId(0), &note(1000)).unwrap_err();
         assert!(refused.code == Code::CheckpointTooLarge && refused.message.contains("`orders`"), "{refused}");
-        let refused = directory.commit(manifest(2, 1000)).unwrap_err();
+        let refused = directory.store(&checkpoint(2, 1000)).unwrap_err();
         assert!(refused.code == Code::CheckpointTooLarge && refused.message.contains("1000 files"), "{refused}");
         drop(directory);
-        let directory = Directory::open(&options, 1, 256).unwrap();
+        let directory = Directory::open(&options, Placement::alone(1), 256).unwrap();
         assert_eq!(directory.note(CoreId(0)).unwrap().unwrap(), (1, note(10)), "the one before counts");
     }
 }

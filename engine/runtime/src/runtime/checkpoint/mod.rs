@@ -6,10 +6,10 @@
 //!                                              ▼                                    ▼
 //! threads:                            writer of the core's folder              sink's thread: pieces, durable but not visible
 //!                                              └───────────────┬────────────────────┘
-//!                                                              ▼ all cores, all sinks
-//!                                     manifest, created if absent: the commit point ─▶ sinks publish their pieces ─▶ the next may begin
+//!                                                              ▼ all cores and sinks of all workers
+//!                      committed in the log ─▶ manifest on every volume ─▶ sinks publish their pieces ─▶ the next may begin
 //! ```
-//! Every `interval`-th epoch ends with a checkpoint, so cores agree on it without a message. A node that has completed that epoch waits
+//! The next cut is an interval after the last, or later if that checkpoint was slow. A node that has completed that epoch waits
 //! until all nodes of its core have; so the core's single cut is the state of all of them at that mark. Rows wait in their lanes meanwhile.
 //! (Chandy, Lamport, "Distributed snapshots"; aligned as in Carbone et al., "Lightweight asynchronous snapshots for distributed
 //! dataflows".)
@@ -20,7 +20,8 @@
 //! ```text
 //! DIRECTORY/.lock                 held by the process that uses it
 //!           job.json              the unique job name: sinks recognize their unfinished files by it
-//!           core-0/ …             a core's tables (storage's checkpoints)
+//!           run-<number>          the newest run that has used it
+//!           core-0/ …             a local core's tables (storage's checkpoints)
 //!           v<version>-core-0.json   other state of the core: positions, watermarks, numbers, the catalog of tables
 //!           table-<hash>/         a sink's own files: its outbox
 //!           v<version>.json       the manifest
@@ -35,6 +36,7 @@ mod directory;
 mod manifest;
 mod revisions;
 mod shared_position;
+mod stats;
 
 use std::io;
 use std::path::PathBuf;
@@ -49,6 +51,8 @@ pub use manifest::Found;
 pub(super) use manifest::{CoreNote, NodeNote};
 pub use revisions::remove_finished;
 pub(super) use shared_position::SharedPosition;
+pub(super) use stats::CheckpointMeter;
+pub use stats::CheckpointStats;
 
 /// Checkpoints retained per core: the newest committed one, one that is being written, and the previous one.
 pub(super) const KEPT: usize = 3;

@@ -10,15 +10,21 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use futures::executor::block_on;
 use rustix::fs::{FlockOperation, flock};
-use tiderace_storage::{DirectoryStore, sync_directory};
+use tiderace_protocol::Checkpoint;
+use tiderace_storage::{CheckpointStore as _, DirectoryStore, sync_directory};
 
-use super::directory::{JOB_FILE, LOCK_FILE, has_ended, is_published, job_name, newest, table_folder};
-use super::manifest::fingerprint;
+use super::directory::{
+    JOB_FILE, LOCK_FILE, failed, has_ended, is_published, job_name, manifest_name, newest, table_folder, unusable,
+};
+use super::manifest::{Form, Manifest, encode, fingerprint};
 use super::{CheckpointOptions, REVISIONS_KEPT};
 use crate::connect::outbox::Outbox;
 use crate::connect::{RunCheckpoints, SinkRef};
 use crate::error::Result;
+use crate::runtime::cluster::Placement;
 use crate::runtime::control::at_node;
 
 /// Prefix of a folder that is being removed, so that a leftover doesn't count as a revision.
@@ -39,6 +45,8 @@ fn is_revision(name: &str) -> bool {
 pub(super) struct Revisions {
     all: PathBuf,
     own: String,
+    /// The worker whose volume this is.
+    worker: usize,
 }
 
 /// A revision other than the running one.
@@ -50,10 +58,34 @@ struct Other {
 
 impl Revisions {
     /// The other revisions beside a job's directory; none if the directory isn't a revision's.
-    pub(super) fn beside(options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Option<Self> {
-        let own = revision(&options.definition, cores, max_parallelism);
+    pub(super) fn beside(options: &CheckpointOptions, placement: Placement, max_parallelism: u32) -> Option<Self> {
+        let own = revision(&options.definition, placement.cores(), max_parallelism);
         let all = options.directory.parent()?.to_owned();
-        (options.directory.file_name() == Some(OsStr::new(&own))).then_some(Self { all, own })
+        (options.directory.file_name() == Some(OsStr::new(&own))).then_some(Self { all, own, worker: placement.worker })
+    }
+
+    /// The newest checkpoint of each revision that has a readable one, by folder name.
+    pub(super) fn checkpoints(&self) -> io::Result<Vec<(String, Checkpoint)>> {
+        let named = |other: Other| Some((other.folder.file_name()?.to_str()?.to_owned(), checkpoint_in(&other.folder)?));
+        Ok(self.others()?.into_iter().filter_map(named).collect())
+    }
+
+    /// Writes the manifests that only other workers had, so that all publish and remove revisions by the same checkpoints.
+    pub(super) fn store(&self, agreed: &[(String, Checkpoint)]) -> Result<()> {
+        for (name, checkpoint) in agreed.iter().filter(|(name, _)| is_revision(name) && *name != self.own) {
+            let folder = self.all.join(name);
+            if !folder.join(JOB_FILE).is_file() {
+                continue;
+            }
+            let store = DirectoryStore::open(&folder).map_err(|e| failed(&folder, &e))?;
+            let is_behind = newest(&folder, &store).is_ok_and(|own| own.is_none_or(|own| own.version < checkpoint.version));
+            if is_behind && job_name(&folder, &store).is_ok_and(|job| job == checkpoint.job) {
+                let bytes = encode(&Manifest::new(checkpoint), Form::Readable).map_err(|because| unusable(&folder, &because))?;
+                block_on(store.create(&manifest_name(checkpoint.version), Bytes::from(bytes)))
+                    .map_err(|e| failed(&folder, &e))?;
+            }
+        }
+        Ok(())
     }
 
     /// Called before the job runs: has its sinks send the output left by sinks of the same name in other revisions, oldest first.
@@ -63,7 +95,7 @@ impl Revisions {
         others.sort_by_key(|other| other.time_us);
         for other in others {
             let Ok(Some(_lock)) = lock(&other.folder) else { continue };
-            for (table, (earlier, pieces)) in unpublished(&other.folder).unwrap_or_default() {
+            for (table, (earlier, pieces)) in unpublished(&other.folder, self.worker).unwrap_or_default() {
                 if let Some((_, sink)) = tables.iter().find(|(name, _)| table_of(name) == table) {
                     sink.commit_earlier(&earlier, &pieces).map_err(|failure| at_node(failure, "sink", &table))?;
                 }
@@ -98,7 +130,7 @@ impl Revisions {
         others.sort_by_key(|other| std::cmp::Reverse(other.time_us));
         let complete = others.iter().take_while(|other| other.time_us.is_some()).count();
         for other in others.drain(kept.min(complete)..) {
-            match remove(&self.all, &other.folder, sinks) {
+            match remove(&self.all, &other.folder, self.worker, sinks) {
                 Ok(true) => {
                     tracing::info!(folder = %other.folder.display(), "checkpoints of an earlier revision of the job are removed")
                 }
@@ -144,7 +176,8 @@ pub fn remove_finished(all: &Path) -> io::Result<()> {
         if name.to_str().is_none_or(|name| !is_revision(name)) || !folder.join(JOB_FILE).is_file() {
             continue;
         }
-        if has_ended(&folder) && remove(all, &folder, &[])? {
+        // Nothing is unpublished, so the worker doesn't matter.
+        if has_ended(&folder) && remove(all, &folder, 0, &[])? {
             tracing::info!(folder = %folder.display(), "checkpoints of an earlier job that had come to its end are removed");
         }
     }
@@ -156,13 +189,18 @@ pub(super) fn table_of(node: &str) -> &str {
     node.rsplit_once('#').filter(|(_, number)| number.parse::<u32>().is_ok()).map_or(node, |(table, _)| table)
 }
 
-/// The pieces of a revision's newest checkpoint by table, unless it is marked as published.
-fn unpublished(folder: &Path) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
+fn checkpoint_in(folder: &Path) -> Option<Checkpoint> {
+    let store = DirectoryStore::open(folder).ok()?;
+    Some(newest(folder, &store).ok()??.checkpoint(&job_name(folder, &store).ok()?))
+}
+
+/// A worker's pieces of a revision's newest checkpoint by table, unless it is marked as published.
+fn unpublished(folder: &Path, worker: usize) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
     let store = DirectoryStore::open(folder).ok()?;
     let found = newest(folder, &store).ok()?.filter(|found| is_published(folder, &store, found) == Ok(false))?;
     let (job, version) = (job_name(folder, &store).ok()?, found.version);
     let mut tables = BTreeMap::new();
-    for (node, pieces) in found.pieces {
+    for (node, pieces) in found.pieces_of(worker).iter().cloned() {
         let earlier = RunCheckpoints { job: job.clone(), version, folder: table_folder(folder, &node), positions: Vec::new() };
         tables.entry(table_of(&node).to_owned()).or_insert((earlier, Vec::new())).1.extend(pieces);
     }
@@ -180,9 +218,13 @@ fn lock(folder: &Path) -> io::Result<Option<File>> {
 
 /// Permanently removes a revision and its sinks' prepared but unpublished output. Returns `false` if a process is using it or its
 /// outbox has rows.
-fn remove(all: &Path, folder: &Path, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
+fn remove(all: &Path, folder: &Path, worker: usize, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
     let Some(_lock) = lock(folder)? else { return Ok(false) };
-    if unpublished(folder).unwrap_or_default().values().any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0) {
+    if unpublished(folder, worker)
+        .unwrap_or_default()
+        .values()
+        .any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0)
+    {
         return Ok(false);
     }
     let store = DirectoryStore::open(folder).map_err(io::Error::other)?;

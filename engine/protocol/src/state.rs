@@ -1,0 +1,416 @@
+//! The replicated state, and its transitions.
+//!
+//! ```text
+//! Join ─▶ Store ─▶ Publish ─▶ Restore ─▶ Run ─▶ Store ─▶ Publish ─▶ Run ─▶ …
+//!  ▲      └─────── start of a run ─────┘       └── each checkpoint ──┘
+//!  └── the run finishes, stops or is aborted
+//! ```
+//! Each phase is a barrier: it ends when all workers have reported.
+
+use std::collections::BTreeMap;
+
+use crate::{Cause, Checkpoint, Command, Ending, Join, Part, Proposal, StopReason, Ticket};
+
+crate::replicated! {
+    /// What the workers of a job agree on.
+    #[non_exhaustive]
+    pub struct State {
+        /// How many proposals were applied, including ignored ones.
+        pub applied: u64,
+        /// The current barrier.
+        pub phase: Phase,
+        /// By ordinal.
+        pub members: Vec<Member>,
+        /// The job's unique ID; empty before the first run.
+        pub job: String,
+        /// The number of the current or last run.
+        pub run: u64,
+        /// The core that owns each vnode. Cores are numbered across the job, worker by worker.
+        pub owners: Vec<u16>,
+        /// The newest committed checkpoint.
+        pub checkpoint: Option<Checkpoint>,
+        /// The newest checkpoint of each other revision of the job, by folder name.
+        pub revisions: Vec<(String, Checkpoint)>,
+        /// The newest checkpoint that all workers have published.
+        pub complete: u64,
+        /// The earliest epoch for the checkpoint after it.
+        pub next_cut: u64,
+        /// The clock of worker 0 when it joined this run, µs since 1970: "now" for connectors.
+        pub joined_us: i64,
+        /// When the first epoch of this run began, µs since 1970; `None` unless rows flow.
+        pub started_us: Option<i64>,
+        /// Why this run is stopping.
+        pub stop: Option<StopReason>,
+        /// How the last run ended.
+        pub last_outcome: Option<Outcome>,
+        definition: String,
+        reopens_finished: bool,
+    }
+
+    /// A barrier.
+    #[derive(Copy)]
+    pub enum Phase {
+        /// There is no run.
+        Join,
+        /// Workers write the manifest to their volumes.
+        Store,
+        /// Workers publish the checkpoint's output.
+        Publish,
+        /// Workers delete uncommitted output, open their nodes and connect.
+        Restore,
+        /// Workers prepare the next checkpoint.
+        Run,
+    }
+
+    /// A worker.
+    #[derive(Default)]
+    #[non_exhaustive]
+    pub struct Member {
+        /// Its newest ticket.
+        pub ticket: Option<Ticket>,
+        /// It has reached the current barrier.
+        pub has_reported: bool,
+        /// How the run of that ticket ended.
+        pub outcome: Option<Outcome>,
+        /// It has seen the outcome.
+        pub has_left: bool,
+        join: Option<Box<Join>>,
+        part: Part,
+        time_us: i64,
+        ending: Option<Ending>,
+        digests: Vec<(String, u64)>,
+    }
+
+    /// How a run ended, or why it didn't start.
+    pub enum Outcome {
+        /// All input was read, and all output published.
+        Finished,
+        /// It was stopped, and all rows that were read are published.
+        Stopped(StopReason),
+        /// A worker aborted it.
+        Aborted {
+            /// The worker.
+            worker: u16,
+            /// Why.
+            cause: Cause,
+        },
+        /// The workers don't belong together; the text says how they differ.
+        Mismatch(String),
+        /// No volume has a checkpoint, although the job had one.
+        StateLost,
+        /// The workers see different input.
+        InputDiffers {
+            /// The node that reads it.
+            node: String,
+            /// A worker that differs from worker 0.
+            worker: u16,
+        },
+    }
+}
+
+/// What a worker has to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step<'a> {
+    /// Wait for its own proposal to be applied, or for the other workers.
+    Wait,
+    /// Do the work of this phase, and report it.
+    Work(Phase),
+    /// Its run is over.
+    End(&'a Outcome),
+    /// The log knows a later process of this worker: its volume was set back or is in use twice.
+    Superseded,
+}
+
+/// Gives each core a contiguous range of vnodes.
+#[must_use]
+pub fn even_owners(vnodes: u32, cores: usize) -> Vec<u16> {
+    (0..u64::from(vnodes)).map(|vnode| (vnode * cores as u64 / u64::from(vnodes)) as u16).collect()
+}
+
+impl State {
+    /// The state of a new group.
+    #[must_use]
+    pub fn new(workers: usize) -> Self {
+        Self {
+            applied: 0,
+            phase: Phase::Join,
+            members: vec![Member::default(); workers],
+            job: String::new(),
+            run: 0,
+            owners: Vec::new(),
+            checkpoint: None,
+            revisions: Vec::new(),
+            complete: 0,
+            next_cut: 0,
+            joined_us: 0,
+            started_us: None,
+            stop: None,
+            last_outcome: None,
+            definition: String::new(),
+            reopens_finished: false,
+        }
+    }
+
+    /// The version of the newest committed checkpoint; 0 if there is none.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.version)
+    }
+
+    /// The workers that haven't reached the current barrier.
+    pub fn awaited(&self) -> impl Iterator<Item = usize> {
+        self.members.iter().enumerate().filter(|(_, member)| !member.has_reported).map(|(worker, _)| worker)
+    }
+
+    /// Whether all workers have seen the end of the last run, so that the log is no longer needed to tell them.
+    #[must_use]
+    pub fn is_end_known(&self) -> bool {
+        self.members.iter().all(|member| member.outcome.is_none() || member.has_left)
+    }
+
+    /// What the holder of a ticket has to do next.
+    #[must_use]
+    pub fn step(&self, worker: usize, ticket: &Ticket) -> Step<'_> {
+        let Some(member) = self.members.get(worker) else { return Step::Superseded };
+        match (&member.ticket, &member.outcome) {
+            (None, _) => Step::Wait,
+            (Some(known), _) if ticket.follows(known) => Step::Wait,
+            (Some(known), _) if known != ticket => Step::Superseded,
+            (_, Some(outcome)) => Step::End(outcome),
+            _ if member.has_reported => Step::Wait,
+            _ => Step::Work(self.phase),
+        }
+    }
+
+    /// Applies a proposal. One that is outdated or repeated changes nothing but [`Self::applied`].
+    pub fn apply(&mut self, Proposal { worker, ticket, command }: Proposal) {
+        self.applied += 1;
+        let (at, phase, version) = (usize::from(worker), self.phase, self.version());
+        let Some(member) = self.members.get_mut(at) else { return };
+        if let Command::Join(join) = command {
+            if member.ticket.is_none_or(|known| ticket.follows(&known)) {
+                self.join(worker, ticket, join);
+            }
+            return;
+        }
+        if member.ticket != Some(ticket) {
+            return;
+        }
+        if member.outcome.is_some() {
+            member.has_left |= command == Command::Leave;
+            return;
+        }
+        match (phase, command) {
+            (Phase::Store, Command::Stored { version: stored }) if stored == version => {}
+            (Phase::Publish, Command::Published { version: published, next_cut }) if published == version => {
+                self.next_cut = self.next_cut.max(next_cut);
+            }
+            (Phase::Restore, Command::Restored { now_us, digests }) => (member.time_us, member.digests) = (now_us, digests),
+            (Phase::Run, Command::Prepared { version: prepared, part, time_us, ending }) if prepared == version + 1 => {
+                (member.part, member.time_us, member.ending) = (part, time_us, ending);
+            }
+            (Phase::Run, Command::Drained(ending)) => member.ending = Some(ending),
+            (Phase::Store | Phase::Publish | Phase::Restore | Phase::Run, Command::Stop(reason)) => {
+                // An order outranks a shutdown: nobody should wait for the next run.
+                if !matches!(self.stop, Some(StopReason::Order(_))) {
+                    self.stop = Some(reason);
+                }
+                return;
+            }
+            (_, Command::Abort(cause)) => return self.abort(worker, cause),
+            (_, Command::Leave) => {
+                self.abort(worker, Cause::Left);
+                self.members[at].has_left = true;
+                return;
+            }
+            _ => return,
+        }
+        self.members[at].has_reported = true;
+        if self.awaited().next().is_none() {
+            self.advance();
+        }
+    }
+
+    fn join(&mut self, worker: u16, ticket: Ticket, join: Box<Join>) {
+        if self.phase != Phase::Join {
+            self.end(Outcome::Aborted { worker, cause: Cause::Restarted });
+        }
+        let member = &mut self.members[usize::from(worker)];
+        *member = Member { ticket: Some(ticket), ..Member::default() };
+        // The other workers of a finished job don't join again.
+        if self.last_outcome == Some(Outcome::Finished) {
+            member.outcome = Some(Outcome::Finished);
+            return;
+        }
+        (member.join, member.has_reported) = (Some(join), true);
+        if self.awaited().next().is_none() {
+            self.advance();
+        }
+    }
+
+    /// Ends the run, or withdraws a worker that waits for one.
+    fn abort(&mut self, worker: u16, cause: Cause) {
+        let outcome = Outcome::Aborted { worker, cause };
+        if self.phase == Phase::Join {
+            let member = &mut self.members[usize::from(worker)];
+            *member = Member { ticket: member.ticket, outcome: Some(outcome), ..Member::default() };
+        } else {
+            self.end(outcome);
+        }
+    }
+
+    fn end(&mut self, outcome: Outcome) {
+        for member in &mut self.members {
+            *member = Member { ticket: member.ticket, outcome: Some(outcome.clone()), ..Member::default() };
+        }
+        (self.phase, self.started_us, self.stop, self.last_outcome) = (Phase::Join, None, None, Some(outcome));
+    }
+
+    /// Passes the current barrier.
+    fn advance(&mut self) {
+        let next = match self.phase {
+            Phase::Join => self.begin_run(),
+            Phase::Store => Ok(Phase::Publish),
+            Phase::Publish => self.complete_checkpoint(),
+            Phase::Restore => self.start_rows(),
+            Phase::Run => self.commit(),
+        };
+        match next {
+            Ok(phase) => {
+                self.phase = phase;
+                // A worker whose cores have ended keeps its last part.
+                self.members.iter_mut().for_each(|member| member.has_reported = phase == Phase::Run && member.ending.is_some());
+            }
+            Err(outcome) => self.end(outcome),
+        }
+    }
+
+    fn begin_run(&mut self) -> Result<Phase, Outcome> {
+        let joins: Vec<Join> = self.members.iter_mut().filter_map(|member| member.join.take()).map(|join| *join).collect();
+        let first = &joins[0];
+        check_alike(&joins)?;
+        let checkpoints = || joins.iter().filter_map(|join| join.checkpoint.as_ref()).chain(&self.checkpoint);
+        let newest = checkpoints().max_by_key(|checkpoint| (checkpoint.run, checkpoint.version)).cloned();
+        let cores = joins.len() * usize::from(first.cores);
+        match &newest {
+            Some(newest) => {
+                if checkpoints().any(|checkpoint| checkpoint.job != newest.job) {
+                    return Err(Outcome::Mismatch("the workers' volumes hold checkpoints of different jobs".to_owned()));
+                }
+                let fits = newest.parts.len() == joins.len()
+                    && newest.parts.iter().all(|part| part.cores.len() == usize::from(first.cores))
+                    && newest.owners.len() == first.vnodes as usize
+                    && newest.owners.iter().all(|owner| usize::from(*owner) < cores);
+                if !fits {
+                    return Err(Outcome::Mismatch("the checkpoint has another number of workers, cores or vnodes".to_owned()));
+                }
+                self.owners.clone_from(&newest.owners);
+                self.job.clone_from(&newest.job);
+            }
+            None if joins.iter().any(|join| join.expects_checkpoint) => return Err(Outcome::StateLost),
+            None => {
+                if self.owners.len() != first.vnodes as usize || self.owners.iter().any(|owner| usize::from(*owner) >= cores) {
+                    self.owners = even_owners(first.vnodes, cores);
+                }
+                self.job.clone_from(&first.job);
+            }
+        }
+        let runs = joins.iter().map(|join| join.last_run).chain(newest.iter().map(|checkpoint| checkpoint.run));
+        self.run = runs.fold(self.run, u64::max) + 1;
+        self.checkpoint = newest;
+        self.revisions = newest_by_revision(&joins);
+        self.definition.clone_from(&first.definition);
+        (self.joined_us, self.reopens_finished, self.next_cut) = (first.now_us, first.reopens_finished, 0);
+        Ok(Phase::Store)
+    }
+
+    fn complete_checkpoint(&mut self) -> Result<Phase, Outcome> {
+        self.complete = self.version();
+        if self.started_us.is_none() {
+            return Ok(Phase::Restore);
+        }
+        self.ended().map_or(Ok(Phase::Run), Err)
+    }
+
+    fn start_rows(&mut self) -> Result<Phase, Outcome> {
+        if !self.reopens_finished && self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.finished) {
+            return Err(Outcome::Finished);
+        }
+        let expected = &self.members[0].digests;
+        for (worker, member) in (0..).zip(&self.members) {
+            let mut all = expected.iter().chain(&member.digests);
+            if let Some((node, _)) = all.find(|digest| !expected.contains(digest) || !member.digests.contains(digest)) {
+                return Err(Outcome::InputDiffers { node: node.clone(), worker });
+            }
+        }
+        self.started_us = self.members.iter().map(|member| member.time_us).max();
+        Ok(Phase::Run)
+    }
+
+    fn commit(&mut self) -> Result<Phase, Outcome> {
+        let ended = self.ended();
+        if self.members.iter().all(|member| member.part.cores.is_empty()) {
+            // A job without checkpoints has drained.
+            return ended.map_or(Ok(Phase::Run), Err);
+        }
+        let times = self.members.iter().map(|member| member.time_us);
+        let time_us = times.chain(self.checkpoint.iter().map(|checkpoint| checkpoint.time_us)).max().unwrap_or(i64::MIN);
+        // Pieces are published once, also if the part is used again.
+        let part =
+            |member: &mut Member| Part { cores: member.part.cores.clone(), pieces: std::mem::take(&mut member.part.pieces) };
+        self.checkpoint = Some(Checkpoint {
+            job: self.job.clone(),
+            definition: self.definition.clone(),
+            run: self.run,
+            version: self.version() + 1,
+            time_us,
+            finished: ended == Some(Outcome::Finished),
+            owners: self.owners.clone(),
+            parts: self.members.iter_mut().map(part).collect(),
+        });
+        Ok(Phase::Store)
+    }
+
+    /// The outcome, once the cores of all workers have ended.
+    fn ended(&self) -> Option<Outcome> {
+        let endings: Vec<Ending> = self.members.iter().map(|member| member.ending).collect::<Option<_>>()?;
+        Some(if endings.iter().all(|ending| *ending == Ending::Finished) {
+            Outcome::Finished
+        } else {
+            Outcome::Stopped(self.stop.clone().unwrap_or(StopReason::Shutdown))
+        })
+    }
+}
+
+/// Refuses workers that would not compute the same thing.
+fn check_alike(joins: &[Join]) -> Result<(), Outcome> {
+    let traits = |join: &Join| {
+        [
+            ("build", join.build.clone()),
+            ("core count", join.cores.to_string()),
+            ("maxParallelism", join.vnodes.to_string()),
+            ("job definition", join.definition.clone()),
+            ("plan", join.plan.clone()),
+        ]
+    };
+    let expected = traits(&joins[0]);
+    for (worker, join) in joins.iter().enumerate() {
+        if let Some(((name, found), (_, expected))) =
+            traits(join).iter().zip(&expected).find(|(found, expected)| found != expected)
+        {
+            return Err(Outcome::Mismatch(format!("worker {worker} has {name} {found}, but worker 0 has {expected}")));
+        }
+    }
+    Ok(())
+}
+
+fn newest_by_revision(joins: &[Join]) -> Vec<(String, Checkpoint)> {
+    let mut newest = BTreeMap::<&String, &Checkpoint>::new();
+    for (name, checkpoint) in joins.iter().flat_map(|join| &join.revisions) {
+        let known = newest.entry(name).or_insert(checkpoint);
+        if checkpoint.is_newer_than(known) {
+            *known = checkpoint;
+        }
+    }
+    newest.into_iter().map(|(name, checkpoint)| (name.clone(), checkpoint.clone())).collect()
+}
