@@ -143,6 +143,10 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn status(&self) -> ConnectorStatus {
         ConnectorStatus::default()
     }
+    /// The names of the partitions that this worker's cores read now, for its status. Never blocks.
+    fn assigned_splits(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// The slot that this run has taken, if that outlives the run. Never blocks.
     fn slot(&self) -> Option<Slot> {
         None

@@ -133,10 +133,26 @@ impl ViewHandle {
         self.shared.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last epoch and the weighted rows of this process's cores, once they have ended. The parts of all workers together
-    /// are the view: see [`Self::merge_parts`].
+    /// The weighted rows of this worker's cores, once the job has ended. Those of all workers together are the view.
     #[doc(hidden)]
-    pub fn ended(&self) -> Option<(Epoch, Vec<DeltaBatch>)> {
+    #[must_use]
+    pub fn final_rows(&self) -> Option<Vec<DeltaBatch>> {
+        let parts = self.parts();
+        let rows: Vec<_> = parts.values().map(|part| Some(part.ended.as_ref()?.1.clone())).collect::<Option<_>>()?;
+        (!rows.is_empty()).then(|| rows.concat())
+    }
+
+    /// Fills a view that doesn't run in this process with the [`Self::final_rows`] of all workers.
+    #[doc(hidden)]
+    pub fn set_final_rows(&self, mut rows: Vec<DeltaBatch>) {
+        let part = |core| {
+            (CoreId(core as u16), Part { requests: sync_channel(0).0, ended: Some((Epoch(0), std::mem::take(&mut rows))) })
+        };
+        *self.parts() = (0..*self.shared.cores.get_or_init(|| 1)).map(part).collect();
+    }
+
+    /// The content at the end of the job, once all cores have ended.
+    fn ended(&self) -> Option<(Epoch, Vec<DeltaBatch>)> {
         let parts = self.parts();
         if self.shared.cores.get() != Some(&parts.len()) {
             return None;
@@ -152,8 +168,7 @@ impl ViewHandle {
     }
 
     /// The rows of all cores' parts, each repeated by its weight.
-    #[doc(hidden)]
-    pub fn merge_parts(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
+    fn merge_parts(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
         let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let is_negative = |part: &DeltaBatch| matches!(&part.weights, Weights::Signed(w) if w.iter().any(|w| *w < 0));
         let parts = if parts.iter().any(is_negative) { vec![self.net(&parts)?] } else { parts };
