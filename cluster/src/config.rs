@@ -1,0 +1,74 @@
+//! What a [`Node`](crate::Node) needs to start.
+
+use std::net::{IpAddr, TcpListener};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::TlsProvider;
+
+/// The default of [`Config::link_timeout`].
+pub const LINK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+const SNAPSHOT_ENTRIES: u64 = 1024;
+
+/// The settings of one worker.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// Identifies the job. Peers with another one are refused.
+    pub job_uid: String,
+    /// The deploy epoch. Each has a Raft group of its own.
+    pub epoch: u64,
+    /// The version of the program. Peers with another one are refused.
+    pub build: String,
+    /// A directory on the worker's volume that nothing else uses. It is created if needed.
+    pub directory: PathBuf,
+    /// The version of the newest checkpoint on the volume; 0 if there is none. If the group knows a later one as complete, the
+    /// volume is outdated.
+    pub checkpoint: u64,
+    /// How long a peer may be silent before its link is lost and it counts as missing.
+    pub link_timeout: Duration,
+    /// The other workers; `None` if this is the only one.
+    pub peers: Option<Peers>,
+    /// The number of log entries between two snapshots.
+    pub(crate) snapshot_entries: u64,
+}
+
+impl Config {
+    /// The settings of a job's only worker, without a checkpoint.
+    pub fn new(job_uid: impl Into<String>, epoch: u64, build: impl Into<String>, directory: impl Into<PathBuf>) -> Self {
+        Self {
+            job_uid: job_uid.into(),
+            epoch,
+            build: build.into(),
+            directory: directory.into(),
+            checkpoint: 0,
+            link_timeout: LINK_TIMEOUT_DEFAULT,
+            peers: None,
+            snapshot_entries: SNAPSHOT_ENTRIES,
+        }
+    }
+}
+
+/// How the workers of a job reach each other.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Peers {
+    /// This worker's index in `addresses`.
+    pub ordinal: usize,
+    /// `host:port` of every worker, including this one. Names are resolved for each new connection.
+    pub addresses: Vec<String>,
+    /// This worker's IP address. It is sent to the peers with the listener's port, so that they don't have to wait for DNS.
+    pub advertise: Option<IpAddr>,
+    /// The bound peer port.
+    pub listener: TcpListener,
+    /// The certificates.
+    pub tls: Arc<dyn TlsProvider>,
+}
+
+impl Peers {
+    /// Settings without an advertised address.
+    pub fn new(ordinal: usize, addresses: Vec<String>, listener: TcpListener, tls: Arc<dyn TlsProvider>) -> Self {
+        Self { ordinal, addresses, advertise: None, listener, tls }
+    }
+}

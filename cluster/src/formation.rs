@@ -1,0 +1,125 @@
+//! Forms the Raft group, and checks this worker's volume against what its peers know.
+//!
+//! Raft is only safe if no member forgets its vote or an entry that it has acknowledged. So a group consists of volumes, not of
+//! ordinals, and a worker whose volume was replaced or restored from an older copy stays out.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use crate::context::Context;
+use crate::greeting::Answer;
+use crate::raft::{self, Store, VOTERS_MAX};
+use crate::volume::{Group, Volume};
+use crate::{Error, lock};
+
+/// Once a quorum has confirmed the volume, how long the other peers have to object before Raft starts.
+const OBJECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Joins the group and runs Raft, until either fails.
+pub(crate) async fn run(context: &Arc<Context>, volume: Arc<Mutex<Volume>>) -> Result<Infallible, Error> {
+    let (group, is_new) = match context.group.get() {
+        Some(group) => (group.clone(), false),
+        None => (find_group(context).await?, true),
+    };
+    let opened = tokio::task::spawn_blocking({
+        let context = context.clone();
+        move || {
+            let mut volume = lock(&volume);
+            let store = if is_new { volume.join(&group) } else { volume.reopen(&group) }?;
+            context.group.get_or_init(|| group);
+            Ok(context.store.get_or_init(|| store).clone())
+        }
+    });
+    let store = opened.await.map_err(|error| Error::RaftFailed(format!("cannot open the Raft log: {error}")))??;
+    confirm_volume(context, &store).await?;
+    tokio::select! {
+        result = raft::run(context, store.clone()) => result,
+        result = keep_checking_log(context, &store) => result,
+    }
+}
+
+/// The answers of the reachable peers, with their ordinals.
+fn answers(context: &Context) -> Vec<(usize, Answer)> {
+    context.others().filter_map(|peer| Some((peer.ordinal, peer.state().answer.clone()?))).collect()
+}
+
+/// The answers of the reachable peers that have joined this worker's group.
+fn answers_of_members(context: &Context) -> Vec<(usize, Answer)> {
+    let id = context.group.get().map(|group| &group.id);
+    answers(context).into_iter().filter(|(_, answer)| answer.greeting.group.as_ref() == id).collect()
+}
+
+/// Adopts the group that names this volume, or forms one when all peers have answered and none has a group.
+async fn find_group(context: &Context) -> Result<Group, Error> {
+    let (identity, volume) = (&context.identity, context.process.volume);
+    loop {
+        let answers = answers(context);
+        let groups = || answers.iter().filter_map(|(_, answer)| answer.group.as_ref()).filter(|group| group.matches(identity));
+        if let Some(group) = groups().find(|group| group.volumes[identity.ordinal] == volume) {
+            return Ok(group.clone());
+        }
+        if groups().next().is_some() {
+            return Err(lost(context, "was emptied or replaced: the other workers formed their Raft group with another one"));
+        }
+        if answers.len() + 1 == identity.workers {
+            let mut volumes = vec![volume; identity.workers];
+            answers.iter().for_each(|(ordinal, answer)| volumes[*ordinal] = answer.greeting.process.volume);
+            return Ok(Group::new(identity, volumes));
+        }
+        context.greeted.notified().await;
+    }
+}
+
+/// Waits until a quorum has answered, and nobody knows of anything that this volume lacks.
+async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
+    let voters = context.identity.workers.min(VOTERS_MAX);
+    let mut quorum_since = None;
+    loop {
+        if context.others().filter(|peer| peer.state().is_in_other_group).count() > context.identity.workers / 2 {
+            return Err(lost(context, "belongs to another Raft group than those of most workers"));
+        }
+        // A checkpoint needs every worker, so none can have completed while this one was away.
+        if let Some((peer, answer)) = answers_of_members(context).iter().find(|(_, answer)| answer.complete > context.checkpoint)
+        {
+            let (complete, own) = (answer.complete, context.checkpoint);
+            let has = if own == 0 { "it has none".to_owned() } else { format!("its newest is {own}") };
+            return Err(lost(context, &format!("is outdated: worker {peer} knows checkpoint {complete} as complete, but {has}")));
+        }
+        check_log(context, store)?;
+        let present = answers(context).into_iter().map(|(ordinal, _)| ordinal).chain([context.identity.ordinal]);
+        if present.filter(|ordinal| *ordinal < voters).count() > voters / 2 {
+            let since = *quorum_since.get_or_insert_with(Instant::now);
+            if context.others().all(|peer| peer.state().was_greeted) || since.elapsed() >= OBJECTION_TIMEOUT {
+                return Ok(());
+            }
+        }
+        let _ = timeout(OBJECTION_TIMEOUT / 4, context.greeted.notified()).await;
+    }
+}
+
+/// The peer that knows most may have been unreachable when Raft started.
+async fn keep_checking_log(context: &Context, store: &Store) -> Result<Infallible, Error> {
+    loop {
+        context.greeted.notified().await;
+        check_log(context, store)?;
+    }
+}
+
+fn check_log(context: &Context, store: &Store) -> Result<(), Error> {
+    let answers = answers_of_members(context);
+    let own = store.progress();
+    let Some((peer, answer)) = answers.iter().find(|(_, answer)| own.is_behind(answer.your_progress)) else { return Ok(()) };
+    let seen = answer.your_progress;
+    let reason = format!(
+        "is outdated: its Raft log has {} entries and term {}, but worker {peer} has seen it with {} entries and term {}",
+        own.entries, own.term, seen.entries, seen.term
+    );
+    Err(lost(context, &reason))
+}
+
+fn lost(context: &Context, reason: &str) -> Error {
+    Error::StateLost(format!("the volume of worker {} ({}) {reason}", context.identity.ordinal, context.directory.display()))
+}

@@ -1,0 +1,256 @@
+//! Workers greet each other once a second. That forms the group, spreads addresses, and shows who is missing.
+//!
+//! Greetings are JSON, and `identity` keeps its layout, so that any two builds can tell how they differ.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tiderace_protocol::Log;
+
+use crate::Error;
+use crate::client::{Client, RequestError};
+use crate::context::Context;
+use crate::peer::Peer;
+use crate::raft::{Progress, Store};
+use crate::server::GREETING_PATH;
+use crate::volume::Group;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failed greeting. It doubles up to [`INTERVAL`].
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a worker was started as.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub job: String,
+    pub epoch: u64,
+    pub build: String,
+    pub workers: usize,
+    pub ordinal: usize,
+}
+
+/// One start of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub volume: u64,
+    pub incarnation: u64,
+    /// Random, as a restored volume repeats an incarnation.
+    pub nonce: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope<T> {
+    identity: Identity,
+    /// Withheld from a worker with another identity.
+    body: Option<T>,
+}
+
+/// What a worker says about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub process: Process,
+    pub group: Option<String>,
+    address: Option<SocketAddr>,
+    /// What is durable in its log.
+    progress: Progress,
+    has_lost_state: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub greeting: Greeting,
+    /// The answering worker's group, if the asking one doesn't have it.
+    pub group: Option<Group>,
+    /// The newest checkpoint that it knows as complete.
+    pub complete: u64,
+    /// How far the asking worker's log is known to have come.
+    pub your_progress: Progress,
+}
+
+impl Identity {
+    fn check(&self, peer: &Self) -> Result<(), Error> {
+        let traits = |identity: &Self| {
+            [
+                ("job", identity.job.clone()),
+                ("deploy epoch", identity.epoch.to_string()),
+                ("build", identity.build.clone()),
+                ("worker count", identity.workers.to_string()),
+            ]
+        };
+        match traits(peer).into_iter().zip(traits(self)).find(|(theirs, ours)| theirs != ours) {
+            Some(((name, theirs), (_, ours))) => Err(Error::PeerMismatch(format!(
+                "worker {} has {name} {:.100}, but worker {} has {ours}",
+                peer.ordinal,
+                theirs.escape_debug().to_string(),
+                self.ordinal
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn greeting(context: &Context) -> Greeting {
+    Greeting {
+        process: context.process,
+        group: context.group.get().map(|group| group.id.clone()),
+        address: context.advertise,
+        progress: context.store.get().map(Store::durable_progress).unwrap_or_default(),
+        has_lost_state: matches!(context.failure.get(), Some(Error::StateLost(_))),
+    }
+}
+
+fn encode<T: Serialize>(context: &Context, body: Option<T>) -> Bytes {
+    serde_json::to_vec(&Envelope { identity: context.identity.clone(), body }).expect("plain data always serializes").into()
+}
+
+/// Returns the sender's ordinal and the body, if the sender has our identity.
+pub(crate) fn decode<T: DeserializeOwned>(identity: &Identity, bytes: &[u8]) -> Result<(usize, T), Error> {
+    let malformed =
+        |error: serde_json::Error| Error::BadFrame(format!("cannot parse a peer's greeting: {:.200}", error.to_string()));
+    let envelope: Envelope<serde_json::Value> = serde_json::from_slice(bytes).map_err(malformed)?;
+    identity.check(&envelope.identity)?;
+    let ordinal = envelope.identity.ordinal;
+    if ordinal == identity.ordinal || ordinal >= identity.workers {
+        return Err(Error::PeerMismatch(format!("an unexpected peer says that it is worker {ordinal}")));
+    }
+    Ok((ordinal, serde_json::from_value(envelope.body.unwrap_or_default()).map_err(malformed)?))
+}
+
+/// Refuses a worker that doesn't belong to this worker's group.
+fn check_member(context: &Context, ordinal: usize, greeting: &Greeting) -> Result<(), Error> {
+    if greeting.has_lost_state {
+        return Err(Error::StateLost(format!("the volume of worker {ordinal} is empty or outdated")));
+    }
+    let Some(group) = context.group.get() else { return Ok(()) };
+    if greeting.group.as_ref().is_some_and(|id| *id != group.id) {
+        return Err(Error::PeerMismatch(format!("worker {ordinal} belongs to another Raft group")));
+    }
+    if group.volumes[ordinal] != greeting.process.volume {
+        return Err(Error::StateLost(format!("the volume of worker {ordinal} was emptied or replaced")));
+    }
+    Ok(())
+}
+
+fn record(context: &Context, peer: &Peer, greeting: &Greeting) {
+    let mut state = peer.state();
+    state.advertised = greeting.address;
+    if context.group.get().is_some_and(|group| Some(&group.id) == greeting.group.as_ref()) {
+        state.progress.raise(greeting.progress);
+    }
+}
+
+/// Answers a peer's greeting. A refused peer is told enough to know why.
+pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
+    let (ordinal, theirs) = match decode::<Greeting>(&context.identity, request) {
+        Ok(decoded) => decoded,
+        Err(error) => {
+            context.reject(error);
+            return encode::<Answer>(context, None);
+        }
+    };
+    let peer = &context.peers[ordinal];
+    let known = *peer.process.borrow();
+    let is_superseded =
+        known.is_some_and(|known| known.volume == theirs.process.volume && known.incarnation > theirs.process.incarnation);
+    match check_member(context, ordinal, &theirs) {
+        Ok(()) if is_superseded => {}
+        Ok(()) => {
+            record(context, peer, &theirs);
+            if peer.set_process(theirs.process) || !peer.is_reachable() {
+                peer.greet.notify_one();
+            }
+        }
+        Err(error) => {
+            // It may exit before this worker greets it.
+            let mut state = peer.state();
+            if state.answer.is_none() || known == Some(theirs.process) {
+                (state.answer, state.refusal) = (None, Some(error.clone()));
+            }
+            drop(state);
+            context.reject(error);
+        }
+    }
+    let answer = Answer {
+        greeting: greeting(context),
+        group: context.group.get().filter(|group| Some(&group.id) != theirs.group.as_ref()).cloned(),
+        complete: context.log.state().complete,
+        your_progress: peer.state().progress,
+    };
+    encode(context, Some(answer))
+}
+
+/// Greets a peer for as long as the node runs.
+pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infallible {
+    let client = Client::new(context.clone(), ordinal);
+    let peer = client.peer();
+    let mut retry = RETRY_INTERVAL;
+    loop {
+        let reply = client.post(GREETING_PATH, encode(&context, Some(greeting(&context)))).await;
+        let pause = if take_reply(&context, peer, reply) {
+            retry = RETRY_INTERVAL;
+            INTERVAL
+        } else {
+            client.disconnect().await;
+            retry = INTERVAL.min(retry * 2);
+            retry
+        };
+        context.greeted.notify_one();
+        // Two workers that wake each other must not spin.
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        let _ = tokio::time::timeout(pause - RETRY_INTERVAL, peer.greet.notified()).await;
+    }
+}
+
+/// Updates what is known about a peer, and returns whether it is reachable.
+fn take_reply(context: &Context, peer: &Peer, reply: Result<Bytes, RequestError>) -> bool {
+    let (ordinal, address) = (peer.ordinal, &peer.address);
+    let mut is_in_other_group = false;
+    let result = match reply {
+        Ok(bytes) => decode::<Answer>(&context.identity, &bytes).and_then(|(from, answer)| {
+            if from != ordinal {
+                return Err(Error::PeerMismatch(format!("expected worker {ordinal} at {address}, but found worker {from}")));
+            }
+            let checked = check_member(context, ordinal, &answer.greeting);
+            is_in_other_group = matches!(checked, Err(Error::PeerMismatch(_)));
+            checked.map(|()| answer)
+        }),
+        Err(error @ RequestError::Certificate(_)) => Err(Error::PeerMismatch(format!("worker {ordinal} at {address}: {error}"))),
+        Err(RequestError::Other(reason)) => {
+            let mut state = peer.state();
+            if state.answer.take().is_some() {
+                tracing::warn!("worker {ordinal} is unreachable: {reason}");
+            }
+            (state.was_greeted, state.is_in_other_group, state.last_error) = (true, false, Some(reason));
+            return false;
+        }
+    };
+    if let Ok(answer) = &result {
+        record(context, peer, &answer.greeting);
+        peer.set_process(answer.greeting.process);
+    }
+    let mut state = peer.state();
+    (state.was_greeted, state.is_in_other_group) = (true, is_in_other_group);
+    match result {
+        Ok(answer) => {
+            if state.answer.replace(answer).is_none() {
+                tracing::info!("worker {ordinal} is reachable");
+            }
+            (state.last_seen, state.last_error, state.refusal) = (SystemTime::now(), None, None);
+            true
+        }
+        Err(error) => {
+            if state.refusal.as_ref() != Some(&error) {
+                tracing::warn!("refused a peer: {error}");
+            }
+            // Another pod may have got the address that it advertised.
+            (state.answer, state.advertised) = (None, None);
+            (state.last_error, state.refusal) = (Some(error.to_string()), Some(error));
+            false
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! What a worker knows about another one.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::SystemTime;
+
+use tokio::sync::{Notify, Semaphore, watch};
+
+use crate::greeting::{Answer, Process};
+use crate::raft::{Progress, Vote};
+use crate::{Error, PeerStatus, lock};
+
+pub(crate) struct Peer {
+    pub ordinal: usize,
+    /// `host:port`.
+    pub address: String,
+    /// Its newest known process. Connections to an earlier one are given up, as they may hang until they time out.
+    pub process: watch::Sender<Option<Process>>,
+    /// Requests a greeting now.
+    pub greet: Notify,
+    /// One DNS lookup at a time: they block a thread, and cannot be cancelled.
+    pub lookup: Arc<Semaphore>,
+    state: Mutex<PeerState>,
+}
+
+pub(crate) struct PeerState {
+    /// The address that it has sent us.
+    pub advertised: Option<SocketAddr>,
+    /// Its answer to the last greeting, if that was accepted.
+    pub answer: Option<Answer>,
+    /// Its last answer came from another group of this job and epoch.
+    pub is_in_other_group: bool,
+    pub was_greeted: bool,
+    pub last_seen: SystemTime,
+    pub last_error: Option<String>,
+    pub refusal: Option<Error>,
+    /// How far its log is known to have come.
+    pub progress: Progress,
+    /// How many entries it has acknowledged to this worker as the leader with this vote.
+    acknowledged: Option<(Vote, u64)>,
+    /// How many entries this worker has told it are committed.
+    known_commit: u64,
+}
+
+impl Peer {
+    pub fn new(ordinal: usize, address: String) -> Self {
+        let state = PeerState {
+            advertised: None,
+            answer: None,
+            is_in_other_group: false,
+            was_greeted: false,
+            last_seen: SystemTime::now(),
+            last_error: None,
+            refusal: None,
+            progress: Progress::default(),
+            acknowledged: None,
+            known_commit: 0,
+        };
+        let (process, lookup) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
+        Self { ordinal, address, process, greet: Notify::new(), lookup, state: Mutex::new(state) }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, PeerState> {
+        lock(&self.state)
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        self.state().answer.is_some()
+    }
+
+    /// Records its process, and returns whether that is a new one.
+    pub fn set_process(&self, process: Process) -> bool {
+        self.process.send_if_modified(|known| known.replace(process) != Some(process))
+    }
+
+    /// Records that it has stored `entries` entries of the leader with this vote, and knows `committed` of them as committed.
+    pub fn acknowledge(&self, vote: Vote, entries: u64, committed: u64) {
+        let mut state = self.state();
+        state.progress.raise(Progress { term: vote.leader_id.term, entries });
+        state.known_commit = state.known_commit.max(committed);
+        if state.acknowledged.is_none_or(|known| known < (vote, entries)) {
+            state.acknowledged = Some((vote, entries));
+        }
+    }
+
+    pub fn acknowledged(&self, vote: Vote) -> u64 {
+        self.state().acknowledged.filter(|(known, _)| *known == vote).map_or(0, |(_, entries)| entries)
+    }
+
+    pub fn known_commit(&self) -> u64 {
+        self.state().known_commit
+    }
+
+    pub fn status(&self) -> PeerStatus {
+        let state = self.state();
+        let reachable = state.answer.is_some();
+        PeerStatus {
+            ordinal: self.ordinal,
+            reachable,
+            missing_since: (!reachable).then_some(state.last_seen),
+            last_error: state.last_error.clone(),
+            refusal: state.refusal.clone(),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Tests with all workers in one process, on loopback.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod decoders;
+mod group;
+mod harness;
+mod links;
+mod peers;
+mod store;
+mod volumes;

@@ -1,0 +1,155 @@
+//! What a worker keeps on its volume.
+//!
+//! ```text
+//! volume.json   the volume's ID, its incarnation, and its group
+//! log-GROUP/    the group's Raft log
+//! lock          held while a node runs
+//! ```
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tiderace_storage::{FileDevice, create_directory, sync_directory};
+
+use crate::greeting::Identity;
+use crate::raft::{Store, first_entry};
+use crate::{Error, random};
+
+const RECORD_FILE: &str = "volume.json";
+const RECORD_BYTES_MAX: u64 = 64 << 10;
+const LOG_PREFIX: &str = "log-";
+
+/// The volumes that form a Raft group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub id: String,
+    /// By ordinal.
+    pub volumes: Vec<u64>,
+}
+
+impl Group {
+    /// The ID covers the build, so that a log is only ever read by the program that wrote it.
+    pub fn new(identity: &Identity, volumes: Vec<u64>) -> Self {
+        let text = serde_json::json!([identity.job, identity.epoch, identity.build, volumes]).to_string();
+        let hash = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+        Self { id: hash.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect(), volumes }
+    }
+
+    /// Whether it is a group of this job, epoch, build and size.
+    pub fn matches(&self, identity: &Identity) -> bool {
+        self.volumes.len() == identity.workers && *self == Self::new(identity, self.volumes.clone())
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    id: u64,
+    incarnation: u64,
+    group: Option<Group>,
+}
+
+/// The node's directory, locked. All calls block.
+#[derive(Debug)]
+pub(crate) struct Volume {
+    directory: PathBuf,
+    record: Record,
+    _lock: File,
+}
+
+impl Volume {
+    /// Opens or creates the directory, and counts this start.
+    pub fn open(directory: &Path) -> Result<Self, Error> {
+        let failed = |error| cannot_use(directory, &error);
+        create_directory(directory).map_err(failed)?;
+        let lock = File::create(directory.join("lock")).map_err(failed)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => cannot_use(directory, &"another worker is using it"),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        let mut record = match File::open(directory.join(RECORD_FILE)) {
+            Ok(file) => serde_json::from_reader(io::BufReader::new(file.take(RECORD_BYTES_MAX)))
+                .map_err(|error| cannot_use(directory, &format!("cannot parse {RECORD_FILE}: {error}")))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Record { id: random()?, incarnation: 0, group: None },
+            Err(error) => return Err(failed(error)),
+        };
+        record.incarnation = record.incarnation.saturating_add(1);
+        let volume = Self { directory: directory.to_owned(), record, _lock: lock };
+        volume.save().map_err(failed)?;
+        Ok(volume)
+    }
+
+    pub fn id(&self) -> u64 {
+        self.record.id
+    }
+
+    pub fn incarnation(&self) -> u64 {
+        self.record.incarnation
+    }
+
+    /// The group that this worker has joined before. A job's only worker always starts a new one.
+    pub fn group(&self, identity: &Identity) -> Option<Group> {
+        self.record.group.clone().filter(|group| identity.workers > 1 && group.matches(identity))
+    }
+
+    /// Opens the log of the recorded group.
+    pub fn reopen(&self, group: &Group) -> Result<Store, Error> {
+        let store = self.open_log(group, false)?;
+        if store.progress().entries == 0 {
+            store.close();
+            return Err(Error::StateLost(format!("the Raft log in {} is missing", self.directory.display())));
+        }
+        Ok(store)
+    }
+
+    /// Creates the log of a new group, records the group, and removes all other logs.
+    pub fn join(&mut self, group: &Group) -> Result<Store, Error> {
+        let (directory, name) = (self.directory.clone(), log_name(group));
+        let failed = |error| cannot_use(&directory, &error);
+        self.remove_logs(|other| other == name).map_err(failed)?;
+        // The log comes first, so a recorded group without one proves a loss.
+        let store = self.open_log(group, true)?;
+        if self.record.group.as_ref() != Some(group) {
+            self.record.group = Some(group.clone());
+            self.save().map_err(failed)?;
+        }
+        self.remove_logs(|other| other != name).map_err(failed)?;
+        Ok(store)
+    }
+
+    fn open_log(&self, group: &Group, is_new: bool) -> Result<Store, Error> {
+        let path = self.directory.join(log_name(group));
+        // Plain file I/O: the log has a thread of its own, and pods may forbid io_uring.
+        let device = FileDevice::open(&path).map_err(|error| cannot_use(&path, &error))?;
+        let first = is_new.then(|| first_entry(group.volumes.len()));
+        Store::open(device, random()?, first).map_err(|error| cannot_use(&path, &error))
+    }
+
+    fn remove_logs(&self, is_obsolete: impl Fn(&str) -> bool) -> io::Result<()> {
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(|name| name.starts_with(LOG_PREFIX) && is_obsolete(name)) {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn save(&self) -> io::Result<()> {
+        let temporary = self.directory.join("volume.json.tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec(&self.record)?)?;
+        file.sync_all()?;
+        fs::rename(temporary, self.directory.join(RECORD_FILE))?;
+        sync_directory(&self.directory)
+    }
+}
+
+fn log_name(group: &Group) -> String {
+    format!("{LOG_PREFIX}{}", group.id)
+}
+
+fn cannot_use(directory: &Path, reason: &dyn std::fmt::Display) -> Error {
+    Error::RaftFailed(format!("cannot use the Raft directory {}: {reason}", directory.display()))
+}
