@@ -130,6 +130,11 @@ pub trait Operator: Send {
         Ok(std::task::Poll::Ready(None))
     }
 
+    /// What may reduce its input on the sending core, before an exchange. Only called if the job has several cores.
+    fn combiner(&self) -> Result<Option<Box<dyn Combiner>>> {
+        Ok(None)
+    }
+
     /// Lookup counters, if this is a lookup join.
     fn lookups(&self) -> Option<lookup::LookupCounts> {
         None
@@ -160,6 +165,13 @@ pub trait Operator: Send {
     /// Called when the current epoch has ended on all inputs; `mark.watermark` is their minimum. State changes become visible
     /// downstream here.
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress>;
+}
+
+/// Reduces the rows for an operator before they are exchanged, as a combiner does in MapReduce. Keeps nothing between calls.
+pub trait Combiner: Send {
+    /// Fewer rows that mean the same to the operator, or `None` to send `batch` as it is. They have the routing key in the same
+    /// columns, and a schema that the operator can tell from its input's by the metadata.
+    fn combine(&mut self, batch: &DeltaBatch) -> Result<Option<DeltaBatch>>;
 }
 
 /// The context of a call.

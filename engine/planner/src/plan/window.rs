@@ -268,8 +268,8 @@ pub(super) fn aggregate(
     let route = if key_count == 0 { Route::Single } else { Route::Hash((0..key_count).collect()) };
     let node = NodeId(builder.graph.nodes.len() as u32);
     let factory: OperatorFactory = {
-        let plan = plan.clone();
-        Arc::new(move |core| Ok(Box::new(WindowAggregate::new(&plan, node, core)?) as Box<dyn Operator>))
+        let (plan, combines) = (plan.clone(), builder.phases != super::settings::AggregatePhases::One);
+        Arc::new(move |core| Ok(Box::new(WindowAggregate::new(&plan, node, core)?.combining(combines)) as Box<dyn Operator>))
     };
     let kept = if emission.lateness_us > 0 {
         let lateness = crate::sql::interval::literal(0, 0, emission.lateness_us);

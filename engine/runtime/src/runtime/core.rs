@@ -259,7 +259,13 @@ impl Core {
                 graph.nodes[at].inputs.iter().for_each(|input| nodes[input.from.0 as usize].waits_for_time = true);
             }
         }
-        let (exchange, mut inboxes) = Exchange::new(graph, links, plan.owners.clone(), options.exchange_rows)?;
+        let (mut exchange, mut inboxes) = Exchange::new(graph, links, plan.owners.clone(), options.exchange_rows)?;
+        // A profile counts the rows and keys of the query itself.
+        for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.profile.is_none()) {
+            if let Stage::Operator(operator) = &node.stage {
+                exchange.combine_for(at, || operator.combiner())?;
+            }
+        }
         for (inbox, saved) in inboxes.iter_mut().zip(states.unwrap_or_default()) {
             if let Some(us) = saved.watermark_us {
                 inbox.resume(Watermark(us));

@@ -32,7 +32,7 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 use crate::key::{KeyCodec, Keys};
-use crate::operators::{PORT_MAIN, Port};
+use crate::operators::{Combiner, PORT_MAIN, Port};
 
 /// Capacity of a ring between two cores, in frames. Further frames queue at the sender, within their lanes' limits.
 const RING_FRAMES: usize = 1024;
@@ -160,18 +160,18 @@ struct Gathered {
     sent_bytes: u64,
 }
 
-#[derive(Debug)]
 struct Edge {
     port: Port,
     to: usize,
     /// The reader's first lane of this edge: the only one when local, else that of core 0.
     lane: usize,
     route: EdgeRoute,
+    /// Reduces rows before they are routed.
+    combiner: Option<Box<dyn Combiner>>,
     gathered: Vec<Gathered>,
 }
 
 /// The edges of a graph as one core uses them.
-#[derive(Debug)]
 pub(super) struct Exchange {
     links: Links,
     waiting: Vec<VecDeque<Packet>>,
@@ -223,7 +223,7 @@ impl Exchange {
                 ports.resize(lanes.len(), port);
                 outputs[from].push(edges.len());
                 let gathered = (0..cores).map(|_| Gathered::default()).collect();
-                edges.push(Edge { port: input.port, to, lane, route, gathered });
+                edges.push(Edge { port: input.port, to, lane, route, combiner: None, gathered });
             }
             inboxes.push(Inbox::new(ports));
             node_lanes.push(lanes);
@@ -242,6 +242,14 @@ impl Exchange {
             owed: Vec::new(),
         };
         Ok((exchange, inboxes))
+    }
+
+    /// Has the rows for `reader` reduced before they go to other cores.
+    pub fn combine_for(&mut self, reader: usize, combiner: impl Fn() -> Result<Option<Box<dyn Combiner>>>) -> Result<()> {
+        for edge in self.edges.iter_mut().filter(|edge| edge.to == reader && !matches!(edge.route, EdgeRoute::Local)) {
+            edge.combiner = combiner()?;
+        }
+        Ok(())
     }
 
     /// How many lanes lead into this core's nodes.
@@ -305,6 +313,8 @@ impl Exchange {
     fn send_over(&mut self, edge: usize, batch: DeltaBatch, inboxes: &mut [Inbox]) -> Result<()> {
         let spec = &mut self.edges[edge];
         let cores = self.links.cores();
+        let combined = spec.combiner.as_mut().map(|combiner| combiner.combine(&batch)).transpose()?;
+        let batch = combined.flatten().unwrap_or(batch);
         match &mut spec.route {
             EdgeRoute::Local => {
                 let batch = compact_if(inboxes[spec.to].lane_bytes(spec.lane) > 0, batch)?;
@@ -342,8 +352,10 @@ impl Exchange {
         let piece = compact_if(must_wait, piece)?;
         let bytes = piece.charged_bytes();
         let large = piece.num_rows() >= self.piece_rows || bytes >= PIECE_BYTES;
-        if large {
-            self.release(edge, to, inboxes)?; // so that the large piece goes as it is, without a copy
+        // A large piece goes as it is, without a copy. Combined rows can't share a batch with others.
+        let differs = |other: &DeltaBatch| other.rows.schema_ref().metadata() != piece.rows.schema_ref().metadata();
+        if large || self.edges[edge].gathered[to].pieces.first().is_some_and(differs) {
+            self.release(edge, to, inboxes)?;
         }
         let gathered = &mut self.edges[edge].gathered[to];
         gathered.rows += piece.num_rows();

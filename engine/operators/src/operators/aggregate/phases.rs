@@ -127,7 +127,7 @@ pub struct LocalAggregate {
 
 /// Tracks how much the first phase reduces its input.
 #[derive(Debug, Default)]
-struct Reduction {
+pub(crate) struct Reduction {
     rows: usize,
     groups: usize,
     off: bool,
@@ -141,7 +141,7 @@ impl Reduction {
     const BATCHES_OFF: u32 = 256;
 
     /// Whether the next batch is pre-aggregated.
-    fn is_on(&mut self) -> bool {
+    pub(crate) fn is_on(&mut self) -> bool {
         if self.off {
             self.batches_off += 1;
             if self.batches_off >= Self::BATCHES_OFF {
@@ -151,7 +151,7 @@ impl Reduction {
         !self.off
     }
 
-    fn saw(&mut self, rows: usize, groups: usize) {
+    pub(crate) fn saw(&mut self, rows: usize, groups: usize) {
         self.rows += rows;
         self.groups += groups;
         if self.rows >= Self::ROWS {

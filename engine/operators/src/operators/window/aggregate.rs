@@ -10,6 +10,7 @@ use foldhash::HashMap;
 use tiderace_storage::{KeyBatch, Shard};
 
 use super::assign::{WindowTime, epoch_time_out_of_range, internal, refuse, timestamp_type, timestamps, window_fields};
+use super::combine::{WindowCombiner, is_partial};
 use super::fire::Firing;
 use super::panes::{PaneKind, Panes};
 use super::spec::{Refusal, Window, WindowCursor, WindowSpec};
@@ -19,7 +20,7 @@ use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::aggregate::{AggregateCall, Aggregates};
 use crate::operators::group_finder::GroupFinder;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
+use crate::operators::{Combiner, EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
 use crate::state::Tables;
 
 /// Where a row's windows come from.
@@ -147,6 +148,8 @@ pub struct WindowAggregate {
     pub(super) firing: Firing,
     keys: Keys,
     finder: GroupFinder,
+    /// Whether senders may aggregate its input first.
+    combines: bool,
 }
 
 /// Slices are shared if slices per window are fewer than this factor times windows per row.
@@ -186,8 +189,15 @@ impl WindowAggregate {
             firing: Firing::default(),
             keys: Keys::default(),
             finder: GroupFinder::default(),
+            combines: false,
             plan: plan.clone(),
         })
+    }
+
+    /// Lets the sending cores aggregate each batch by key and slice, where the aggregates allow it.
+    #[must_use]
+    pub fn combining(self, combines: bool) -> Self {
+        Self { combines, ..self }
     }
 
     /// Whether windows share slices (a row is aggregated once, whatever the number of its windows); for EXPLAIN.
@@ -215,7 +225,7 @@ impl WindowAggregate {
         let rows = batch.num_rows();
         match self.plan.windows {
             WindowSource::Assign { time: WindowTime::Column(column), spec } => {
-                let times = timestamps(&batch.rows, column)?;
+                let times = timestamps(&batch.rows, if is_partial(&batch.rows) { self.plan.keys.len() } else { column })?;
                 let mut cursor = WindowCursor::new(spec);
                 let mut next = 0;
                 while next < rows as u32 {
@@ -296,6 +306,9 @@ impl WindowAggregate {
             pane.touched.note(table, self.aggregates.touched(), self.aggregates.slot_width());
         }
         let table = pane.table;
+        if is_partial(&batch.rows) {
+            return self.aggregates.apply_partial(shard, table, &batch.rows.columns()[self.plan.keys.len() + 1..]);
+        }
         self.aggregates.apply(shard, table, batch)
     }
 }
@@ -303,6 +316,11 @@ impl WindowAggregate {
 impl Operator for WindowAggregate {
     fn tables(&self) -> Option<&Tables> {
         Some(&self.tables)
+    }
+
+    fn combiner(&self) -> Result<Option<Box<dyn Combiner>>> {
+        let combiner = if self.combines { WindowCombiner::new(&self.plan)? } else { None };
+        Ok(combiner.map(|combiner| Box::new(combiner) as _))
     }
 
     fn waits_for_time(&self) -> bool {

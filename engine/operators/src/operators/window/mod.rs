@@ -7,6 +7,7 @@
 
 mod aggregate;
 mod assign;
+mod combine;
 mod fire;
 mod grid;
 #[cfg(test)]
