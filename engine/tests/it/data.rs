@@ -18,10 +18,12 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tiderace_engine::batch::{DeltaBatch, Weights};
 use tiderace_engine::connect::memory::{MemoryInput, Registration};
 use tiderace_engine::connect::parse_duration;
+use tiderace_engine::error::Code;
 use tiderace_engine::ids::CoreId;
 use tiderace_engine::plan::{PlanOptions, plan};
 use tiderace_engine::runtime::env::{EnvFactory, VirtualEnv};
-use tiderace_engine::runtime::{Job, JobOptions, JobReport};
+use tiderace_engine::runtime::graph::Graph;
+use tiderace_engine::runtime::{Job, JobOptions, JobReport, Worker};
 
 /// A small generator of random numbers (splitmix64): the same for a seed everywhere.
 pub struct Rng(u64);
@@ -272,9 +274,37 @@ pub fn empty(table: &Table, name: &str) -> (String, Registration) {
     (table.ddl().replace(&format!("'name' = '{}'", table.name), &format!("'name' = '{name}'")), registration)
 }
 
-/// Runs `sql` (one query, perhaps with EMIT) over `inputs` and gives the net rows.
+/// Runs `sql` (one query, perhaps with EMIT) over `inputs` and gives the net rows. With every fourth seed, each core is a worker.
 pub fn run(tables: &[Table], inputs: Vec<Input>, sql: &str, cores: usize, seed: u64) -> Result<BTreeMap<String, i64>, String> {
+    if cores > 1 && (seed / 2).is_multiple_of(4) {
+        return run_on_workers(tables, inputs, sql, (cores, 1), seed);
+    }
     run_with(tables, inputs, sql, seed, JobOptions { cores, ..JobOptions::default() }).map(|(rows, _)| rows)
+}
+
+/// Like [`run`], on several workers in this process, which exchange encoded frames. The seed also decides who owns each vnode,
+/// and whether lanes hold only one byte.
+pub fn run_on_workers(
+    tables: &[Table],
+    inputs: Vec<Input>,
+    sql: &str,
+    (workers, cores_each): (usize, usize),
+    seed: u64,
+) -> Result<BTreeMap<String, i64>, String> {
+    let (mut rng, cores) = (Rng::new(seed), workers * cores_each);
+    let owners = (0..256).map(|_| rng.below(cores as u64) as u16).collect();
+    let edge_bytes_max = if rng.below(2) == 0 { 1 } else { 4 << 20 };
+    let options = JobOptions { cores, edge_bytes_max, ..JobOptions::default() };
+    let ran = run_graph(tables, inputs, sql, seed, options, |graph, options| {
+        let options = JobOptions { cores: cores_each, ..options };
+        let start = |worker| Job::start_as(&worker, graph.clone(), options.clone());
+        let jobs: Vec<Job> = Worker::in_process_with_owners(workers, owners).into_iter().map(start).collect();
+        let mut results: Vec<_> = jobs.iter().map(Job::wait).collect();
+        // The cause first, not the interruptions that it led to.
+        results.sort_by_key(|result| result.as_ref().map_or_else(|e| u8::from(e.code == Code::RunInterrupted), |_| 2));
+        results.remove(0).map_err(|e| e.to_string())
+    });
+    ran.map(|(rows, _)| rows)
 }
 
 /// Like [`run`], with custom options; also returns how the job ended.
@@ -296,6 +326,17 @@ pub fn run_by(
     seed: u64,
     options: JobOptions,
     drive: impl FnOnce(&dyn Fn() -> Job) -> Result<JobReport, String>,
+) -> Result<(BTreeMap<String, i64>, JobReport), String> {
+    run_graph(tables, inputs, sql, seed, options, |graph, options| drive(&|| Job::start(graph.clone(), options.clone())))
+}
+
+fn run_graph(
+    tables: &[Table],
+    inputs: Vec<Input>,
+    sql: &str,
+    seed: u64,
+    options: JobOptions,
+    drive: impl FnOnce(Graph, JobOptions) -> Result<JobReport, String>,
 ) -> Result<(BTreeMap<String, i64>, JobReport), String> {
     let (cores, job_options) = (options.cores, options);
     let mut text = String::new();
@@ -328,7 +369,7 @@ pub fn run_by(
     let result = result.clone();
     let env: EnvFactory = Arc::new(move |core: CoreId| Box::new(VirtualEnv::new(0, 120_000, seed, core)) as _);
     let options = JobOptions { pin: false, start_us: Some(0), env: Some(env), ..job_options };
-    let report = drive(&|| Job::start(job.graph.clone(), options.clone()))?;
+    let report = drive(job.graph, options)?;
     drop(names);
     let net = result.rows().map_err(|e| e.to_string())?;
     let weights = (0..net.num_rows()).map(|i| net.weights.get(i)).collect();

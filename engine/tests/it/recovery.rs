@@ -19,7 +19,7 @@ const FILES: u64 = 3;
 const KEYS: u64 = 500;
 
 /// A row of the input.
-struct Row {
+pub struct Row {
     id: u64,
     k: String,
     v: i64,
@@ -27,7 +27,7 @@ struct Row {
     second: u64,
 }
 
-fn rows(count: u64, seed: u64) -> Vec<Row> {
+pub fn rows(count: u64, seed: u64) -> Vec<Row> {
     let mut random = Rng::new(seed);
     let row = |id| {
         let v = random.below(40) as i64 - 10;
@@ -42,7 +42,7 @@ fn time(second: u64) -> String {
 }
 
 /// Writes row `i` to file `i % FILES`, with an occasional malformed line.
-fn write(rows: &[Row], folder: &Path) {
+pub fn write(rows: &[Row], folder: &Path) {
     fs::create_dir_all(folder).unwrap();
     for file in 0..FILES {
         let mut text = String::new();
@@ -57,7 +57,7 @@ fn write(rows: &[Row], folder: &Path) {
     }
 }
 
-fn sql(folder: &Path) -> String {
+pub fn sql(folder: &Path) -> String {
     let path = |name: &str| format!("'connector' = 'filesystem', 'path' = '{}/{name}'", folder.display());
     format!(
         "CREATE TABLE t (id BIGINT, k STRING, v BIGINT, name STRING, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND)
@@ -85,7 +85,7 @@ fn start(sql: &str, cores: usize, checkpoints: Option<CheckpointOptions>) -> Job
     Job::start(planned.graph, options)
 }
 
-fn checkpoints(folder: &Path, sql: &str) -> CheckpointOptions {
+pub fn checkpoints(folder: &Path, sql: &str) -> CheckpointOptions {
     CheckpointOptions {
         directory: folder.join("checkpoints"),
         interval_ms: 10,
@@ -95,7 +95,7 @@ fn checkpoints(folder: &Path, sql: &str) -> CheckpointOptions {
 }
 
 /// All lines of a table's visible files.
-fn lines(folder: &Path) -> Vec<Value> {
+pub fn lines(folder: &Path) -> Vec<Value> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let names =
         entries.map(|entry| entry.unwrap().path()).filter(|path| !path.file_name().unwrap().to_str().unwrap().starts_with('.'));
@@ -116,7 +116,7 @@ fn text(row: &Value, columns: &[&str]) -> String {
 }
 
 /// Checks the output against directly computed results.
-fn check(rows: &[Row], folder: &Path) {
+pub fn check(rows: &[Row], folder: &Path) {
     let seen = |table: &str, columns: &[&str]| count(lines(&folder.join(table)).iter().map(|row| (text(row, columns), 1)));
     let copied = rows.iter().filter(|row| row.v % 3 == 0 || row.v % 3 == 1).map(|row| (format!("{}|{}|", row.id, row.v), 1));
     assert_eq!(seen("copied", &["id", "v"]), count(copied), "each row once");

@@ -1,5 +1,5 @@
-//! SQL in, rows out: every case of `tests/slt/*.slt` at 1, 2 and 7 cores, over rows that are cut and shuffled at random inside
-//! the watermark bound, against the same query run by DataFusion as a batch (or against written rows where batch SQL can't
+//! SQL in, rows out: every case of `tests/slt/*.slt` at 1, 2 and 7 cores and on two workers of two cores, over rows that are
+//! cut and shuffled at random inside the watermark bound, against the same query run by DataFusion as a batch (or against written rows where batch SQL can't
 //! express it).
 //!
 //! A file is made of blocks, separated by empty lines; a line that begins with `#` is a comment:
@@ -27,8 +27,9 @@ use std::path::Path;
 use datafusion::prelude::SessionContext;
 use tiderace_engine::error::Code;
 use tiderace_engine::plan::{PlanOptions, plan};
+use tiderace_engine::runtime::JobOptions;
 
-use crate::data::{Rng, Table, cut, empty, net_rows, run};
+use crate::data::{Rng, Table, cut, empty, net_rows, run_on_workers, run_with};
 
 /// One case of a file.
 #[derive(Debug)]
@@ -134,12 +135,15 @@ fn check_query(
         None => batch_rows(&file.tables, batch.unwrap_or(sql)).map_err(|e| format!("{}.slt:{line} '{name}': {e}", file.name))?,
     };
     let base_seed: u64 = std::env::var("TIDERACE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
-    for cores in [1usize, 2, 7] {
+    for (workers, cores) in [(1, 1usize), (1, 2), (1, 7), (2, 4)] {
         let seed = base_seed * 1000 + line as u64 * 10 + cores as u64;
         let mut rng = Rng::new(seed);
         let inputs: Vec<_> = file.tables.iter().map(|t| cut(t, &mut rng)).collect();
-        let got = run(&file.tables, inputs, sql, cores, seed)
-            .map_err(|e| format!("{}.slt:{line} '{name}' at {cores} cores, TIDERACE_SEED={base_seed}: {e}", file.name))?;
+        let got = match workers {
+            1 => run_with(&file.tables, inputs, sql, seed, JobOptions { cores, ..JobOptions::default() }).map(|(rows, _)| rows),
+            _ => run_on_workers(&file.tables, inputs, sql, (workers, cores / workers), seed),
+        }
+        .map_err(|e| format!("{}.slt:{line} '{name}' at {cores} cores, TIDERACE_SEED={base_seed}: {e}", file.name))?;
         if got != expected {
             let missing: Vec<_> = expected.iter().filter(|(r, n)| got.get(*r) != Some(n)).take(5).collect();
             let extra: Vec<_> = got.iter().filter(|(r, n)| expected.get(*r) != Some(n)).take(5).collect();
