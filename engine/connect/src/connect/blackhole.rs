@@ -47,7 +47,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 /// The totals of the most recently planned sink of `table`; `None` when there is none, or its job is gone. Complete once the job
-/// has ended; before, writers may be behind by an epoch.
+/// has ended; before, writers may be behind by an epoch. With several workers, each has the totals of its own cores.
 #[must_use]
 pub fn total(table: &str) -> Option<Total> {
     let mut sinks = lock(&SINKS);
@@ -86,7 +86,7 @@ impl fmt::Display for Total {
 #[derive(Debug)]
 struct BlackholeSink {
     digest: bool,
-    /// Over all cores, as of the last epoch that each has ended.
+    /// Over this process's cores, as of the last epoch that each has ended.
     total: Arc<Mutex<Total>>,
 }
 
@@ -97,6 +97,10 @@ impl Sink for BlackholeSink {
 
     fn ring(&self) -> Ring {
         Ring::Core
+    }
+
+    fn supports_workers(&self) -> bool {
+        true
     }
 
     fn open(&self, _init: CoreInit, schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {

@@ -9,7 +9,8 @@ use arrow::datatypes::SchemaRef;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
 use super::{
-    ChangelogMode, Changes, ConnectorSpec, CoreInit, OptionSpec, OptionType, Ring, RowKind, Sink, SinkRef, SinkWriter, TableSpec,
+    ChangelogMode, Changes, ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Ring, RowKind, Sink, SinkRef, SinkWriter,
+    TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
@@ -46,7 +47,14 @@ fn plan(table: &TableSpec<'_>) -> Result<SinkRef> {
     let prefix = table.options.text("print-identifier").map(|id| format!("{id}> ")).unwrap_or_default();
     let stderr = table.options.bool("standard-error")?.unwrap_or(false);
     let open: OpenOutput = if stderr { || Box::new(io::stderr()) } else { || Box::new(io::stdout()) };
-    Ok(Arc::new(PrintSink { name: table.name.to_owned(), prefix, open, is_stdout: !stderr, closed: Arc::default() }))
+    Ok(Arc::new(PrintSink {
+        name: table.name.to_owned(),
+        prefix,
+        open,
+        is_stdout: !stderr,
+        closed: Arc::default(),
+        has_peers: AtomicBool::new(false),
+    }))
 }
 
 type OpenOutput = fn() -> Box<dyn Write + Send>;
@@ -60,6 +68,8 @@ struct PrintSink {
     is_stdout: bool,
     /// Whether the reader of the output has gone (`… | head`), so the rest can be discarded.
     closed: Arc<AtomicBool>,
+    /// Whether other workers may write to the same pipe.
+    has_peers: AtomicBool,
 }
 
 impl Sink for PrintSink {
@@ -79,6 +89,15 @@ impl Sink for PrintSink {
         Ring::Io
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        self.has_peers.store(run.workers() > 1, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         Ok(Box::new(PrintWriter {
             table: self.name.clone(),
@@ -86,6 +105,7 @@ impl Sink for PrintSink {
             output: (self.open)(),
             closed: self.closed.clone(),
             text: Vec::new(),
+            write_bytes_max: if self.has_peers.load(Ordering::Relaxed) { PrintWriter::PIPE_BUF_BYTES } else { usize::MAX },
         }))
     }
 }
@@ -98,11 +118,26 @@ struct PrintWriter {
     closed: Arc<AtomicBool>,
     /// Lines that are not written yet.
     text: Vec<u8>,
+    /// The limit of one write, unless a single line is longer.
+    write_bytes_max: usize,
+}
+
+/// Splits `text` at line ends into chunks of at most `bytes_max`. A longer line is a chunk of its own.
+fn chunks_of_lines(mut text: &[u8], bytes_max: usize) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let is_end = |byte: &u8| *byte == b'\n';
+        let last = text[..text.len().min(bytes_max)].iter().rposition(is_end).or_else(|| text.iter().position(is_end))?;
+        let (chunk, rest) = text.split_at(last + 1);
+        text = rest;
+        Some(chunk)
+    })
 }
 
 impl PrintWriter {
     /// Lines are buffered up to this size.
     const TEXT_BYTES_MAX: usize = 64 * 1024;
+    /// A pipe doesn't interleave writes up to this size with those of other processes.
+    const PIPE_BUF_BYTES: usize = 4096;
 
     /// Flushes the buffer. A closed pipe is not an error.
     fn flush(&mut self) -> Result<()> {
@@ -111,7 +146,8 @@ impl PrintWriter {
             return Ok(());
         }
         // One call for whole lines: stdout and stderr hold their lock from its beginning to its end.
-        match self.output.write_all(&self.text).and_then(|()| self.output.flush()) {
+        let written = chunks_of_lines(&self.text, self.write_bytes_max).try_for_each(|chunk| self.output.write_all(chunk));
+        match written.and_then(|()| self.output.flush()) {
             Ok(()) => {}
             Err(e) if e.kind() == io::ErrorKind::BrokenPipe => {
                 self.closed.store(true, Ordering::Relaxed);
@@ -223,7 +259,14 @@ mod tests {
     }
 
     fn writer(prefix: &str, open: OpenOutput) -> (PrintSink, Box<dyn SinkWriter>) {
-        let sink = PrintSink { name: "out".into(), prefix: prefix.into(), open, is_stdout: false, closed: Arc::default() };
+        let sink = PrintSink {
+            name: "out".into(),
+            prefix: prefix.into(),
+            open,
+            is_stdout: false,
+            closed: Arc::default(),
+            has_peers: AtomicBool::new(false),
+        };
         let schema = Arc::new(arrow::datatypes::Schema::empty());
         let writer = sink.open(CoreInit { core: CoreId(0), cores: 1 }, schema, ChangelogMode::Retract).unwrap();
         (sink, writer)
@@ -258,6 +301,12 @@ mod tests {
                         out> +U[2, null, 1970-01-01 00:00:00, {x: null}, null]\n\
                         out> -D[3, two\\nlines\\r, 1970-01-01 00:00:01, {x: 9}, []]\n";
         assert_eq!(written.iter().map(|piece| std::str::from_utf8(piece).unwrap()).collect::<Vec<_>>(), [expected]);
+    }
+
+    #[test]
+    fn chunks_end_at_line_ends() {
+        let chunks: Vec<_> = chunks_of_lines(b"a\nb\nc\na long line\nd\n", 5).collect();
+        assert_eq!(chunks, [&b"a\nb\n"[..], b"c\n", b"a long line\n", b"d\n"]);
     }
 
     #[test]

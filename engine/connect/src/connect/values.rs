@@ -50,6 +50,10 @@ impl Source for ValuesSource {
         true
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(ValuesReader { rows: (init.core.0 == 0).then(|| self.rows.clone()) }))
     }

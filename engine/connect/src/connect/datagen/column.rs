@@ -109,7 +109,7 @@ fn sequence(options: &Options, path: &str) -> Result<(i64, i64)> {
 }
 
 /// A column, an element of an array or a field of a row.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Column {
     data_type: DataType,
     values: Values,
@@ -119,7 +119,7 @@ pub struct Column {
     nulls: RandomStream,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Values {
     Sequence { start: i64 },
     Bool,
@@ -253,6 +253,16 @@ impl Column {
             }
         };
         Ok(column(values, nulls_below))
+    }
+
+    /// Sets the clock at row 0, µs since 1970.
+    pub fn set_start(&mut self, us: i64) {
+        match &mut self.values {
+            Values::Timestamp { start_us, .. } => *start_us = us,
+            Values::Row { columns, .. } => columns.iter_mut().for_each(|column| column.set_start(us)),
+            Values::Array { column, .. } => column.set_start(us),
+            _ => {}
+        }
     }
 
     /// The values of the rows `numbers`.

@@ -5,7 +5,7 @@
 
 mod column;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use self::column::{Column, Scope};
 use super::{
-    ConnectorSpec, CoreInit, OptionSpec, OptionType, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader,
-    SourceRef, TableSpec,
+    ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll,
+    SourceReader, SourceRef, TableSpec,
 };
 use crate::batch::Weights;
 use crate::error::{Code, Diagnostic, Result};
@@ -107,7 +107,14 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     // Validate the options of unused columns too.
     table.physical.fields().iter().try_for_each(|field| column(field).map(drop))?;
     let columns = table.schema.fields().iter().map(column).collect::<Result<Vec<_>>>()?;
-    Ok(Arc::new(DatagenSource { schema: table.schema.clone(), columns: columns.into(), rows, rate }))
+    Ok(Arc::new(DatagenSource {
+        schema: table.schema.clone(),
+        columns: columns.into(),
+        rows,
+        rate,
+        starts_now: options.text("start-time").is_none_or(super::nexmark::is_now),
+        agreed: OnceLock::new(),
+    }))
 }
 
 #[derive(Debug, Clone)]
@@ -117,6 +124,10 @@ struct DatagenSource {
     rows: Option<u64>,
     /// Rows per second; 0: unlimited.
     rate: u64,
+    /// Whether `start-time` is `now`.
+    starts_now: bool,
+    /// Replaces `columns` when several workers have agreed on `now`.
+    agreed: OnceLock<Arc<[Column]>>,
 }
 
 impl Source for DatagenSource {
@@ -144,10 +155,24 @@ impl Source for DatagenSource {
         true
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        if let Some(now_us) = run.agreed_now_us().filter(|_| self.starts_now) {
+            let mut columns = self.columns.to_vec();
+            // Whole milliseconds, like every other start time.
+            columns.iter_mut().for_each(|column| column.set_start(now_us / 1000 * 1000));
+            self.agreed.get_or_init(|| columns.into());
+        }
+        Ok(())
+    }
+
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
         let next = u64::from(init.core.0) * BLOCK_ROWS;
         Ok(Box::new(DatagenReader {
-            source: self.clone(),
+            source: Self { columns: self.agreed.get().unwrap_or(&self.columns).clone(), ..self.clone() },
             split: SplitId(u32::from(init.core.0)),
             next,
             block_end: next + BLOCK_ROWS,

@@ -1,5 +1,6 @@
 //! Files in folders: `'connector' = 'filesystem'`.
 
+mod assignment;
 mod commit;
 pub(crate) mod compression;
 mod known;

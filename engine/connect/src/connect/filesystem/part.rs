@@ -259,8 +259,8 @@ pub fn publish(parts: &[String], root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes hidden parts with the prefix `begin`, down to `levels` folders deep: leftovers of runs that didn't reach a checkpoint.
-pub fn remove_hidden(folder: &Path, begin: &str, levels: usize) -> Result<()> {
+/// Removes the hidden parts whose names are `stale`, down to `levels` folders deep: leftovers of runs that didn't reach a checkpoint.
+pub fn remove_hidden(folder: &Path, stale: &dyn Fn(&str) -> bool, levels: usize) -> Result<()> {
     let remove = || -> io::Result<Vec<PathBuf>> {
         let mut below = Vec::new();
         for entry in fs::read_dir(folder)? {
@@ -271,9 +271,13 @@ pub fn remove_hidden(folder: &Path, begin: &str, levels: usize) -> Result<()> {
                 .file_name()
                 .to_str()
                 .and_then(|n| n.strip_prefix('.'))
-                .is_some_and(|n| n.starts_with(begin) && n.ends_with(HIDDEN_END))
+                .is_some_and(|n| n.ends_with(HIDDEN_END) && stale(n))
             {
-                fs::remove_file(entry.path())?;
+                match fs::remove_file(entry.path()) {
+                    // Another worker has removed it.
+                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
             }
         }
         Ok(below)
@@ -283,7 +287,7 @@ pub fn remove_hidden(folder: &Path, begin: &str, levels: usize) -> Result<()> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(e) => return Err(poisoned(folder, &e)),
     };
-    if levels == 0 { Ok(()) } else { below.iter().try_for_each(|folder| remove_hidden(folder, begin, levels - 1)) }
+    if levels == 0 { Ok(()) } else { below.iter().try_for_each(|folder| remove_hidden(folder, stale, levels - 1)) }
 }
 
 /// A file's ancestor folders, up to the parent of `root`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::compression::{self, Compression};
 use super::listing::strip_scheme;
 use super::part::{self, PartFile, poisoned};
 use super::partition;
-use crate::connect::{ChangelogMode, Changes, CoreInit, Ring, RowKind, Sink, SinkRef, SinkWriter, TableSpec};
+use crate::connect::{ChangelogMode, Changes, CoreInit, JobRun, Ring, RowKind, Sink, SinkRef, SinkWriter, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
@@ -48,11 +48,22 @@ struct Shared {
     commit: Option<(CommitRule, Commits)>,
     /// Different in each run.
     run: String,
-    /// With checkpoints: the name prefixes of the job's parts and of this run's parts.
-    checkpoints: OnceLock<(String, String)>,
+    checkpoints: OnceLock<Checkpoints>,
+    /// Whether the job has several workers.
+    has_peers: AtomicBool,
     /// How many files were begun in this run.
     files: AtomicU64,
     started: Instant,
+}
+
+/// How a job that keeps checkpoints names its parts.
+#[derive(Debug)]
+struct Checkpoints {
+    /// The name prefix of all parts of the job. The run's number follows it.
+    job_prefix: String,
+    run: u64,
+    /// What follows `part-` in the names of this sink's parts.
+    name: String,
 }
 
 impl FileSink {
@@ -127,6 +138,7 @@ impl FileSink {
             commit,
             run: run_name(),
             checkpoints: OnceLock::new(),
+            has_peers: AtomicBool::new(false),
             files: AtomicU64::new(0),
             started: Instant::now(),
         };
@@ -166,6 +178,16 @@ impl Sink for FileSink {
         Ring::Io
     }
 
+    fn supports_workers(&self) -> bool {
+        // A success file would have to wait for the cores of other workers.
+        self.shared.commit.is_none()
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        self.shared.has_peers.store(run.workers() > 1, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn begin_checkpoints(&self, job: &str, run: u64) -> Result<bool> {
         let shared = &self.shared;
         if shared.commit.is_some() {
@@ -177,7 +199,11 @@ impl Sink for FileSink {
                 .hint("leave out the options 'sink.partition-commit.…', or the checkpoints"));
         }
         // Two sinks of one job may write to one table.
-        shared.checkpoints.get_or_init(|| (parts_of(job), format!("{job}-{run}-{}", shared.run)));
+        shared.checkpoints.get_or_init(|| Checkpoints {
+            job_prefix: parts_of(job),
+            run,
+            name: format!("{job}-{run}-{}", shared.run),
+        });
         Ok(true)
     }
 
@@ -186,12 +212,18 @@ impl Sink for FileSink {
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        let Some((job, _)) = self.shared.checkpoints.get() else { return Ok(()) };
-        part::remove_hidden(&self.shared.folder, job, self.shared.partition_columns.len())
+        let Some(own) = self.shared.checkpoints.get() else { return Ok(()) };
+        let has_peers = self.shared.has_peers.load(Ordering::Relaxed);
+        // A worker that was paused here may wake up when a later run is already writing to the same folder.
+        let is_earlier =
+            |rest: &str| rest.split('-').next().and_then(|run| run.parse().ok()).is_some_and(|run: u64| run < own.run);
+        let stale = |name: &str| name.strip_prefix(&own.job_prefix).is_some_and(|rest| !has_peers || is_earlier(rest));
+        part::remove_hidden(&self.shared.folder, &stale, self.shared.partition_columns.len())
     }
 
     fn remove_uncommitted_of(&self, job: &str) -> Result<()> {
-        part::remove_hidden(&self.shared.folder, &parts_of(job), self.shared.partition_columns.len())
+        let prefix = parts_of(job);
+        part::remove_hidden(&self.shared.folder, &|name| name.starts_with(&prefix), self.shared.partition_columns.len())
     }
 
     fn open(&self, init: CoreInit, schema: SchemaRef, mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
@@ -273,7 +305,7 @@ impl Writer {
             };
             // Counted over all writers of the table: several statements may write it on one core.
             let number = shared.files.fetch_add(1, Ordering::Relaxed);
-            let run = shared.checkpoints.get().map_or(&shared.run, |(_, run)| run);
+            let run = shared.checkpoints.get().map_or(&shared.run, |checkpoints| &checkpoints.name);
             let name = format!("part-{run}-{}-{number}{}", self.core, shared.extension());
             let part = PartFile::create(&folder, &name, &shared.format, &shared.data, shared.compression)?;
             self.open.insert(folder.clone(), OpenPart { part, due_us, used: 0 });

@@ -1,4 +1,4 @@
-//! Reads files. A file (in Parquet a row group) is a split and is read by one core, from its start to its end; the splits are spread over the cores by size.
+//! Reads files. A file (in Parquet a row group) is a split and is read by one core, from its start to its end; see [`assignment`].
 //!
 //! A file is not cut into several splits: its rows keep their order, so that which rows are late does not depend on the number of cores.
 
@@ -7,7 +7,7 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use serde_json::Value;
 
+use super::assignment;
 use super::compression::{self, Compression};
 use super::known::{KnownFiles, name_of};
 use super::listing::{FileInfo, Pattern, stat_file};
@@ -26,7 +27,7 @@ use super::place::{LeftOut, Places, Traits};
 use crate::batch::Weights;
 use crate::connect::lookup::Snapshot;
 use crate::connect::{
-    CoreInit, Position, Rejected, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef, TableSpec,
+    CoreInit, JobRun, Position, Rejected, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef, TableSpec,
 };
 use crate::error::record::with_values;
 use crate::error::{Code, Diagnostic, Result};
@@ -68,6 +69,10 @@ enum ColumnOrigin {
 #[derive(Debug)]
 pub struct FileSource {
     shared: Arc<Shared>,
+    /// Whether the job has several workers.
+    has_peers: AtomicBool,
+    /// Whether readers take their splits from a checkpoint instead of the listing.
+    is_resumed: AtomicBool,
 }
 
 /// State shared by all readers.
@@ -159,7 +164,11 @@ impl FileSource {
         } else if compression.is_some_and(|c| c != Compression::None) {
             return Err(options.invalid("compression", "does not go with Parquet, which compresses inside"));
         }
-        Ok(Arc::new(Self { shared: Arc::new(shared) }))
+        Ok(Self::from_shared(shared))
+    }
+
+    fn from_shared(shared: Shared) -> SourceRef {
+        Arc::new(Self { shared: Arc::new(shared), has_peers: AtomicBool::new(false), is_resumed: AtomicBool::new(false) })
     }
 }
 
@@ -221,21 +230,6 @@ impl Shared {
     }
 }
 
-/// Assigns splits to cores: largest first, each to the least loaded core. Deterministic.
-fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..bytes.len()).collect();
-    order.sort_by_key(|i| (std::cmp::Reverse(bytes[*i]), *i));
-    let mut load = vec![0u64; cores];
-    let mut owner = vec![0; bytes.len()];
-    for index in order {
-        let core = (0..cores).min_by_key(|c| (load[*c], *c)).unwrap_or(0);
-        // An empty file costs something too: opening it.
-        load[core] += bytes[index].max(4096);
-        owner[index] = core;
-    }
-    owner
-}
-
 impl Source for FileSource {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.shared.schema)
@@ -262,12 +256,28 @@ impl Source for FileSource {
         for file in self.shared.pattern.list()? {
             (file.path, file.size, file.modified_us, file.changed_us, file.identity).hash(&mut version);
         }
-        let shared = Arc::new(Shared { splits: OnceLock::new(), ..Shared::clone(&self.shared) });
-        Ok(Some(Snapshot { version: version.finish(), source: Arc::new(Self { shared }) }))
+        let shared = Shared { splits: OnceLock::new(), ..Shared::clone(&self.shared) };
+        Ok(Some(Snapshot { version: version.finish(), source: Self::from_shared(shared) }))
     }
 
     fn is_resumable(&self) -> bool {
         true
+    }
+
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn input_digest(&self) -> Option<u64> {
+        if !self.is_bounded() || self.is_resumed.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.shared.splits().ok().map(assignment::digest)
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        self.has_peers.store(run.workers() > 1, Ordering::Relaxed);
+        Ok(())
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
@@ -283,6 +293,7 @@ impl Source for FileSource {
     }
 
     fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
+        self.is_resumed.store(true, Ordering::Relaxed);
         let mut reader = self.reader(init, &[]);
         if let Some(watch) = &mut reader.watch {
             (watch.known, watch.next_id) = KnownFiles::resume(position, init)?;
@@ -302,9 +313,12 @@ impl Source for FileSource {
 impl FileSource {
     fn reader(&self, init: CoreInit, splits: &[Split]) -> Reader {
         let shared = Arc::clone(&self.shared);
-        let bytes: Vec<u64> = splits.iter().map(|s| s.bytes).collect();
         let core = usize::from(init.core.0);
-        let owners = spread(&bytes, init.cores);
+        let owners = if self.has_peers.load(Ordering::Relaxed) {
+            splits.iter().map(|split| assignment::hashed_owner(split, !self.is_bounded(), init.cores)).collect()
+        } else {
+            assignment::spread(&splits.iter().map(|split| split.bytes).collect::<Vec<_>>(), init.cores)
+        };
         let mine = splits.iter().enumerate().filter(|(i, _)| owners[*i] == core).map(|(i, s)| (SplitId(i as u32), s.clone()));
         let queue: VecDeque<_> = mine.collect();
         let watch = shared.monitor_interval.map(|interval| Watch {
@@ -826,20 +840,5 @@ fn read_error(path: &Path, compression: Compression, error: &io::Error) -> Failu
             "the file can't be decompressed: {error} ('compression' = 'none' reads one that only has such a name)"
         )),
         _ => Failure::Other(Diagnostic::new(Code::SourceUnavailable, format!("file '{path}' can't be read: {error}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn splits_are_spread_by_size_the_same_way_every_time() {
-        let bytes = [10_000, 90_000, 10_000, 40_000, 40_000, 0];
-        assert_eq!(spread(&bytes, 1), vec![0; 6]);
-        let owners = spread(&bytes, 2);
-        let load = |core| -> u64 { owners.iter().zip(&bytes).filter(|(o, _)| **o == core).map(|(_, b)| b).sum() };
-        assert!(load(0).abs_diff(load(1)) <= 20_000, "{owners:?}");
-        assert!(spread(&bytes, 7).iter().all(|o| *o < 7));
     }
 }

@@ -1,6 +1,8 @@
 //! Sources and sinks through their traits, as the runtime uses them.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod workers;
+
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::path::Path;

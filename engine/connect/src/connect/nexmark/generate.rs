@@ -143,6 +143,13 @@ impl Generator {
         Self { text: Text::new(shape.seed), prices: Prices::new(), shape }
     }
 
+    /// The same events, with the first one at `start_ms`.
+    pub fn starting_at(&self, start_ms: i64) -> Self {
+        let mut shape = self.shape.clone();
+        shape.timeline.start_ms = start_ms;
+        Self::new(shape)
+    }
+
     /// The clock and the proportions.
     pub fn timeline(&self) -> &Timeline {
         &self.shape.timeline

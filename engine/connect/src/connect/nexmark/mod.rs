@@ -18,7 +18,7 @@ mod text;
 mod timeline;
 mod views;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, Int32Array, RecordBatch, RecordBatchOptions, StructArray};
 use arrow::compute::cast;
@@ -29,7 +29,7 @@ use self::generate::{Field, Generator, Shape, Value};
 use self::reader::NexmarkReader;
 use self::text::Text;
 use self::timeline::{Kind, Run, Timeline};
-use super::{ConnectorSpec, CoreInit, OptionSpec, OptionType, Options, Ring, Source, SourceReader, SourceRef, TableSpec};
+use super::{ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Options, Ring, Source, SourceReader, SourceRef, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 
 /// See [`super::registry`].
@@ -170,6 +170,8 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
         keep_alive: options.bool("keep-alive")?.unwrap_or(false),
         events_max,
         paced_rate: limited.or(unlimited.map(|u| !u)).unwrap_or(false).then_some(rate),
+        starts_now: options.text("start-time").is_some_and(is_now),
+        agreed: OnceLock::new(),
     }))
 }
 
@@ -205,11 +207,16 @@ fn within(options: &Options, key: &str, default: u64, min: u64, max: u64) -> Res
     }
 }
 
+/// Whether a `start-time` is `now`.
+pub(super) fn is_now(text: &str) -> bool {
+    text.trim().eq_ignore_ascii_case("now")
+}
+
 /// A UTC timestamp, a date, ms since 1970 or `now`, between the years 1 and 9999.
 pub(super) fn parse_start_ms(text: &str) -> Option<i64> {
     use chrono::{DateTime, NaiveDate, NaiveDateTime};
     let civil = |time: NaiveDateTime| time.and_utc().timestamp_millis();
-    let ms = if text.eq_ignore_ascii_case("now") {
+    let ms = if is_now(text) {
         chrono::Utc::now().timestamp_millis()
     } else if let Ok(ms) = text.parse() {
         ms
@@ -239,6 +246,10 @@ struct NexmarkSource {
     events_max: u64,
     /// Events per wall-clock second; `None`: unthrottled.
     paced_rate: Option<u64>,
+    /// Whether `start-time` is `now`.
+    starts_now: bool,
+    /// Replaces `generator` when several workers have agreed on `now`.
+    agreed: OnceLock<Arc<Generator>>,
 }
 
 impl NexmarkSource {
@@ -316,8 +327,20 @@ impl Source for NexmarkSource {
         true
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        if let Some(now_us) = run.agreed_now_us().filter(|_| self.starts_now) {
+            self.agreed.get_or_init(|| Arc::new(self.generator.starting_at(now_us / 1000)));
+        }
+        Ok(())
+    }
+
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(NexmarkReader::new(self.clone(), init)))
+        let generator = self.agreed.get().unwrap_or(&self.generator).clone();
+        Ok(Box::new(NexmarkReader::new(Self { generator, ..self.clone() }, init)))
     }
 }
 

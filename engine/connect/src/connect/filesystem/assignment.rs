@@ -1,0 +1,56 @@
+//! Which core reads which of the splits that exist at the start of a job.
+
+use std::hash::Hasher as _;
+
+use twox_hash::XxHash3_64;
+
+use super::known::name_of;
+use super::source::Split;
+
+/// Assigns splits to cores: largest first, each to the least loaded core. Deterministic.
+pub fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..bytes.len()).collect();
+    order.sort_by_key(|i| (std::cmp::Reverse(bytes[*i]), *i));
+    let mut load = vec![0u64; cores];
+    let mut owner = vec![0; bytes.len()];
+    for index in order {
+        let core = (0..cores).min_by_key(|c| (load[*c], *c)).unwrap_or(0);
+        // An empty file costs something too: opening it.
+        load[core] += bytes[index].max(4096);
+        owner[index] = core;
+    }
+    owner
+}
+
+/// The core that reads a split in a job of several workers. Each worker lists the files itself, so the owner depends only on the
+/// split. In a watched folder one worker may list a file at its start and another find it later, so there a whole file goes to the
+/// core that would [discover](super::known::KnownFiles) it.
+pub fn hashed_owner(split: &Split, is_watched: bool, cores: usize) -> usize {
+    let group = split.group.filter(|_| !is_watched).unwrap_or(0);
+    ((name_of(&split.file.path) % cores as u64) as usize + group) % cores
+}
+
+/// A digest of paths, sizes and row groups. It leaves out times and inodes, which differ between copies of one folder.
+pub fn digest(splits: &[Split]) -> u64 {
+    let mut digest = XxHash3_64::new();
+    for split in splits {
+        let facts = [name_of(&split.file.path), split.file.size, split.group.map_or(u64::MAX, |group| group as u64)];
+        digest.write(facts.map(u64::to_le_bytes).as_flattened());
+    }
+    digest.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splits_are_spread_by_size_the_same_way_every_time() {
+        let bytes = [10_000, 90_000, 10_000, 40_000, 40_000, 0];
+        assert_eq!(spread(&bytes, 1), vec![0; 6]);
+        let owners = spread(&bytes, 2);
+        let load = |core| -> u64 { owners.iter().zip(&bytes).filter(|(o, _)| **o == core).map(|(_, b)| b).sum() };
+        assert!(load(0).abs_diff(load(1)) <= 20_000, "{owners:?}");
+        assert!(spread(&bytes, 7).iter().all(|o| *o < 7));
+    }
+}
