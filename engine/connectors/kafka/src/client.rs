@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
 
+use crate::connect::JobRun;
 use crate::error::{Code, Diagnostic, Result};
 use crate::login::Login;
 use crate::{internal, lock};
@@ -26,6 +27,10 @@ pub const TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RETRY: Duration = Duration::from_millis(200);
 /// How long a client gets to commit its last offsets and close; after that it is left to its thread.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same after an abort, when there is nothing to commit and the next run is waiting.
+const ABORTED_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// How often a wait checks whether the run was aborted.
+pub const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// librdkafka's memory overhead per record.
 pub const RECORD_OVERHEAD_BYTES: usize = 512;
@@ -120,12 +125,12 @@ pub fn unknown_topic(topic: &str, login: &Login) -> Diagnostic {
     Diagnostic::new(Code::UnknownTopic, format!("Kafka at {} has no topic '{topic}'", login.servers())).hint("create it first")
 }
 
-/// Tries `attempt` until it succeeds, fails permanently, or the startup timeout expires.
-pub fn at_start<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+/// Tries `attempt` until it succeeds, fails permanently, the startup timeout expires, or the run is aborted.
+pub fn at_start<T>(run: &JobRun, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let since = Instant::now();
     loop {
         match attempt() {
-            Err(error) if since.elapsed() < patience(error.code) => std::thread::sleep(RETRY),
+            Err(error) if since.elapsed() < patience(error.code) && !run.is_aborted() => std::thread::sleep(RETRY),
             done => return done,
         }
     }
@@ -151,26 +156,31 @@ pub struct Client {
 }
 
 /// Waits for the thread, which closes the consumer when nobody else holds it.
-struct Closed(Mutex<Receiver<()>>);
+struct Closed {
+    done: Mutex<Receiver<()>>,
+    run: JobRun,
+}
 
 impl Drop for Closed {
     fn drop(&mut self) {
-        let _late = lock(&self.0).recv_timeout(CLOSE_TIMEOUT);
+        let (since, done) = (Instant::now(), lock(&self.done));
+        let timeout = || if self.run.is_aborted() { ABORTED_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
+        while since.elapsed() < timeout() && done.recv_timeout(ABORT_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {}
     }
 }
 
 impl Client {
-    pub fn new(login: &Arc<Login>, mut config: ClientConfig, group: &str) -> Result<Arc<Self>> {
+    pub fn new(login: &Arc<Login>, run: &JobRun, mut config: ClientConfig, group: &str) -> Result<Arc<Self>> {
         config.set("group.id", group).set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
-        Self::start(login, &config)
+        Self::start(login, run, &config)
     }
 
     /// A client for queries only.
-    pub fn without_group(login: &Arc<Login>) -> Result<Arc<Self>> {
-        Self::start(login, &login.consumer(&[]))
+    pub fn without_group(login: &Arc<Login>, run: &JobRun) -> Result<Arc<Self>> {
+        Self::start(login, run, &login.consumer(&[]))
     }
 
-    fn start(login: &Arc<Login>, config: &ClientConfig) -> Result<Arc<Self>> {
+    fn start(login: &Arc<Login>, run: &JobRun, config: &ClientConfig) -> Result<Arc<Self>> {
         let consumer: Arc<BaseConsumer<Context>> =
             Arc::new(config.create_with_context(Context::new(login)).map_err(not_created)?);
         let (has_stray, (closing, closed)) = (Arc::new(AtomicBool::new(false)), channel());
@@ -188,7 +198,7 @@ impl Client {
             drop((own, closing));
         };
         std::thread::Builder::new().name("kafka-events".to_owned()).spawn(serve).map_err(internal)?;
-        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed(Mutex::new(closed)) }))
+        Ok(Arc::new(Self { consumer, has_stray, _closed: Closed { done: Mutex::new(closed), run: run.clone() } }))
     }
 
     pub fn native(&self) -> *mut rdkafka::types::RDKafka {

@@ -8,6 +8,9 @@
 //! A broker may end a transaction on only some of its partitions (KAFKA-20734). On the others the records stay open and share the
 //! fate of the producer's next transaction there. So no transaction begins before the last is seen to have ended everywhere.
 //! Anything left open is aborted, and its [`Intent`] tells which records to send again.
+//!
+//! Each worker has its own transactional id, marker and outbox. Their transactions overlap on the topic's partitions, so an open
+//! one is usually another worker's.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -29,8 +32,8 @@ use super::limits::Limits;
 use super::marker::Marker;
 use super::output_record::OutputRecord;
 use super::sender::{Purpose, REPORT_AFTER, Receipts, Sender, TOO_LARGE_HINT, transaction_timeout};
-use super::witness::{Ends, Fate, Isolation, Witness};
-use crate::client::{Context, REQUEST, RETRY, START_TIMEOUT, at_start};
+use super::witness::{Blocker, Ends, Fate, Isolation, Witness};
+use crate::client::{ABORT_CHECK_INTERVAL, Context, REQUEST, RETRY, START_TIMEOUT, at_start};
 use crate::connect::outbox::Outbox;
 use crate::error::{Code, Diagnostic, Result};
 use crate::internal;
@@ -39,6 +42,8 @@ use crate::internal;
 const RENEWAL: Duration = Duration::from_secs(3600);
 /// How long an attempt waits for other producers' transactions: the brokers' default of `transaction.max.timeout.ms`.
 const OTHER_PRODUCERS_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long recovery lets other workers finish their transactions before it suspects one of its own.
+const PEER_GRACE: Duration = Duration::from_secs(4);
 /// After this many bytes a transaction waits for the broker and checks the clock.
 const CHECK_INTERVAL_BYTES: usize = 8 << 20;
 /// This many consecutive keyless records go to one partition, to fill batches.
@@ -99,6 +104,10 @@ pub struct Committer {
     on_unknown: OnUnknown,
     witness: Witness,
     owner: u64,
+    /// `None` for the outbox of another revision, whose runs are counted separately.
+    run: Option<u64>,
+    /// The producer of [`Self::begin_run`], until its first use.
+    unused: Option<Sender>,
     /// A producer without an open transaction, and the marker that it wrote.
     connected: Option<(Sender, Marker)>,
     /// When this process last wrote the marker.
@@ -118,10 +127,25 @@ impl Committer {
             limits,
             on_unknown,
             owner: RandomState::new().hash_one(0),
+            run: None,
+            unused: None,
             connected: None,
             marked: None,
             is_open: false,
         })
+    }
+
+    /// With several workers, ends the transaction that an earlier run of this one left open. All do so before any sends, so that
+    /// none waits for a transaction whose producer is gone.
+    pub fn begin_run(&mut self, run: u64) -> Result<()> {
+        if self.run.replace(run).is_none() && self.has_peers() {
+            self.unused = Some(at_start(&self.session.run, || self.connect(Purpose::Transactions(&self.address.id)))?);
+        }
+        Ok(())
+    }
+
+    fn has_peers(&self) -> bool {
+        self.session.run.workers() > 1
     }
 
     /// Takes the marker over from earlier processes, and removes what they wrote after their last checkpoint.
@@ -139,8 +163,13 @@ impl Committer {
             return Ok(());
         }
         let fresh = match files[..] {
-            [] => Marker { version: sent, owner: self.owner, pieces: 0, records: 0 },
-            _ => Marker { version, owner: self.owner, pieces: XxHash3_64::oneshot(files.join(" ").as_bytes()), records: 0 },
+            [] => Marker { version: sent, owner: self.owner, ..Marker::default() },
+            _ => Marker {
+                version,
+                owner: self.owner,
+                pieces: XxHash3_64::oneshot(files.join(" ").as_bytes()),
+                ..Marker::default()
+            },
         };
         let load = Load { sent, files: &files, fresh };
         if self.is_open {
@@ -154,13 +183,13 @@ impl Committer {
             }
             self.session.unsent.fetch_sub(Outbox::records(&files), Relaxed);
         } else {
-            at_start(|| self.attempt(&load))?;
+            at_start(&self.session.run.clone(), || self.attempt(&load))?;
         }
         self.session.note_wait(None);
         if !files.is_empty() {
-            step("committed");
+            step(&self.address.id, "committed")?;
             self.outbox.note_sent(version, &files)?;
-            step("noted");
+            step(&self.address.id, "noted")?;
         }
         Ok(())
     }
@@ -173,7 +202,8 @@ impl Committer {
                 (sender, Some(marker))
             }
             None => {
-                let (sender, found) = self.recover(load)?;
+                let unused = self.unused.take();
+                let (sender, found) = self.recover(load, unused)?;
                 let found = self.repair(&sender, load, found)?;
                 (sender, found)
             }
@@ -184,15 +214,15 @@ impl Committer {
             if skipped.next().is_some() {
                 return Ok(());
             }
-            step("manifest");
+            step(&self.address.id, "manifest")?;
             self.send(&sender, &mut open, output_record, |_| true)?;
             bytes += output_record.len();
-            if bytes >= CHECK_INTERVAL_BYTES || is_step("part") {
+            if bytes >= CHECK_INTERVAL_BYTES || is_step(&self.address.id, "part") {
                 bytes = 0;
                 sender.flush(&open.receipts)?;
-                if open.begun.elapsed() >= half || is_step("part") {
+                if open.begun.elapsed() >= half || is_step(&self.address.id, "part") {
                     let marker = self.end(&sender, &mut open)?;
-                    step("part");
+                    step(&self.address.id, "part")?;
                     open = self.begin(&sender, Some(marker), marker)?;
                 }
             }
@@ -209,6 +239,7 @@ impl Committer {
         let fenced = |what: String| {
             Err(Diagnostic::new(Code::SinkFenced, what).hint("run the job once, from the directory with its newest checkpoint"))
         };
+        self.check_run(found)?;
         match (found, self.on_unknown) {
             (Some(found), _) if self.marked.is_some() && found.owner != owner => {
                 fenced(format!("another process has taken over '{id}' and writes to topic '{topic}'"))
@@ -226,6 +257,17 @@ impl Committer {
         }
     }
 
+    /// Gives up if a later run has written the marker. With one worker the last process to start wins instead: only workers agree
+    /// on run numbers, and two copies of a directory count separately.
+    fn check_run(&self, found: Option<Marker>) -> Result<()> {
+        let Some((found, run)) = found.zip(self.run).filter(|(found, run)| self.has_peers() && found.run > *run) else {
+            return Ok(());
+        };
+        let Address { topic, id } = &self.address;
+        let message = format!("run {} has taken over '{id}' and writes to topic '{topic}'; this is run {run}", found.run);
+        Err(Diagnostic::new(Code::SinkFenced, message).hint("run each worker once, on the volume with its newest checkpoint"))
+    }
+
     fn unknown(&self, load: &Load<'_>, because: &str) -> Diagnostic {
         let (rows, version, topic) = (Outbox::records(load.files), load.fresh.version, &self.address.topic);
         let message = format!("{rows} rows of checkpoint {version} may or may not be in topic '{topic}': {because}");
@@ -236,15 +278,19 @@ impl Committer {
 
     /// A new producer. The coordinator has then ended the transactions of all earlier ones.
     fn connect(&self, purpose: Purpose<'_>) -> Result<Sender> {
+        if self.has_peers() {
+            // A superseded process must not abort its successor's transaction.
+            self.check_run(self.witness.marker(Isolation::Uncommitted)?)?;
+        }
         let sender = Sender::connect(&self.session, &self.address.topic, self.limits, purpose)?;
         self.call(&sender, |producer| producer.init_transactions(REQUEST))?;
         Ok(sender)
     }
 
     /// A new producer and the marker, when nothing of earlier producers is open.
-    fn recover(&self, load: &Load<'_>) -> Result<(Sender, Option<Marker>)> {
+    fn recover(&self, load: &Load<'_>, unused: Option<Sender>) -> Result<(Sender, Option<Marker>)> {
         let connect = || self.connect(Purpose::Transactions(&self.address.id));
-        let sender = connect()?;
+        let sender = unused.map_or_else(connect, Ok)?;
         let (found, is_marker_open) = match self.witness.marker(Isolation::Committed) {
             Ok(found) => (found, false),
             Err(_) => (self.witness.marker(Isolation::Uncommitted)?, true),
@@ -257,12 +303,17 @@ impl Committer {
             _ => self.witness.ends(Isolation::Uncommitted, 0..sender.partitions)?,
         };
         let mut open = self.witness.open_below(&ends)?;
+        if self.has_peers() && !open.is_empty() && !is_marker_open {
+            let spans = self.intent(load, found)?.map(|intent| intent.spans).unwrap_or_default();
+            open = self.wait_for_peers(&spans, &ends)?;
+        }
         if open.is_empty() && !is_marker_open {
             return Ok((sender, found));
         }
         if let Some(mut intent) = self.intent(load, found)? {
-            let is_doubted = |at: &i32, last: &i64| is_marker_open || open.get(at).is_some_and(|from| from <= last);
-            intent.doubted.extend(intent.spans.iter().filter(|(at, (_, last))| is_doubted(at, last)).map(|(at, _)| *at));
+            let blockers = self.witness.blockers(&open, &intent.spans)?;
+            let is_doubted = |at: &&i32| is_marker_open || blockers.get(at).is_some_and(|blocker| *blocker != Blocker::Newer);
+            intent.doubted.extend(intent.spans.keys().filter(is_doubted));
             intent.write(&self.folder)?;
         }
         tracing::warn!(topic = self.address.topic, "transactions are open: the sink aborts its own, and waits for others");
@@ -276,9 +327,33 @@ impl Committer {
                 open = self.witness.open_below(&ends)?;
             }
             if open.is_empty() {
-                step("swept");
-                return Ok((connect()?, self.witness.marker(Isolation::Committed)?));
+                step(&self.address.id, "swept")?;
+                let (sender, found) = (connect()?, self.witness.marker(Isolation::Committed)?);
+                self.check_run(found)?;
+                return Ok((sender, found));
             }
+        }
+    }
+
+    /// Waits while what is open below `ends` may belong to other workers, and returns what is left to sweep. A sweep would put the
+    /// transaction of `spans` in doubt wherever an older one hides it, so that wait outlasts the grace period. Workers can't wait for each
+    /// other in a circle: the owner of a partition's oldest transaction goes on to sweep.
+    fn wait_for_peers(&self, spans: &Spans, ends: &Ends) -> Result<Ends> {
+        let since = Instant::now();
+        loop {
+            let open = self.witness.open_below(ends)?;
+            if open.is_empty() {
+                return Ok(open);
+            }
+            if since.elapsed() >= PEER_GRACE {
+                let blockers = self.witness.blockers(&open, spans)?;
+                let has = |wanted| blockers.values().any(|blocker| *blocker == wanted);
+                if has(Blocker::Own) || !has(Blocker::Older) {
+                    return Ok(open);
+                }
+                step(&self.address.id, "hidden")?;
+            }
+            self.wait_for(&open, since)?;
         }
     }
 
@@ -303,7 +378,7 @@ impl Committer {
                 return Err(Diagnostic::new(Code::SinkUnavailable, format!("{what} doesn't end"))
                     .hint("`kafka-transactions.sh describe-producers` names its producer"));
             }
-            self.session.note_wait(Some(what));
+            self.session.note_wait(Some(if self.has_peers() { format!("{what}, perhaps another worker's") } else { what }));
         }
         std::thread::sleep((since.elapsed() / 2).clamp(Duration::from_millis(2), RETRY));
         self.session.check_abort()
@@ -347,7 +422,8 @@ impl Committer {
     fn begin(&self, sender: &Sender, before: Option<Marker>, start: Marker) -> Result<Transaction> {
         self.call(sender, Producer::begin_transaction)?;
         let (spans, doubted) = Default::default();
-        let intent = Intent { before, after: start, first: start.records, partitions: sender.partitions, spans, doubted };
+        let after = Marker { run: self.run.or(before.map(|before| before.run)).unwrap_or(0), ..start };
+        let intent = Intent { before, after, first: start.records, partitions: sender.partitions, spans, doubted };
         let receipts = Arc::new(Receipts::with_spans(sender.partitions));
         Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0 })
     }
@@ -395,12 +471,12 @@ impl Committer {
         self.mark(sender, intent.after)?;
         if !intent.spans.is_empty() {
             intent.write(&self.folder)?;
-            step("sent");
+            step(&self.address.id, "sent")?;
         }
         self.call(sender, |producer| producer.commit_transaction(REQUEST))?;
         self.session.count_too_large(&self.address.topic, open.too_large);
         if !intent.spans.is_empty() {
-            step("asked");
+            step(&self.address.id, "asked")?;
         }
         self.confirm(&intent.spans)?;
         self.witness.marker(Isolation::Committed)?;
@@ -408,7 +484,7 @@ impl Committer {
         Ok(intent.after)
     }
 
-    /// Waits until readers can read past these records. Only another producer's older transaction is a reason to wait long.
+    /// Waits until readers can read past these records. Only another producer's transaction is a reason to wait long.
     fn confirm(&self, spans: &Spans) -> Result<()> {
         let (since, mut ends) = (Instant::now(), Ends::from_iter(spans.iter().map(|(at, (_, last))| (*at, last + 1))));
         loop {
@@ -419,10 +495,12 @@ impl Committer {
             }
             if since.elapsed() >= REQUEST {
                 let highs = self.witness.ends(Isolation::Uncommitted, open.keys().copied())?;
-                if let Some((at, _)) = open.iter().find(|(at, from)| **from >= spans[*at].0 || highs.get(*at) < ends.get(*at)) {
+                let blockers = self.witness.blockers(&open, spans)?;
+                if let Some((at, _)) = blockers.iter().find(|(at, by)| **by == Blocker::Own || highs.get(*at) < ends.get(*at)) {
                     let message = format!("the broker has not ended a transaction on partition {}/{at}", self.address.topic);
                     return Err(Diagnostic::new(Code::SinkUnavailable, message));
                 }
+                step(&self.address.id, "blocked")?;
             }
             self.wait_for(&open, since)?;
         }
@@ -445,12 +523,13 @@ impl Committer {
         };
         std::thread::Builder::new().name("kafka-commit".to_owned()).spawn(calls).map_err(internal)?;
         let done = loop {
-            match answers.recv_timeout(REPORT_AFTER) {
+            match answers.recv_timeout(ABORT_CHECK_INTERVAL) {
                 Ok(done) => break done,
                 Err(_) if since.elapsed() >= START_TIMEOUT => {
                     break Err(KafkaError::Global(RDKafkaErrorCode::OperationTimedOut));
                 }
-                Err(_) => self.session.note_wait(Some(sender.context().brokers())),
+                Err(_) if since.elapsed() >= REPORT_AFTER => self.session.note_wait(Some(sender.context().brokers())),
+                Err(_) => {}
             }
             self.session.check_abort()?;
         };
@@ -461,13 +540,15 @@ impl Committer {
 }
 
 #[cfg(test)]
-pub(super) use crate::tests::process::{is_step, step};
+pub(super) use crate::tests::steps::{is_step, step};
 
-/// A step of the protocol, at which tests kill the process.
+/// A step of the protocol, at which tests interrupt the sink with this transactional id.
 #[cfg(not(test))]
-pub(super) fn step(_name: &str) {}
+pub(super) fn step(_id: &str, _name: &str) -> Result<()> {
+    Ok(())
+}
 
 #[cfg(not(test))]
-fn is_step(_name: &str) -> bool {
+fn is_step(_id: &str, _name: &str) -> bool {
     false
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rdkafka::consumer::Consumer;
 
 use crate::client::{Client, REQUEST};
+use crate::connect::JobRun;
 use crate::error::{Code, Result};
 use crate::ffi;
 use crate::login::Login;
@@ -27,8 +28,8 @@ pub struct Limits {
 
 impl Limits {
     /// Without permission to read the topic's settings, only the client's limits apply.
-    pub fn fetch(login: &Arc<Login>, topic: &str) -> Result<Self> {
-        let client = Client::without_group(login)?;
+    pub fn fetch(login: &Arc<Login>, run: &JobRun, topic: &str) -> Result<Self> {
+        let client = Client::without_group(login, run)?;
         let failed = |error| client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
         // Distinguishes an unreachable broker from one that withholds its settings.
         client.consumer.fetch_metadata(Some(topic), REQUEST).map_err(failed)?;

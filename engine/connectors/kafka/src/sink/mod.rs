@@ -1,4 +1,4 @@
-//! The sink: one [`Writer`] per core, and one [`Sender`] or one [`Committer`] per table.
+//! The sink: one [`Writer`] per core, and one [`Sender`] or one [`Committer`] per table and worker.
 
 mod committer;
 mod intent;
@@ -163,13 +163,17 @@ impl Sink for KafkaSink {
         Ring::Io
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
     fn begin(&self, run: &JobRun) -> Result<()> {
         if self.prefix.is_some() && run.checkpoints.is_none() {
             let error = Diagnostic::new(Code::InvalidOption, "'exactly-once' needs checkpoints, and the job keeps none");
             return Err(error.hint("name a directory for them: SET 'checkpoint.directory' = '…'"));
         }
         let login = self.properties.login()?;
-        let limits = at_start(|| Limits::fetch(&login, &self.topic))?;
+        let limits = at_start(run, || Limits::fetch(&login, run, &self.topic))?;
         let session = Arc::new(Session {
             run: run.clone(),
             login,
@@ -181,12 +185,16 @@ impl Sink for KafkaSink {
         });
         let delivery = match (&self.prefix, &run.checkpoints) {
             (Some(prefix), Some(checkpoints)) => {
-                let address = Address { topic: self.topic.clone(), id: format!("{prefix}-{}-{}", checkpoints.job, self.table) };
+                let id = match run.worker() {
+                    0 => format!("{prefix}-{}-{}", checkpoints.job, self.table),
+                    worker => format!("{prefix}-{}-{}-{worker}", checkpoints.job, self.table),
+                };
+                let address = Address { topic: self.topic.clone(), id };
                 let outbox = Outbox::open(&checkpoints.folder)?;
                 let committer = Committer::new(&session, address.clone(), &checkpoints.folder, limits, self.on_unknown)?;
                 Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
             }
-            _ => Delivery::AtLeastOnce(Arc::new(at_start(|| {
+            _ => Delivery::AtLeastOnce(Arc::new(at_start(run, || {
                 Sender::connect(&session, &self.topic, limits, Purpose::AtLeastOnce)
             })?)),
         };
@@ -209,7 +217,8 @@ impl Sink for KafkaSink {
         }
     }
 
-    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
+    fn begin_checkpoints(&self, _job: &str, run: u64) -> Result<bool> {
+        self.with_committer(|committer| committer.begin_run(run))?;
         Ok(self.prefix.is_some())
     }
 
@@ -221,7 +230,7 @@ impl Sink for KafkaSink {
         let address = pieces.iter().find_map(|piece| Address::of_piece(piece));
         let Some(address) = address.filter(|_| Outbox::records_in(&earlier.folder, pieces) > 0) else { return Ok(()) };
         let session = self.running()?.0;
-        let limits = at_start(|| Limits::fetch(&session.login, &address.topic))?;
+        let limits = at_start(&session.run, || Limits::fetch(&session.login, &session.run, &address.topic))?;
         Committer::new(&session, address, &earlier.folder, limits, self.on_unknown)?.commit(earlier.version, pieces)
     }
 

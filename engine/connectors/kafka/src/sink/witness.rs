@@ -11,6 +11,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 use super::Session;
 use super::committer::Address;
+use super::intent::Spans;
 use super::marker::Marker;
 use crate::client::{Client, REQUEST, RETRY, START_TIMEOUT, list};
 use crate::error::{Code, Diagnostic, Result};
@@ -36,6 +37,16 @@ pub enum Fate {
     Gone,
 }
 
+/// The oldest open transaction of a partition, compared with one of the sink's own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Blocker {
+    /// It hides whether the sink's has ended.
+    Older,
+    Own,
+    /// The sink's has ended.
+    Newer,
+}
+
 pub struct Witness {
     session: Arc<Session>,
     address: Address,
@@ -59,7 +70,7 @@ impl Witness {
             ("retry.backoff.ms", "10"),
         ]);
         config.set("isolation.level", ["read_committed", "read_uncommitted"][isolation as usize]);
-        Client::new(&self.session.login, config, &self.address.id)
+        Client::new(&self.session.login, &self.session.run, config, &self.address.id)
     }
 
     pub fn client(&self, isolation: Isolation) -> Result<&Arc<Client>> {
@@ -85,12 +96,16 @@ impl Witness {
     }
 
     pub fn ends(&self, isolation: Isolation, partitions: impl Iterator<Item = i32>) -> Result<Ends> {
+        self.offsets(isolation, Offset::End, partitions)
+    }
+
+    fn offsets(&self, isolation: Isolation, which: Offset, partitions: impl Iterator<Item = i32>) -> Result<Ends> {
         let (client, topic) = (self.client(isolation)?, &self.address.topic);
         let asked: Vec<_> = partitions.map(|partition| (topic.clone(), partition)).collect();
-        let ends = client.offsets(&asked, Offset::End).or_else(|_| {
+        let ends = client.offsets(&asked, which).or_else(|_| {
             // The client may not know of a new partition or leader yet.
             client.consumer.fetch_metadata(Some(topic), REQUEST)?;
-            client.offsets(&asked, Offset::End)
+            client.offsets(&asked, which)
         });
         Ok(ends.map_err(|error| self.failed(client, &error))?.into_iter().map(|((_, at), end)| (at, end)).collect())
     }
@@ -100,6 +115,20 @@ impl Witness {
         let mut stable = self.ends(Isolation::Committed, ends.keys().copied())?;
         stable.retain(|at, stable| ends.get(at).is_some_and(|end| *stable < *end));
         Ok(stable)
+    }
+
+    /// Compares the result of [`Self::open_below`] with the sink's transaction, on the partitions that it wrote to.
+    pub fn blockers(&self, open: &Ends, spans: &Spans) -> Result<BTreeMap<i32, Blocker>> {
+        let both = || open.iter().filter_map(|(at, from)| spans.get(at).map(|(first, last)| (*at, *from, *first, *last)));
+        // A transaction whose first records were deleted is reported as open from the start of the log.
+        let inside = both().filter(|(_, from, first, last)| first < from && from <= last).map(|(at, ..)| at);
+        let lows = self.offsets(Isolation::Committed, Offset::Beginning, inside)?;
+        let blocker = |at, from, first| match lows.get(&at) {
+            _ if from < first => Blocker::Older,
+            low if from == first || low.is_some_and(|low| from <= *low) => Blocker::Own,
+            _ => Blocker::Newer,
+        };
+        Ok(both().map(|(at, from, first, _)| (at, blocker(at, from, first))).collect())
     }
 
     /// Reads the records at these offsets, below which no transaction is open.

@@ -364,7 +364,7 @@ impl SinkWriter for Writer {
                 pieces = outbox.prepare()?;
                 if !pieces.is_empty() {
                     pieces.push(address.piece());
-                    step("prepared");
+                    step(&address.id, "prepared")?;
                 }
             }
         }

@@ -1,4 +1,6 @@
 //! Discovers partitions, assigns them to cores, and checks that no unread record was lost. Runs on its own thread.
+//!
+//! A partition's core follows from its name alone, so workers need not agree on a listing. Each tracks only its own partitions.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -115,6 +117,10 @@ impl SharedState {
         }
     }
 
+    pub fn partition_names(&self) -> Vec<String> {
+        lock(&self.assignment).splits.iter().map(|split| split.start.name()).collect()
+    }
+
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
         let thread = lock(&self.thread).take();
@@ -148,6 +154,7 @@ enum Refresh {
 /// The topics and partitions that the brokers report.
 struct Listing {
     topics: HashMap<String, Topic>,
+    /// Those of this worker's cores.
     partitions: Vec<(String, i32)>,
     lows: Offsets,
     highs: Offsets,
@@ -159,7 +166,7 @@ fn group(scan: &Scan, run: &JobRun) -> String {
 
 fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
     // The limits apply to each core's queue, however many partitions feed it: half for bytes, half for the records' overhead.
-    let half = (run.buffer_bytes / run.cores.max(1) / 2).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
+    let half = (run.buffer_bytes / run.local_cores().len().max(1) / 2).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
     let config = login.consumer(&[
         ("queued.max.messages.kbytes", &(half >> 10).to_string()),
         ("queued.min.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),
@@ -170,7 +177,7 @@ fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>>
         ("auto.offset.reset", "error"),
         ("isolation.level", "read_committed"),
     ]);
-    Client::new(login, config, &group(scan, run))
+    Client::new(login, run, config, &group(scan, run))
 }
 
 impl Assigner {
@@ -179,7 +186,7 @@ impl Assigner {
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
         let places = restored.map_or(Ok(Vec::new()), |checkpoints| place::all(&checkpoints.positions))?;
         let cores = run.cores.max(1);
-        let parked_bytes_max = (run.buffer_bytes / cores / 4).clamp(PARKED_BYTES.0, PARKED_BYTES.1);
+        let parked_bytes_max = (run.buffer_bytes / run.local_cores().len().max(1) / 4).clamp(PARKED_BYTES.0, PARKED_BYTES.1);
         let shared =
             Arc::new(SharedState { cores, parked_bytes_max, waits: Mutex::new(vec![None; cores]), ..SharedState::default() });
         let mut assigner = Self {
@@ -191,7 +198,7 @@ impl Assigner {
             splits: places.into_iter().map(|place| Split::new(place, 0, 0)).collect(),
             unlisted: HashMap::new(),
         };
-        at_start(|| assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
+        at_start(run, || assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
         let thread = std::thread::Builder::new().name("kafka-dealer".to_owned()).spawn(move || assigner.watch());
         *lock(&shared.thread) = Some(thread.map_err(internal)?);
         Ok(shared)
@@ -273,14 +280,20 @@ impl Assigner {
         if topics.iter().map(|topic| topic.partitions as usize).sum::<usize>() > PARTITIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidOption, format!("the topics have more than {PARTITIONS_MAX} partitions")));
         }
-        let partitions: Vec<_> =
-            topics.iter().flat_map(|topic| (0..topic.partitions).map(|at| (topic.name.clone(), at))).collect();
+        let all = topics.iter().flat_map(|topic| (0..topic.partitions).map(|at| (topic.name.clone(), at)));
+        let partitions: Vec<_> = all.filter(|(topic, partition)| self.is_local(topic, *partition)).collect();
         Ok(Listing {
             lows: self.client.offsets(&partitions, Offset::Beginning).map_err(failed)?,
             highs: self.client.offsets(&partitions, Offset::End).map_err(failed)?,
             topics: topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect(),
             partitions,
         })
+    }
+
+    /// Whether a core of this worker reads the partition.
+    fn is_local(&self, topic: &str, partition: i32) -> bool {
+        let core = place::number(topic, partition) % self.shared.cores as u64;
+        self.run.workers() == 1 || self.run.local_cores().contains(&(core as usize))
     }
 
     /// Whether the split has to resume at another offset.
@@ -399,14 +412,15 @@ impl Assigner {
             Bound::Time(ms) => listing.highs.clone().into_iter().chain(ask(Offset::Offset(*ms), "offsets by time")?).collect(),
             Bound::Offsets(given) => {
                 let topic = self.scan.topics.only().unwrap_or_default();
-                if let Some(partition) = given.keys().find(|partition| **partition as usize >= listing.partitions.len()) {
+                let count = listing.topics.get(topic).map_or(0, |topic| topic.partitions);
+                if let Some(partition) = given.keys().find(|partition| **partition >= count) {
                     return Err(Diagnostic::new(
                         Code::InvalidOption,
                         format!("the specific offsets name partition {partition}, which '{topic}' has not"),
                     ));
                 }
                 // As in Flink, the other partitions use the group's offsets.
-                let others = if given.len() < listing.partitions.len() { of_group()? } else { Offsets::new() };
+                let others = if given.len() < count as usize { of_group()? } else { Offsets::new() };
                 others
                     .into_iter()
                     .chain(given.iter().map(|(partition, offset)| ((topic.to_owned(), *partition), *offset)))

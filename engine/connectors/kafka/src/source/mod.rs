@@ -1,4 +1,4 @@
-//! The source: one client and one [`Assigner`] per table, one [`Reader`] per core.
+//! The source: one client and one [`Assigner`] per table and worker, one [`Reader`] per core.
 
 mod assigner;
 mod fetched;
@@ -84,6 +84,10 @@ impl Source for KafkaSource {
         true
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
     fn begin(&self, run: &JobRun) -> Result<()> {
         let shared = Assigner::start(&self.scan, self.properties.login()?, run)?;
         *lock(&self.shared) = Some(shared);
@@ -109,12 +113,16 @@ impl Source for KafkaSource {
         self.shared().map(|shared| shared.status()).unwrap_or_default()
     }
 
+    fn assigned_splits(&self) -> Vec<String> {
+        self.shared().map(|shared| shared.partition_names()).unwrap_or_default()
+    }
+
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
         Ok(Box::new(Reader::new(self.shared()?, &self.rows, usize::from(init.core.0), self.is_bounded())?))
     }
 
     fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {
-        // The assigner already received the positions of all cores.
+        // The assigner already received the positions of this worker's cores.
         self.open(init)
     }
 }

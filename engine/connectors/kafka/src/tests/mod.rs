@@ -3,11 +3,15 @@
 
 mod broker;
 mod exactly_once;
+#[path = "../../../../tests/it/worker_connectors/group.rs"]
+mod group;
 mod login;
-pub mod process;
+mod process;
 mod reading;
 mod statements;
+pub mod steps;
 mod two_brokers;
+mod workers;
 mod writing;
 
 use std::hash::{BuildHasher, RandomState};

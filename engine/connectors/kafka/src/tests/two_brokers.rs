@@ -8,6 +8,7 @@ use twox_hash::XxHash3_64;
 use super::broker::{ASK, Broker};
 use super::exactly_once::{EARLIEST, ONCE, catch_up};
 use super::process::Process;
+use super::workers::{Pause, begun, prepare};
 use super::*;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -15,6 +16,30 @@ enum End {
     Abort,
     Commit,
     CommitAndCrashes,
+}
+
+/// KAFKA-20734, for which this test needs Kafka 4.3 or 4.4.0.
+fn until_torn(broker: &Broker, id: &str) {
+    let skipped = format!("markers for {id}, these partitions are likely deleted");
+    until(|| std::fs::read_to_string(broker.home.join("kafka/server.log")).unwrap().contains(&skipped));
+}
+
+/// Two workers, paused before their commits to a partition on each node. There the first one's transaction hides the second's.
+fn paused_workers(broker: &Broker, folder: &Path) -> [(Pause, std::thread::JoinHandle<()>); 2] {
+    broker.topic_on("workers", &[&[1], &[2]]);
+    let options = [
+        ONCE,
+        "'sink.transactional-id-prefix' = 'workers', 'sink.partitioner' = 'round-robin'",
+        "'properties.transaction.timeout.ms' = '600000'",
+    ];
+    let table = broker.table("o (n BIGINT)", "workers", &options);
+    [(0, 0..10), (1, 10..20)].map(|(worker, numbers)| {
+        let sink = begun(&table, &folder.join(worker.to_string()), worker, 1).unwrap();
+        let (pieces, pause) = (prepare(&sink, numbers), Pause::new("workers", worker));
+        let thread = std::thread::spawn(move || sink.commit_version(1, &pieces).unwrap());
+        pause.wait_until_reached();
+        (pause, thread)
+    })
 }
 
 /// A job paused before the commit of records for a partition on each node.
@@ -61,9 +86,7 @@ impl Case {
         } else {
             self.process.as_mut().unwrap().resume();
         }
-        // KAFKA-20734, for which this test needs Kafka 4.3 or 4.4.0.
-        let skipped = format!("markers for {}, these partitions are likely deleted", self.id);
-        until(|| std::fs::read_to_string(broker.home.join("kafka/server.log")).unwrap().contains(&skipped));
+        until_torn(broker, &self.id);
         self.process.take_if(|_| self.end != End::Commit);
     }
 
@@ -104,10 +127,13 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
             .collect()
     });
     let copies = [copy("led-once", ONCE), copy("led-plain", "'sink.delivery-guarantee' = 'at-least-once'")];
+    let workers = paused_workers(first, directory.path());
     first.send_numbers("led", 2, 0..100);
     second.script("kill");
     let nodes = || Some(first.admin.inner().fetch_metadata(Some("led"), ASK).ok()?.brokers().len());
     until(|| nodes() == Some(1));
+    workers.iter().for_each(|(pause, _)| pause.release());
+    ["workers-job-o", "workers-job-o-1"].iter().for_each(|id| until_torn(first, id));
     cases.iter_mut().for_each(|case| case.end_transaction(first));
     first.send_numbers("led", 2, 100..200);
     until(|| first.values("led-plain", 2).len() >= 200);
@@ -117,6 +143,8 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
             scope.spawn(move || case.recover(first));
         }
     });
+    workers.into_iter().for_each(|(_, thread)| thread.join().unwrap());
+    assert_eq!(first.values("workers", 2), numbers(0..20));
     for (copy, topic) in copies.into_iter().zip(["led-once", "led-plain"]) {
         until(|| copy.progress().node("t").unwrap().rows_in >= 200);
         copy.stop().unwrap();

@@ -1,0 +1,269 @@
+//! A job on several workers.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use rdkafka::Offset;
+use rdkafka::admin::{AdminOptions, NewPartitions};
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseRecord, Producer};
+use rdkafka::topic_partition_list::TopicPartitionListElem;
+use tiderace_base::ids::{CoreId, Epoch};
+use tiderace_engine::plan::{Edition, PlanOptions, plan_with};
+
+use super::broker::{ASK, SHARED, done};
+use super::exactly_once::{EARLIEST, ONCE};
+use super::group::{Group, Run};
+use super::steps::Hook;
+use super::*;
+use crate::client::list;
+use crate::connect::{ChangelogMode, Changes, CoreInit, JobRun, RunCheckpoints, SinkRef};
+use crate::error::{Code, Result};
+use crate::{internal, lock};
+
+/// Creates the topic NAME-out, and its exactly-once sink `o` whose transactional ids begin with NAME.
+fn sink(name: &str, partitions: i32) -> String {
+    SHARED.topic(&format!("{name}-out"), partitions);
+    SHARED.table("o (n BIGINT)", &format!("{name}-out"), &[ONCE, &format!("'sink.transactional-id-prefix' = '{name}'")])
+}
+
+fn until_caught_up(run: &Run) {
+    let behind = |job: &tiderace_engine::runtime::Job| job.connectors().into_iter().find(|(_, name, _)| name == "t")?.2.behind;
+    run.until(|| run.jobs.iter().all(|job| job.is_open() && behind(job) == Some(0)));
+}
+
+#[test]
+fn a_crash_of_one_worker_at_each_step_repeats_and_loses_nothing() {
+    let (broker, directory, mut count) = (&*SHARED, tempfile::tempdir().unwrap(), 0);
+    // One worker has no partition to read.
+    broker.topic("crashes", 2);
+    broker.topic("crashes-sums", 2);
+    let sql = broker.table("t (n BIGINT)", "crashes", &[EARLIEST])
+        + &sink("crashes", 2)
+        + &broker.table("s (k BIGINT, total BIGINT, PRIMARY KEY (k) NOT ENFORCED)", "crashes-sums", &[ONCE])
+        + "INSERT INTO o SELECT DISTINCT n FROM t; INSERT INTO s SELECT n % 10, sum(n) FROM t GROUP BY n % 10;";
+    let group = Group::new(3, connectors(), Some(directory.path()));
+    for (round, step) in ["prepared", "manifest", "part", "sent", "asked", "committed", "noted"].into_iter().enumerate() {
+        let run = group.start(&sql);
+        until_caught_up(&run);
+        let _hook = Hook::new("crashes", round % 3, step, || Err(internal("crash")));
+        broker.send_numbers("crashes", 2, count..count + 60);
+        count += 60;
+        let error = run.failure().unwrap();
+        assert!(error.message.contains("crash"), "{step}: {error}");
+    }
+    let run = group.start(&sql);
+    until_caught_up(&run);
+    run.stop();
+    assert_eq!(broker.values("crashes-out", 2), numbers(0..count));
+    let sum = |k| format!("{{\"k\":{k},\"total\":{}}}", (k..count).step_by(10).sum::<i64>());
+    assert_eq!(broker.latest("crashes-sums", 2), sorted((0..10).map(sum)));
+    let updates = broker.values("crashes-sums", 2);
+    assert!(updates.windows(2).all(|pair| pair[0] != pair[1]), "an update is repeated");
+}
+
+#[test]
+fn each_partition_has_one_reader_which_reports_its_lag_and_offset() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    broker.topic("owners", 3);
+    broker.send_numbers("owners", 3, 0..30);
+    let options = [EARLIEST, "'properties.group.id' = 'owners'", "'scan.topic-partition-discovery.interval' = '100 ms'"];
+    let sql = broker.table("t (n BIGINT)", "owners", &options) + &sink("owners", 1) + "INSERT INTO o SELECT n FROM t;";
+    let mut group = Group::new(2, connectors(), Some(directory.path()));
+    group.cores = 2;
+    let run = group.start(&sql);
+    until_caught_up(&run);
+    done(broker.admin.create_partitions([&NewPartitions::new("owners", 7)], &AdminOptions::new())).unwrap();
+    broker.await_empty("owners", 3..7);
+    broker.send_numbers("owners", 7, 30..100);
+    let monitor: BaseConsumer = broker.config().set("group.id", "owners").create().unwrap();
+    let committed = || {
+        let found = monitor.committed_offsets(list((0..7).map(|at| ("owners", at, Offset::Invalid))).unwrap(), ASK).ok()?;
+        Some(Vec::from_iter(found.elements().iter().map(TopicPartitionListElem::offset)))
+    };
+    run.until(|| committed() == Some([20, 20, 20, 10, 10, 10, 10].map(Offset::Offset).to_vec()));
+    until_caught_up(&run);
+    let names = sorted(run.sources.iter().flat_map(|source| source.assigned_splits()));
+    assert_eq!(names, Vec::from_iter((0..7).map(|at| format!("owners/{at}"))));
+    run.stop();
+    assert_eq!(broker.values("owners-out", 1), numbers(0..100));
+}
+
+#[test]
+fn a_worker_without_partitions_holds_no_window_back() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    broker.topic("idle", 1);
+    broker.send_numbers("idle", 1, 0..25);
+    let sql = broker.table("t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)", "idle", &[EARLIEST])
+        + &sink("idle", 1)
+        + "INSERT INTO o SELECT sum(n) FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;";
+    let run = Group::new(3, connectors(), Some(directory.path())).start(&sql);
+    run.until(|| broker.values("idle-out", 1) == [r#"{"n":145}"#, r#"{"n":45}"#]);
+    run.stop();
+}
+
+#[test]
+fn starts_and_ends_are_those_of_one_worker() {
+    let (broker, producer) = (&*SHARED, SHARED.producer());
+    broker.topic("bounds", 2);
+    for n in 0..10 {
+        let record = BaseRecord::<(), _>::to("bounds").partition(n % 2).timestamp(1000 + i64::from(n));
+        producer.send(record.payload(&format!("{{\"n\":{n}}}"))).unwrap();
+    }
+    producer.flush(TEST_TIMEOUT).unwrap();
+    let time = |of, ms| format!("'scan.{of}.mode' = 'timestamp', 'scan.{of}.timestamp-millis' = '{ms}'");
+    let offsets =
+        "'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:3;partition:1,offset:2'";
+    let cases = [([time("startup", 1003), time("bounded", 1009)], 3..9), ([offsets.to_owned(), BOUNDED.to_owned()], 5..10)];
+    for (at, ([start, end], expected)) in cases.into_iter().enumerate() {
+        let output = format!("bounds-{at}");
+        broker.topic(&output, 1);
+        let sql = broker.table("t (n BIGINT)", "bounds", &[&start, &end])
+            + &broker.table("o (n BIGINT)", &output, &[])
+            + "INSERT INTO o SELECT n FROM t;";
+        Group::new(3, connectors(), None).start(&sql).finish();
+        assert_eq!(broker.values(&output, 1), numbers(expected));
+    }
+}
+
+#[test]
+fn latest_offset_is_resolved_once_despite_an_early_crash() {
+    for workers in [1, 2] {
+        let (broker, directory, name) = (&*SHARED, tempfile::tempdir().unwrap(), format!("early{workers}"));
+        broker.topic(&name, 2);
+        broker.send_numbers(&name, 2, 0..4);
+        let sql = broker.table("t (n BIGINT)", &name, &["'scan.startup.mode' = 'latest-offset'"])
+            + &sink(&name, 1)
+            + "INSERT INTO o SELECT n FROM t;";
+        let mut group = Group::new(workers, connectors(), Some(directory.path()));
+        group.checkpoint_interval_ms = 3_600_000;
+        let run = group.start(&sql);
+        until_caught_up(&run);
+        broker.send_numbers(&name, 2, 4..8);
+        run.until(|| run.rows_read("t") == 4);
+        run.abort(0);
+        let run = group.start(&sql);
+        until_caught_up(&run);
+        run.stop();
+        assert_eq!(broker.values(&format!("{name}-out"), 1), numbers(4..8));
+    }
+}
+
+/// The sink of one of two workers, after the first step of a run's start.
+pub fn begun(table: &str, folder: &Path, worker: usize, run: u64) -> Result<SinkRef> {
+    let sql = format!("{table} INSERT INTO o VALUES (1);");
+    let sink = plan_with(&connectors(), Edition::default(), &sql, &PlanOptions::default()).unwrap().graph.sinks()[0].1.clone();
+    let checkpoints = RunCheckpoints { job: "job".to_owned(), folder: folder.to_owned(), ..RunCheckpoints::default() };
+    sink.begin(&JobRun::default().on_worker(worker, 2, 0).with_checkpoints(checkpoints))?;
+    sink.begin_checkpoints("job", run).map(|_| sink)
+}
+
+/// Ends the start of a run, and prepares these numbers.
+pub fn prepare(sink: &SinkRef, numbers: std::ops::Range<i64>) -> Vec<String> {
+    sink.remove_uncommitted().unwrap();
+    let rows = RecordBatch::try_from_iter([("n", Arc::new(Int64Array::from_iter_values(numbers)) as ArrayRef)]).unwrap();
+    let mut writer = sink.open(CoreInit { core: CoreId(0), cores: 2 }, rows.schema(), ChangelogMode::Append).unwrap();
+    writer.write(Epoch(1), &Changes { rows, kinds: None }).unwrap();
+    writer.prepare().unwrap()
+}
+
+/// Holds a worker's transaction open, from its last record until this is released.
+pub struct Pause {
+    is_reached: Arc<AtomicBool>,
+    is_released: Arc<AtomicBool>,
+    _hook: Hook,
+}
+
+impl Pause {
+    pub fn new(name: &str, worker: usize) -> Self {
+        let (is_reached, is_released) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+        let (reached, released) = (is_reached.clone(), is_released.clone());
+        let _hook = Hook::new(name, worker, "sent", move || {
+            reached.store(true, SeqCst);
+            until(|| released.load(SeqCst));
+            Ok(())
+        });
+        Self { is_reached, is_released, _hook }
+    }
+
+    pub fn wait_until_reached(&self) {
+        until(|| self.is_reached.load(SeqCst));
+    }
+
+    pub fn release(&self) {
+        self.is_released.store(true, SeqCst);
+    }
+
+    /// Releases it when worker 0 reaches a step.
+    fn release_at(&self, name: &str, step: &'static str) -> Hook {
+        let released = self.is_released.clone();
+        Hook::new(name, 0, step, move || {
+            released.store(true, SeqCst);
+            Ok(())
+        })
+    }
+}
+
+#[test]
+fn a_lower_run_gives_up_without_aborting_its_successor() {
+    let (table, folder) = (sink("zombie", 1), tempfile::tempdir().unwrap());
+    let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
+    let zombie = begun(&table, &old, 1, 1).unwrap();
+    let successor = begun(&table, &new, 1, 2).unwrap();
+    let (pieces, pause) = (prepare(&successor, 0..5), Pause::new("zombie", 1));
+    std::thread::scope(|scope| {
+        scope.spawn(|| successor.commit_version(1, &pieces).unwrap());
+        pause.wait_until_reached();
+        // One was paused before it fenced its predecessor, the other after that.
+        let errors = [begun(&table, &old, 1, 1).err(), zombie.remove_uncommitted().err()];
+        pause.release();
+        assert_eq!(errors.map(|error| error.map(|error| error.code)), [Some(Code::SinkFenced); 2]);
+    });
+    assert_eq!(SHARED.values("zombie-out", 1), numbers(0..5));
+    assert_eq!(SHARED.read_as("read_uncommitted", "zombie-out", 1).len(), 5, "nothing was aborted");
+}
+
+#[test]
+fn recovery_waits_for_an_older_transaction_of_another_worker() {
+    let (table, folder) = (sink("older", 1), tempfile::tempdir().unwrap());
+    let start = |worker: usize, run| begun(&table, &folder.path().join(worker.to_string()), worker, run).unwrap();
+    let (first, second, pause) = (start(0, 1), start(1, 1), Pause::new("older", 1));
+    let (of_first, of_second) = (prepare(&first, 0..5), prepare(&second, 5..10));
+    std::thread::scope(|scope| {
+        scope.spawn(|| second.commit_version(1, &of_second).unwrap());
+        pause.wait_until_reached();
+        let crash = Hook::new("older", 0, "asked", || Err(internal("crash")));
+        first.commit_version(1, &of_first).unwrap_err();
+        drop((crash, first));
+        let _hooks = [pause.release_at("older", "hidden"), Hook::new("older", 0, "swept", || Err(internal("it has swept")))];
+        start(0, 2).commit_version(1, &of_first).unwrap();
+    });
+    assert_eq!(SHARED.values("older-out", 1), numbers(0..10));
+}
+
+#[test]
+fn a_commit_waits_for_a_newer_transaction_of_another_worker() {
+    let (table, folder) = (sink("newer", 1), tempfile::tempdir().unwrap());
+    let [first, second] = [0, 1].map(|worker| begun(&table, &folder.path().join(worker.to_string()), worker, 1).unwrap());
+    let (of_first, of_second, pause) = (prepare(&first, 0..2), prepare(&second, 2..4), Pause::new("newer", 1));
+    let (records, other, is_reached) = (AtomicU32::new(0), Arc::new(Mutex::new(None)), pause.is_reached.clone());
+    let thread = other.clone();
+    // The second worker's transaction begins between the two records of the first.
+    let between = Hook::new("newer", 0, "manifest", move || {
+        let record = records.fetch_add(1, SeqCst);
+        if record == 1 {
+            let reader: BaseConsumer = SHARED.config().set("isolation.level", "read_uncommitted").create().unwrap();
+            until(|| reader.fetch_watermarks("newer-out", 0, ASK) == Ok((0, 1)));
+            let (second, pieces) = (second.clone(), of_second.clone());
+            *lock(&thread) = Some(std::thread::spawn(move || second.commit_version(1, &pieces)));
+            until(|| is_reached.load(SeqCst));
+        }
+        Ok(())
+    });
+    let _hooks =
+        [between, pause.release_at("newer", "blocked"), Hook::new("newer", 0, "swept", || Err(internal("it has swept")))];
+    first.commit_version(1, &of_first).unwrap();
+    lock(&other).take().unwrap().join().unwrap().unwrap();
+    assert_eq!(SHARED.values("newer-out", 1), numbers(0..4));
+}
