@@ -24,6 +24,14 @@ pub struct Server {
     pub is_secret: bool,
 }
 
+impl Server {
+    /// Whether a session of one can do the work of the other.
+    pub fn is_same_login(&self, other: &Self) -> bool {
+        (&self.host, self.port, &self.database, &self.user, &self.settings)
+            == (&other.host, other.port, &other.database, &other.user, &other.settings)
+    }
+}
+
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_secret { f.write_str("PostgreSQL") } else { write!(f, "PostgreSQL at {}:{}", self.host, self.port) }

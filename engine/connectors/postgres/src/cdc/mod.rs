@@ -10,9 +10,9 @@ mod setup;
 mod slot;
 mod snapshot;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{JoinHandle, Thread};
 
 use arrow::datatypes::SchemaRef;
@@ -35,7 +35,9 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
     options: options::OPTIONS,
     takes_format: false,
     takes_partitions: false,
-    source: Some(|table| Ok(Arc::new(CdcSource { settings: Arc::new(Settings::read(table)?), shared: Arc::default() }))),
+    source: Some(|table| {
+        Ok(Arc::new(CdcSource { settings: Arc::new(Settings::read(table)?), shared: Arc::default(), run: Mutex::default() }))
+    }),
     sink: None,
     metadata: options::METADATA,
 };
@@ -61,6 +63,7 @@ struct Shared {
 struct CdcSource {
     settings: Arc<Settings>,
     shared: Arc<Shared>,
+    run: Mutex<JobRun>,
 }
 
 impl Source for CdcSource {
@@ -84,7 +87,12 @@ impl Source for CdcSource {
         true
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
     fn begin(&self, run: &JobRun) -> Result<()> {
+        self.run.lock().unwrap_or_else(PoisonError::into_inner).clone_from(run);
         self.shared.has_checkpoints.store(run.checkpoints.is_some(), Ordering::Release);
         self.shared.checkpointed.store(0, Ordering::Release);
         Ok(())
@@ -121,14 +129,17 @@ impl Source for CdcSource {
     fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
         let (out, deliveries) = sync_channel(DELIVERIES_MAX);
         let is_dropped = Arc::new(AtomicBool::new(false));
-        let mut capture = None;
+        let (mut capture, mut awaits_start) = (None, None);
         if init.core.0 == 0 {
             let flag = is_dropped.clone();
             let stop = Arc::new(move || flag.load(Ordering::Relaxed));
-            capture = Some(Capture::new(self.settings.clone(), Place::read(position)?, out, self.shared.clone(), stop));
+            let (place, run) = (Place::read(position)?, self.run.lock().unwrap_or_else(PoisonError::into_inner).clone());
+            awaits_start = (self.settings.start == Start::Latest && place.is_none() && run.checkpoints.is_some()).then_some(run);
+            capture = Some(Capture::new(self.settings.clone(), place, out, self.shared.clone(), stop));
         }
         Ok(Box::new(Reader {
             capture,
+            awaits_start,
             thread: None,
             watcher: None,
             deliveries,
@@ -142,6 +153,9 @@ impl Source for CdcSource {
 struct Reader {
     /// Held until the first poll: a thread spawned from a pinned core would inherit its affinity.
     capture: Option<Capture>,
+    /// Set until the first poll, which then waits for the LSN of `latest-offset`. The job's first checkpoint follows that poll and
+    /// must hold the LSN, or a crash would make the job start later. Other modes lose nothing by starting again.
+    awaits_start: Option<JobRun>,
     thread: Option<JoinHandle<Result<()>>>,
     /// Measures the slot.
     watcher: Option<Thread>,
@@ -163,7 +177,13 @@ impl SourceReader for Reader {
             self.thread = Some(thread.map_err(no_thread)?);
             out.extend([ROWS, SNAPSHOT].map(SourceEvent::SplitOpened));
         }
-        match self.deliveries.recv_timeout(TICK) {
+        let mut received = self.deliveries.recv_timeout(TICK);
+        if let Some(run) = self.awaits_start.take() {
+            while matches!(received, Err(RecvTimeoutError::Timeout)) && !run.is_stopped() && !run.is_aborted() {
+                received = self.deliveries.recv_timeout(TICK);
+            }
+        }
+        match received {
             Ok(Delivery { rows, entries, phase }) => {
                 self.thread.iter().for_each(|thread| thread.thread().unpark());
                 let answer = if rows.is_some() { SourcePoll::More } else { SourcePoll::Idle };

@@ -16,6 +16,8 @@ use crate::server::Server;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a drop waits for the server, and for the slot's last reader to be gone.
 const DROP_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The SQLSTATE when another worker has dropped the slot first.
+const UNDEFINED_OBJECT: &str = "42704";
 /// The comment of a publication that a job has created. Stored in databases.
 pub const CREATED_HERE: &str = "created by Tiderace; dropped with the slot of the same name";
 
@@ -76,7 +78,9 @@ pub fn remove(settings: &Settings) -> PgResult<String> {
             Err(fault) if fault.has_state(IN_USE) && began.elapsed() > DROP_WAIT_MAX => {
                 return Err(kept("is being read", "stop the job first; or another job has the same 'slot.name'".into()).into());
             }
-            Err(fault) if fault.has_state(IN_USE) => connection.until(b'Z').and_then(|()| pause(1, &stop))?,
+            Err(fault) if fault.has_state(IN_USE) || fault.has_state(UNDEFINED_OBJECT) => {
+                connection.until(b'Z').and_then(|()| pause(1, &stop))?
+            }
             other => break other?,
         }
     };

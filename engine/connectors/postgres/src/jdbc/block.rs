@@ -18,12 +18,25 @@ pub const BLOCK_BYTES: usize = 4 << 20;
 const LAYOUT: u32 = 1;
 
 /// Names are quoted.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Target {
     pub table: String,
     pub columns: Vec<String>,
     /// Empty: rows are only inserted.
     pub key: Vec<String>,
+}
+
+impl Target {
+    /// The clause that makes an `INSERT` an upsert; empty without a key.
+    pub fn on_conflict(&self) -> String {
+        if self.key.is_empty() {
+            return String::new();
+        }
+        let set =
+            list(self.columns.iter().filter(|name| !self.key.contains(name)).map(|name| format!("{name} = excluded.{name}")));
+        let action = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };
+        format!("ON CONFLICT ({}) DO {action}", self.key.join(", "))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,7 +108,7 @@ pub fn read(block: &[u8]) -> PgResult<(Head, &[u8])> {
     Ok((head, lines))
 }
 
-/// Applies lines of a block, inside a transaction.
+/// Applies lines of a block, inside a transaction: deletes, then upserts. See [`super::ordered`] for tables where order matters.
 pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &Head, lines: &[u8]) -> PgResult<()> {
     let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
     if key.is_empty() {
@@ -117,11 +130,9 @@ pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &H
              DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM {last} WHERE tiderace_deletes)"
         ))?;
     }
-    let set =
-        list(target.columns.iter().filter(|name| !target.key.contains(name)).map(|name| format!("{name} = excluded.{name}")));
-    let action = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };
     connection.execute(&format!(
-        "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM {last} WHERE NOT tiderace_deletes \
-         ON CONFLICT ({key}) DO {action}; TRUNCATE {stage}"
+        "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM {last} WHERE NOT tiderace_deletes {}; \
+         TRUNCATE {stage}",
+        target.on_conflict()
     ))
 }

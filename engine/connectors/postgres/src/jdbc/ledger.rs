@@ -4,6 +4,7 @@ use tiderace_base::error::{Code, Diagnostic};
 use tiderace_connect::connect::RunCheckpoints;
 use tiderace_connect::connect::outbox::Outbox;
 
+use super::ordered::Stages;
 use super::refusals::Refusals;
 use crate::connection::{Connection, literal, parsed};
 use crate::fault::{Fault, PgResult};
@@ -12,12 +13,15 @@ use crate::fault::{Fault, PgResult};
 pub const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
 
+/// An owner's bits from this one up hold the run of a job with several workers.
+const RUN_SHIFT: u32 = 32;
+
 pub struct Ledger {
     pub outbox: Outbox,
     table: String,
     /// Job and sink, as literals.
     id: String,
-    /// The number of this start.
+    /// Grows with each claim.
     owner: u64,
 }
 
@@ -55,21 +59,33 @@ fn mismatch(message: String) -> Fault {
 
 impl Ledger {
     /// Fences all earlier processes of the job. The row's lock makes this wait for their in-flight commits.
-    pub fn claim(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> PgResult<Self> {
+    ///
+    /// `run` is the number that several workers have agreed on; a lower run then gives up. Without one the last claim wins.
+    pub fn claim(
+        connection: &mut Connection,
+        table: &str,
+        sink: &str,
+        checkpoints: &RunCheckpoints,
+        run: Option<u64>,
+    ) -> PgResult<Self> {
         let id = format!("{}, {}", literal(&checkpoints.job), literal(sink));
         let mut this = Self { outbox: Outbox::open(&checkpoints.folder)?, table: table.to_owned(), id: id.clone(), owner: 0 };
         if checkpoints.version == 0 {
             connection.execute(&format!("INSERT INTO {table} VALUES ({id}, 0, 0) ON CONFLICT DO NOTHING"))?;
         }
-        this.owner = this.lock(connection, checkpoints.version)?.1 + 1;
+        connection.execute(BEGIN)?;
+        let owner = this.lock(connection, checkpoints.version)?.1;
+        if let Some(run) = run.filter(|run| *run < owner >> RUN_SHIFT) {
+            return Err(mismatch(format!("run {} has taken over ({id}) in {table}; this is run {run}", owner >> RUN_SHIFT)));
+        }
+        this.owner = (owner + 1).max(run.unwrap_or(0) << RUN_SHIFT);
         connection.execute(&format!("UPDATE {table} SET owner = {} WHERE (job, sink) = ({id}); COMMIT", this.owner))?;
         Ok(this)
     }
 
-    /// Begins a transaction of a job that is at `version`; returns the row's checkpoint and owner.
+    /// Locks the row for a job that is at `version`; returns its checkpoint and owner.
     fn lock(&self, connection: &mut Connection, version: u64) -> PgResult<(u64, u64)> {
         let Self { table, id, .. } = self;
-        connection.execute(BEGIN)?;
         let found =
             connection.rows(&format!("SELECT checkpoint, owner FROM {table} WHERE (job, sink) = ({id}) FOR UPDATE"))?.pop();
         let [checkpoint, owner] = found
@@ -87,27 +103,46 @@ impl Ledger {
         Ok((checkpoint, parsed(&owner)?))
     }
 
-    /// Applies a checkpoint's rows in one transaction, unless the database has them; returns how many it refused.
-    pub fn commit(&self, connection: &mut Connection, version: u64, pieces: &[String], refusals: &Refusals) -> PgResult<u64> {
-        let Self { table, id, outbox, .. } = self;
-        let (checkpoint, owner) = self.lock(connection, version)?;
-        if owner != self.owner {
+    fn each_block(&self, pieces: &[String], mut each: impl FnMut(&[u8]) -> PgResult<()>) -> PgResult<()> {
+        let mut applied = Ok(());
+        let read = self.outbox.read(pieces, &mut |bytes: &[u8]| {
+            if !bytes.is_empty() {
+                applied = each(bytes);
+            }
+            if applied.is_ok() { Ok(()) } else { Err(Diagnostic::new(Code::Internal, "a block was not applied")) }
+        });
+        applied?;
+        Ok(read?)
+    }
+}
+
+/// One sink's rows of a checkpoint.
+pub struct Load<'a> {
+    pub ledger: &'a Ledger,
+    pub refusals: &'a Refusals,
+    pub pieces: &'a [String],
+}
+
+/// Applies a checkpoint's rows in one transaction, unless the database has them; returns how many of each load it refused.
+/// `is_ordered`: see [`super::ordered`].
+pub fn commit(connection: &mut Connection, version: u64, loads: &[Load<'_>], is_ordered: bool) -> PgResult<Vec<u64>> {
+    let (mut stages, mut refused) = (Stages::default(), vec![0; loads.len()]);
+    connection.execute(BEGIN)?;
+    for (at, Load { ledger, refusals, pieces }) in loads.iter().enumerate() {
+        let Ledger { table, id, .. } = ledger;
+        let (checkpoint, owner) = ledger.lock(connection, version)?;
+        if owner != ledger.owner {
             return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
         }
-        let mut refused = 0;
-        if checkpoint < version {
-            let mut applied = Ok(());
-            let read = outbox.read(pieces, &mut |bytes: &[u8]| {
-                if !bytes.is_empty() {
-                    applied = refusals.apply(connection, bytes).map(|rows| refused += rows);
-                }
-                if applied.is_ok() { Ok(()) } else { Err(Diagnostic::new(Code::Internal, "a block was not applied")) }
-            });
-            applied?;
-            read?;
+        if checkpoint < version && is_ordered {
+            ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
+        } else if checkpoint < version {
+            ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
         }
-        connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id}); COMMIT"))?;
-        outbox.note_sent(version, pieces)?;
-        Ok(refused)
+        connection.execute(&format!("UPDATE {table} SET checkpoint = {version} WHERE (job, sink) = ({id})"))?;
     }
+    stages.apply(connection)?.into_iter().for_each(|(at, rows)| refused[at] += rows);
+    connection.execute("COMMIT")?;
+    loads.iter().try_for_each(|load| load.ledger.outbox.note_sent(version, load.pieces))?;
+    Ok(refused)
 }

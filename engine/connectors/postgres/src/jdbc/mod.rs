@@ -1,8 +1,10 @@
 //! The connector `jdbc` with a PostgreSQL URL: Flink's DDL, without Java.
 
 mod block;
+mod group;
 mod ledger;
 mod lookup;
+mod ordered;
 mod refusals;
 mod sink;
 mod source;

@@ -35,6 +35,29 @@ pub fn advised(fault: Fault, tell: impl FnOnce(Fault) -> Diagnostic) -> Diagnost
     ))
 }
 
+/// Runs statements under a savepoint. If the server refuses a row, undoes them and returns its SQLSTATE and message.
+pub fn try_part(
+    connection: &mut Connection,
+    part: impl FnOnce(&mut Connection) -> PgResult<()>,
+) -> PgResult<Option<(String, String)>> {
+    connection.execute("SAVEPOINT part")?;
+    match part(connection) {
+        Err(Fault::Refused { state, message }) if is_of_row(&state) => {
+            connection.until(b'Z')?;
+            connection.execute("ROLLBACK TO part; RELEASE part").map(|()| Some((state, message)))
+        }
+        other => other.and_then(|()| connection.execute("RELEASE part")).map(|()| None),
+    }
+}
+
+/// The message of a dead letter.
+pub fn refusal(state: &str, message: &str) -> String {
+    format!("{message} (SQLSTATE {state})")
+}
+
+/// Sends some lines of a block.
+type SendLines<'a> = dyn Fn(&mut Connection, &[u8]) -> PgResult<()> + 'a;
+
 impl Refusals {
     pub fn read(options: &Options) -> Result<Self> {
         match (options.text(DEAD_LETTER_TABLE), options.text(ON_ERROR)) {
@@ -63,35 +86,44 @@ impl Refusals {
     /// Applies the bytes of a block, inside a transaction; returns how many rows were refused.
     pub fn apply(&self, connection: &mut Connection, bytes: &[u8]) -> PgResult<u64> {
         let (head, lines) = block::read(bytes)?;
-        if *self == Self::Fail {
-            return block::apply(connection, &head, lines).map(|()| 0);
-        }
-        // A deferred constraint would fail at commit, too late to roll back a single row.
-        connection.execute("SET CONSTRAINTS ALL IMMEDIATE")?;
-        self.sift(connection, &head, lines)
+        self.check_at_once(connection)?;
+        self.sift(connection, &head, lines, &|connection, lines| block::apply(connection, &head, lines))
     }
 
-    fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8]) -> PgResult<u64> {
-        connection.execute("SAVEPOINT part")?;
-        let message = match block::apply(connection, head, lines) {
-            Err(Fault::Refused { state, message }) if is_of_row(&state) => format!("{message} (SQLSTATE {state})"),
-            other => return other.and_then(|()| connection.execute("RELEASE part")).map(|()| 0),
-        };
-        connection.until(b'Z')?;
-        connection.execute("ROLLBACK TO part; RELEASE part")?;
+    /// Unless a refusal fails the job: a deferred constraint would fail at commit, too late to roll back a single row.
+    pub fn check_at_once(&self, connection: &mut Connection) -> PgResult<()> {
+        if *self == Self::Fail { Ok(()) } else { connection.execute("SET CONSTRAINTS ALL IMMEDIATE") }
+    }
+
+    /// Sends lines; returns how many were refused.
+    pub fn sift(&self, connection: &mut Connection, head: &Head, lines: &[u8], send: &SendLines<'_>) -> PgResult<u64> {
+        if *self == Self::Fail {
+            return send(connection, lines).map(|()| 0);
+        }
+        let Some((state, message)) = try_part(connection, |connection| send(connection, lines))? else { return Ok(0) };
         let each = lines.split_inclusive(|byte| *byte == b'\n');
         let half: usize = each.clone().take(each.count() / 2).map(<[u8]>::len).sum();
         if half > 0 {
-            return Ok(self.sift(connection, head, &lines[..half])? + self.sift(connection, head, &lines[half..])?);
+            return Ok(self.sift(connection, head, &lines[..half], send)? + self.sift(connection, head, &lines[half..], send)?);
         }
-        if let Self::Keep(table) = self {
-            let line = String::from_utf8_lossy(lines).replace('\0', r"\000");
-            let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
-            let message = if is_deletion { format!("deletion: {message}") } else { message };
-            let code = Code::DatabaseRefused.to_string();
-            let values = [head.target.table.as_str(), code.as_str(), message.as_str(), values].map(literal).join(", ");
-            connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) VALUES ({values})"))?;
-        }
-        Ok(1)
+        let line = String::from_utf8_lossy(lines).replace('\0', r"\000");
+        let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
+        self.keep(connection, &head.target.table, is_deletion, &refusal(&state, &message), values).map(|()| 1)
+    }
+
+    /// Writes a dead letter, if the policy keeps them. `values` is `COPY` text.
+    pub fn keep(
+        &self,
+        connection: &mut Connection,
+        origin: &str,
+        is_deletion: bool,
+        message: &str,
+        values: &str,
+    ) -> PgResult<()> {
+        let Self::Keep(table) = self else { return Ok(()) };
+        let message = if is_deletion { format!("deletion: {message}") } else { message.to_owned() };
+        let code = Code::DatabaseRefused.to_string();
+        let values = [origin, code.as_str(), message.as_str(), values].map(literal).join(", ");
+        connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) VALUES ({values})"))
     }
 }

@@ -1,4 +1,6 @@
 //! The sink: exactly once through the outbox, with a transaction for each checkpoint; or at least once, from each core as rows come.
+//!
+//! With several workers an exactly-once sink gets all rows on worker 0, so that a checkpoint stays one transaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +16,9 @@ use tiderace_connect::connect::{
 };
 
 use super::block::{Block, Target};
-use super::ledger::{BEGIN, Ledger, commit_table};
+use super::group::Member;
+use super::ledger::{self, BEGIN, Ledger, Load, commit_table};
+use super::ordered::{self, Stages};
 use super::refusals::{Refusals, advised};
 use crate::catalog::describe;
 use crate::connection::{Connection, identifier};
@@ -25,10 +29,10 @@ use crate::values::Printer;
 const GUARANTEE: &str = "sink.delivery-guarantee";
 
 #[derive(Debug)]
-struct Settings {
-    server: Server,
+pub struct Settings {
+    pub server: Server,
     /// The table's name in the job, and in the database.
-    name: String,
+    pub name: String,
     table: String,
     schema: SchemaRef,
     key: Vec<usize>,
@@ -121,9 +125,19 @@ impl Link {
 struct Run {
     target: Target,
     refusals: Refusals,
-    /// `None`: at least once.
-    ledger: Option<Ledger>,
+    /// Whether the table needed [`ordered`] at the start.
+    is_ordered: bool,
+    role: Role,
     link: Link,
+}
+
+enum Role {
+    AtLeastOnce,
+    /// Worker 0 of several, until it learns the run's number.
+    Unclaimed(RunCheckpoints),
+    Publisher(Arc<Member>),
+    /// Any other worker of an exactly-once sink.
+    Idle,
 }
 
 struct JdbcSink {
@@ -143,9 +157,24 @@ impl JdbcSink {
         work(run.as_mut().ok_or_else(|| Diagnostic::new(Code::Internal, "a sink is used before its run began"))?)
     }
 
-    fn claim(&self, connection: &mut Connection, target: &Target, checkpoints: &RunCheckpoints) -> PgResult<Ledger> {
+    fn claim(
+        &self,
+        connection: &mut Connection,
+        target: &Target,
+        checkpoints: &RunCheckpoints,
+        run: Option<u64>,
+    ) -> PgResult<Ledger> {
         let table = commit_table(connection, self.settings.commit_table.as_deref(), &target.table)?;
-        Ledger::claim(connection, &table, &self.settings.name, checkpoints)
+        Ledger::claim(connection, &table, &self.settings.name, checkpoints, run)
+    }
+
+    fn become_publisher(&self, run: &mut Run, checkpoints: &RunCheckpoints, number: Option<u64>) -> PgResult<()> {
+        let mut connection =
+            run.link.connection.take().map_or_else(|| Connection::open(&self.settings.server, &run.link.stop), Ok)?;
+        let ledger = self.claim(&mut connection, &run.target, checkpoints, number)?;
+        let member = Member::join(&mut connection, &self.settings, &run.target.table, checkpoints, ledger, run.refusals.clone())?;
+        (run.role, run.link.connection) = (Role::Publisher(member), Some(connection));
+        Ok(())
     }
 
     fn start(&self, run: &JobRun) -> PgResult<Run> {
@@ -162,9 +191,19 @@ impl JdbcSink {
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
         let checkpoints = run.checkpoints.as_ref().filter(|_| settings.is_exactly_once != Some(false));
-        let ledger = checkpoints.map(|checkpoints| self.claim(&mut connection, &target, checkpoints)).transpose()?;
-        let link = Link { settings: settings.clone(), stop, connection: ledger.is_some().then_some(connection) };
-        Ok(Run { target, refusals, ledger, link })
+        let role = match checkpoints {
+            None => Role::AtLeastOnce,
+            Some(checkpoints) if run.worker() == 0 => Role::Unclaimed(checkpoints.clone()),
+            Some(_) => Role::Idle,
+        };
+        let is_ordered = ordered::is_needed(&mut connection, &target)?;
+        let link =
+            Link { settings: settings.clone(), stop, connection: matches!(role, Role::Unclaimed(_)).then_some(connection) };
+        let mut started = Run { target, refusals, is_ordered, role, link };
+        if let Some(checkpoints) = checkpoints.filter(|_| run.workers() == 1) {
+            self.become_publisher(&mut started, checkpoints, None)?;
+        }
+        Ok(started)
     }
 }
 
@@ -177,6 +216,14 @@ impl Sink for JdbcSink {
         Ring::Io
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn needs_one_publisher(&self) -> bool {
+        self.settings.is_exactly_once != Some(false)
+    }
+
     fn begin(&self, run: &JobRun) -> Result<()> {
         if self.settings.is_exactly_once == Some(true) && run.checkpoints.is_none() {
             let error = Diagnostic::new(Code::InvalidOption, format!("'{GUARANTEE}' = 'exactly-once' needs checkpoints"));
@@ -187,34 +234,55 @@ impl Sink for JdbcSink {
         Ok(())
     }
 
-    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
-        self.with_run(|run| Ok(run.ledger.is_some()))
+    fn begin_checkpoints(&self, _job: &str, number: u64) -> Result<bool> {
+        self.with_run(|run| {
+            if let Role::Unclaimed(checkpoints) = &run.role {
+                let claimed = self.become_publisher(run, &checkpoints.clone(), Some(number));
+                claimed.map_err(|fault| fault.diagnose(&self.settings.server, Code::SinkUnavailable))?;
+            }
+            Ok(!matches!(run.role, Role::AtLeastOnce))
+        })
     }
 
     fn commit_version(&self, version: u64, pieces: &[String]) -> Result<()> {
-        let refused = self.with_run(|Run { ledger, refusals, link, .. }| match ledger {
-            Some(ledger) if !pieces.is_empty() => link.persist(|connection| ledger.commit(connection, version, pieces, refusals)),
-            _ => Ok(0),
-        })?;
-        self.settings.note_sent(Outbox::records(pieces), refused);
-        Ok(())
+        self.with_run(|Run { role, target, link, .. }| {
+            let Role::Publisher(member) = role else { return Ok(()) };
+            let Some(mut group) = member.offer(version, pieces) else { return Ok(()) };
+            let is_linked = group.len() > 1;
+            group.retain(|(_, pieces)| !pieces.is_empty());
+            if group.is_empty() {
+                return Ok(());
+            }
+            let loads = group.iter().map(|(member, pieces)| Load { ledger: &member.ledger, refusals: &member.refusals, pieces });
+            let loads = Vec::from_iter(loads);
+            let refused = link.persist(|connection| {
+                let is_ordered = is_linked || ordered::is_needed(connection, target)?;
+                ledger::commit(connection, version, &loads, is_ordered)
+            })?;
+            for ((member, pieces), refused) in group.iter().zip(refused) {
+                member.settings.note_sent(Outbox::records(pieces), refused);
+            }
+            Ok(())
+        })
     }
 
     fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
         if Outbox::records_in(&earlier.folder, pieces) == 0 || Outbox::open(&earlier.folder)?.sent()? >= earlier.version {
             return Ok(());
         }
-        let refused = self.with_run(|Run { target, refusals, link, .. }| {
+        let refused = self.with_run(|Run { target, refusals, is_ordered, link, .. }| {
             link.persist(|connection| {
-                self.claim(connection, target, earlier)?.commit(connection, earlier.version, pieces, refusals)
+                // That revision counts its runs separately.
+                let ledger = &self.claim(connection, target, earlier, None)?;
+                ledger::commit(connection, earlier.version, &[Load { ledger, refusals, pieces }], *is_ordered)
             })
         })?;
-        self.settings.note_sent(0, refused);
+        self.settings.note_sent(0, refused.iter().sum());
         Ok(())
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        self.with_run(|run| run.ledger.as_ref().map_or(Ok(()), |ledger| ledger.outbox.clear()))
+        self.with_run(|run| if let Role::Publisher(member) = &run.role { member.ledger.outbox.clear() } else { Ok(()) })
     }
 
     fn end(&self) {
@@ -229,13 +297,17 @@ impl Sink for JdbcSink {
 
     fn open(&self, _init: CoreInit, _schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         let writer = self.with_run(|run| {
-            let outlet = match &run.ledger {
-                Some(ledger) => Outlet::Outbox(ledger.outbox.writer()),
-                None => Outlet::Server(Link { settings: self.settings.clone(), stop: run.link.stop.clone(), connection: None }),
+            let outlet = match &run.role {
+                Role::Publisher(member) => Outlet::Outbox(member.ledger.outbox.writer()),
+                Role::AtLeastOnce => {
+                    Outlet::Server(Link { settings: self.settings.clone(), stop: run.link.stop.clone(), connection: None })
+                }
+                Role::Unclaimed(_) | Role::Idle => Outlet::None,
             };
             Ok(Writer {
                 settings: self.settings.clone(),
                 refusals: run.refusals.clone(),
+                is_ordered: run.is_ordered,
                 block: Block::new(run.target.clone()),
                 outlet,
                 flushed: Instant::now(),
@@ -248,11 +320,14 @@ impl Sink for JdbcSink {
 enum Outlet {
     Outbox(OutboxWriter),
     Server(Link),
+    /// Another worker publishes.
+    None,
 }
 
 struct Writer {
     settings: Arc<Settings>,
     refusals: Refusals,
+    is_ordered: bool,
     block: Block,
     outlet: Outlet,
     flushed: Instant,
@@ -271,11 +346,20 @@ impl Writer {
             Outlet::Server(link) => {
                 let refused = link.persist(|connection| {
                     connection.execute(BEGIN)?;
-                    let refused = self.refusals.apply(connection, &bytes)?;
+                    let refused = if self.is_ordered {
+                        let mut stages = Stages::default();
+                        stages.add(connection, 0, &self.refusals, &bytes)?;
+                        stages.apply(connection)?.iter().map(|(_, refused)| refused).sum()
+                    } else {
+                        self.refusals.apply(connection, &bytes)?
+                    };
                     connection.execute("COMMIT").map(|()| refused)
                 })?;
                 self.settings.note_sent(rows, refused);
                 Ok(())
+            }
+            Outlet::None => {
+                Err(Diagnostic::new(Code::Internal, "an exactly-once sink got rows on a worker that doesn't publish"))
             }
         }
     }
@@ -309,7 +393,7 @@ impl SinkWriter for Writer {
         self.flush()?;
         match &mut self.outlet {
             Outlet::Outbox(outbox) => outbox.prepare(),
-            Outlet::Server(_) => Ok(Vec::new()),
+            Outlet::Server(_) | Outlet::None => Ok(Vec::new()),
         }
     }
 

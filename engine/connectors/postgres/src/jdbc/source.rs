@@ -89,6 +89,10 @@ impl Source for JdbcSource {
         Ring::Io
     }
 
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
     fn lookup(&self, key: &[usize]) -> Result<Option<LookupRef>> {
         Ok(Some(Arc::new(Lookup { source: self.clone(), key: key.to_vec() })))
     }

@@ -70,3 +70,24 @@ fn a_crash_at_each_step_leaves_each_row_once() {
     server.sql("DELETE FROM tiderace_commits");
     assert!(start(at("j", "b", 3)).unwrap_err().message.contains("has no row"));
 }
+
+#[test]
+fn of_several_workers_only_the_first_publishes_and_a_lower_run_gives_up() {
+    let server = Server::start();
+    server.sql("CREATE TABLE t (n int)");
+    let start = |worker: usize, run| {
+        let url = format!("url=jdbc:postgresql://127.0.0.1:{}/tiderace", server.port);
+        let sink =
+            plan("jdbc", vec![Field::new("n", DataType::Int32, true)], &url, |spec, table| spec.sink.unwrap()(table).unwrap());
+        let folder = server.home.path().join(worker.to_string());
+        let checkpoints = RunCheckpoints { job: "j".into(), folder, ..RunCheckpoints::default() };
+        sink.begin(&JobRun::default().on_worker(worker, 2, 0).with_checkpoints(checkpoints))?;
+        sink.begin_checkpoints("j", run).map(|_| sink)
+    };
+    let (old, new, other) = (start(0, 1).unwrap(), start(0, 2).unwrap(), start(1, 2).unwrap());
+    assert_eq!(old.commit_version(1, &prepare(&old, 1)).unwrap_err().code, Code::CommitMismatch);
+    assert!(start(0, 1).unwrap_err().message.contains("run 2 has taken over"));
+    other.commit_version(1, &[]).unwrap();
+    new.commit_version(1, &prepare(&new, 2)).unwrap();
+    assert_eq!(server.sql("TABLE t"), "2");
+}

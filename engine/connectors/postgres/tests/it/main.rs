@@ -2,6 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod commit;
+#[path = "../../../../tests/it/worker_connectors/group.rs"]
+mod group;
 mod hand_over;
 mod scenarios;
 mod server;
+mod workers;

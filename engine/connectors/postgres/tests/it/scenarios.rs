@@ -2,11 +2,12 @@
 //!
 //! | step | |
 //! |---|---|
-//! | `let NAME text` | `@NAME@` stands for the text; `CORES` is the next job's |
+//! | `let NAME text` | `@NAME@` stands for the text; `CORES` and `INTERVAL` (between checkpoints, ms) are the next job's |
 //! | `postgres SQL`, `meanwhile SQL`, `join` | runs it; begins it; waits for that |
 //! | `is CONDITION`, `until CONDITION` | holds in the database: now; soon |
 //! | `job SQL`, `plain SQL` | starts a job with new checkpoints; without any |
 //! | `checkpoint`, `kill`, `again` | waits for one; aborts the job; resumes from its checkpoint |
+//! | `opened` | waits until the job reports that it runs |
 //! | `kills N` | the job resumes in N processes, one after the other, and each gets SIGKILL |
 //! | `changed SQL` | resumes from the checkpoint with other statements |
 //! | `told text`, `drop-slot text` | the status of connectors and slots soon has the text; dropping the slot returns it |
@@ -33,6 +34,7 @@ const CHILD: &str = "TIDERACE_CHILD_JOB";
 struct Job {
     sql: String,
     cores: usize,
+    interval_ms: u64,
     checkpoints: Option<PathBuf>,
     run: Option<Result<Pipeline, Diagnostics>>,
     sources: Vec<SourceRef>,
@@ -42,7 +44,7 @@ impl Job {
     fn start(&mut self) {
         let mut builder = Pipeline::builder(&self.sql).connectors(connectors()).cores(self.cores).setting("engine.tick", "20 ms");
         if let Some(folder) = &self.checkpoints {
-            builder = builder.checkpoints(folder).checkpoint_interval(Duration::from_millis(60));
+            builder = builder.checkpoints(folder).checkpoint_interval(Duration::from_millis(self.interval_ms));
         }
         self.run = Some(builder.secret("password", "tiderace").start());
         if let Some(Ok(pipeline)) = &self.run {
@@ -54,7 +56,7 @@ impl Job {
     fn crash(&self, checkpoints: u64, later: Duration) {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "scenarios::child", "--ignored", "--nocapture"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let order = serde_json::json!([self.sql, self.cores, self.checkpoints, checkpoints]);
+        let order = serde_json::json!([self.sql, self.cores, self.interval_ms, self.checkpoints, checkpoints]);
         let mut child = command.env(CHILD, order.to_string()).spawn().unwrap();
         let has_come = BufReader::new(child.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().ends_with(CHILD));
         std::thread::sleep(later);
@@ -126,10 +128,12 @@ fn run(name: &str) {
             "job" | "plain" => {
                 job.kill();
                 let checkpoints = (step == "job").then(|| server.home.path().join(format!("job-{at}")));
-                job = Job { sql: text, cores: names["CORES"].parse().unwrap(), checkpoints, ..Job::default() };
+                let (cores, interval_ms) = (names["CORES"].parse().unwrap(), names["INTERVAL"].parse().unwrap());
+                job = Job { sql: text, cores, interval_ms, checkpoints, ..Job::default() };
                 job.start();
             }
             "checkpoint" => job.await_checkpoints(2),
+            "opened" => until("the job to open", || job.run.as_ref().unwrap().as_ref().unwrap().job().is_open()),
             "kill" => job.kill(),
             "again" => job.start(),
             "changed" => {
@@ -163,8 +167,8 @@ fn run(name: &str) {
 #[ignore = "`kills` runs it"]
 fn child() {
     let Ok(order) = std::env::var(CHILD) else { return };
-    let (sql, cores, checkpoints, count) = serde_json::from_str(&order).unwrap();
-    let mut job = Job { sql, cores, checkpoints, ..Job::default() };
+    let (sql, cores, interval_ms, checkpoints, count) = serde_json::from_str(&order).unwrap();
+    let mut job = Job { sql, cores, interval_ms, checkpoints, ..Job::default() };
     job.start();
     job.await_checkpoints(count);
     println!("{CHILD}");
@@ -185,6 +189,11 @@ fn capture() {
 #[test]
 fn jdbc() {
     run("jdbc");
+}
+
+#[test]
+fn constraints() {
+    run("constraints");
 }
 
 #[test]

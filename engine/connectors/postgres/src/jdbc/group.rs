@@ -1,0 +1,102 @@
+//! Exactly-once sinks of one job whose tables refer to each other by foreign keys. They commit in one transaction, as no order of
+//! separate ones suits both inserts and deletes.
+//!
+//! The runtime hands each checkpoint to all sinks, one after the other, before it counts as published. The last member of a group
+//! commits for all.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use tiderace_connect::connect::RunCheckpoints;
+
+use super::ledger::Ledger;
+use super::refusals::Refusals;
+use super::sink::Settings;
+use crate::connection::{Connection, literal};
+use crate::fault::PgResult;
+
+/// The running sinks of this process. Sinks are planned one by one, so this is where they find each other.
+static MEMBERS: Mutex<Vec<Weak<Member>>> = Mutex::new(Vec::new());
+
+/// A sink that has claimed its row of the commit table.
+pub struct Member {
+    pub settings: Arc<Settings>,
+    pub ledger: Ledger,
+    pub refusals: Refusals,
+    /// The job's unique name and its checkpoint directory.
+    job: (String, Option<PathBuf>),
+    table: String,
+    /// The other tables that `table` refers to.
+    parents: Vec<String>,
+    /// The version and pieces that wait for the other members.
+    pending: Mutex<Option<(u64, Vec<String>)>>,
+}
+
+/// The members of a group with their pieces of one checkpoint; referenced tables first.
+pub type Group = Vec<(Arc<Member>, Vec<String>)>;
+
+impl Member {
+    /// Registers a sink until the result is dropped.
+    pub fn join(
+        connection: &mut Connection,
+        settings: &Arc<Settings>,
+        table: &str,
+        checkpoints: &RunCheckpoints,
+        ledger: Ledger,
+        refusals: Refusals,
+    ) -> PgResult<Arc<Self>> {
+        let parents = connection.rows::<1>(&format!(
+            "SELECT DISTINCT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_constraint JOIN pg_class c ON c.oid = confrelid \
+             WHERE contype = 'f' AND conrelid = {}::regclass AND confrelid <> conrelid",
+            literal(table)
+        ))?;
+        let member = Arc::new(Self {
+            settings: settings.clone(),
+            ledger,
+            refusals,
+            job: (checkpoints.job.clone(), checkpoints.folder.parent().map(PathBuf::from)),
+            table: table.to_owned(),
+            parents: parents.into_iter().flatten().collect(),
+            pending: Mutex::default(),
+        });
+        let mut members = MEMBERS.lock().unwrap_or_else(PoisonError::into_inner);
+        members.retain(|member| member.strong_count() > 0);
+        members.push(Arc::downgrade(&member));
+        Ok(member)
+    }
+
+    /// Notes this sink's pieces. Returns the group once all its members have theirs.
+    pub fn offer(self: &Arc<Self>, version: u64, pieces: &[String]) -> Option<Group> {
+        *self.pending.lock().unwrap_or_else(PoisonError::into_inner) = Some((version, pieces.to_vec()));
+        let with_pieces = |member: Arc<Self>| {
+            let (of, pieces) = member.pending.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+            (of == version).then_some((member, pieces))
+        };
+        self.group().into_iter().map(with_pieces).collect()
+    }
+
+    fn group(self: &Arc<Self>) -> Vec<Arc<Self>> {
+        let mut others: Vec<_> =
+            MEMBERS.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect();
+        others.retain(|other| {
+            other.job == self.job
+                && other.settings.name != self.settings.name
+                && other.settings.server.is_same_login(&self.settings.server)
+        });
+        let mut group = vec![self.clone()];
+        while let Some(at) = others.iter().position(|a| group.iter().any(|b| a.refers_to(b) || b.refers_to(a))) {
+            group.push(others.swap_remove(at));
+        }
+        let mut sorted = Vec::new();
+        while !group.is_empty() {
+            // In a cycle any table may come first.
+            let root = group.iter().position(|a| !group.iter().any(|b| a.refers_to(b)));
+            sorted.push(group.remove(root.unwrap_or(0)));
+        }
+        sorted
+    }
+
+    fn refers_to(&self, other: &Self) -> bool {
+        self.parents.contains(&other.table)
+    }
+}

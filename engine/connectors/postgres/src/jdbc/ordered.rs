@@ -1,0 +1,298 @@
+//! Applies changes to tables whose constraints relate one row to another: a second unique index, or a foreign key.
+//!
+//! A job nets and reorders changes, so the order in which the source allowed them is lost; only the state after all of them is
+//! valid. So they are staged in temporary tables, reduced to the last one of each key, and applied in rounds. A change that other
+//! rows block stays staged for the next round. Upserts go before cascading deletes, which would otherwise remove rows that have moved.
+
+use std::cell::Cell;
+use std::io::Write as _;
+use std::ops::Range;
+
+use super::block::{self, Target};
+use super::refusals::{Refusals, refusal, try_part};
+use crate::catalog::attributes;
+use crate::connection::{Connection, identifier, list, literal, parsed};
+use crate::fault::{Fault, PgResult};
+
+/// How often in one transaction a blocked change is kept for another round. After that it counts as refused.
+const BLOCKED_MAX: u64 = 100_000;
+/// Violations that other changes may resolve: `RESTRICT`, foreign key, unique and exclusion constraints.
+const BLOCKED_STATES: [&str; 4] = ["23001", "23503", "23505", "23P01"];
+
+/// Whether the order of changes to this table alone can matter.
+pub fn is_needed(connection: &mut Connection, target: &Target) -> PgResult<bool> {
+    let (table, has_key) = (format!("{}::regclass", literal(&target.table)), !target.key.is_empty());
+    let answer: String = connection.value(&format!(
+        "SELECT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = {table} AND confrelid = conrelid) \
+           OR {has_key} AND (SELECT count(*) > 1 FROM pg_index WHERE indrelid = {table} AND (indisunique OR indisexclusion))"
+    ))?;
+    Ok(answer == "t")
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Upsert,
+    Delete,
+}
+
+impl Kind {
+    /// The condition on staged rows.
+    fn filter(self) -> &'static str {
+        match self {
+            Self::Upsert => "NOT tiderace_deletes",
+            Self::Delete => "tiderace_deletes",
+        }
+    }
+}
+
+/// One sink's changes that are not yet applied.
+struct Stage<'a> {
+    sink: usize,
+    /// The temporary table.
+    name: String,
+    target: Target,
+    refusals: &'a Refusals,
+    /// Changes are numbered from 0 to this.
+    end: Cell<u64>,
+    refused: Cell<u64>,
+    is_indexed: Cell<bool>,
+    /// Deleting a row may delete or change others.
+    cascades: bool,
+    /// Deleting a row and inserting it again has no effect besides that of an update.
+    may_replace: bool,
+    oid: u32,
+}
+
+/// The changes of one transaction.
+#[derive(Default)]
+pub struct Stages<'a> {
+    stages: Vec<Stage<'a>>,
+    blocked: Cell<u64>,
+    /// Rounds alternate their direction, so that a chain of changes that wait for each other takes few.
+    is_backward: Cell<bool>,
+}
+
+impl<'a> Stages<'a> {
+    /// Stages a block of the sink with this number. Referenced tables should come before those that refer to them.
+    pub fn add(&mut self, connection: &mut Connection, sink: usize, refusals: &'a Refusals, bytes: &[u8]) -> PgResult<()> {
+        let (head, lines) = block::read(bytes)?;
+        if self.stages.last().is_none_or(|stage| stage.sink != sink || stage.target != head.target) {
+            self.stages.push(Stage::create(connection, self.stages.len(), sink, refusals, &head.target)?);
+        }
+        let stage = &self.stages[self.stages.len() - 1];
+        let refused = refusals.sift(connection, &head, lines, &|connection, lines| {
+            let mut numbered = Vec::with_capacity(lines.len());
+            for line in String::from_utf8_lossy(lines).split_terminator('\n') {
+                let (is_deletion, values) = head.change(line);
+                writeln!(numbered, "{}\t{}\t{values}", stage.end.replace(stage.end.get() + 1), u8::from(is_deletion))?;
+            }
+            connection.copy(&format!("COPY {} FROM STDIN", stage.name), &numbered)
+        })?;
+        stage.refused.update(|count| count + refused);
+        Ok(())
+    }
+
+    /// Applies all changes; returns the sinks' numbers with how many of their rows were refused.
+    pub fn apply(self, connection: &mut Connection) -> PgResult<Vec<(usize, u64)>> {
+        for stage in &self.stages {
+            stage.keep_last(connection)?;
+        }
+        // These may free unique values, and fail without harm.
+        for stage in self.stages.iter().rev().filter(|stage| !stage.cascades && !stage.target.key.is_empty()) {
+            try_part(connection, |connection| connection.execute(&stage.statement(Kind::Delete, &(0..stage.end.get()))))?;
+        }
+        loop {
+            while self.round(connection, Kind::Upsert, false)? {}
+            if !self.round(connection, Kind::Delete, false)? && !self.replace(connection)? {
+                break;
+            }
+        }
+        // Deletes first: they must still see the blocked upserts.
+        self.round(connection, Kind::Delete, true)?;
+        self.round(connection, Kind::Upsert, true)?;
+        Ok(self.stages.iter().map(|stage| (stage.sink, stage.refused.get())).collect())
+    }
+
+    /// Tries all changes of a kind; returns whether fewer are left. In the last round, blocked changes are refused.
+    fn round(&self, connection: &mut Connection, kind: Kind, is_last: bool) -> PgResult<bool> {
+        let mut stages = Vec::from_iter(&self.stages);
+        if kind == Kind::Delete {
+            stages.reverse();
+        }
+        let mut has_moved = false;
+        for stage in stages {
+            let before = stage.count(connection, kind)?;
+            if before > 0 {
+                self.bisect(connection, stage, kind, 0..stage.end.get(), is_last)?;
+                has_moved |= stage.count(connection, kind)? < before;
+            }
+        }
+        self.is_backward.update(|is_backward| is_backward != (kind == Kind::Upsert));
+        Ok(has_moved)
+    }
+
+    fn bisect(
+        &self,
+        connection: &mut Connection,
+        stage: &Stage<'_>,
+        kind: Kind,
+        range: Range<u64>,
+        is_last: bool,
+    ) -> PgResult<()> {
+        let Some((state, message)) = try_part(connection, |connection| self.attempt(connection, stage, kind, &range))? else {
+            return Ok(());
+        };
+        let may_wait = !is_last && BLOCKED_STATES.contains(&state.as_str()) && self.blocked.get() < BLOCKED_MAX;
+        if !may_wait && *stage.refusals == Refusals::Fail {
+            return Err(Fault::Refused { state, message });
+        }
+        if !stage.is_indexed.replace(true) {
+            connection.execute(&format!("CREATE INDEX ON {0} (tiderace_number); ANALYZE {0}", stage.name))?;
+        }
+        let middle = range.start.midpoint(range.end);
+        if middle > range.start {
+            let mut halves = [range.start..middle, middle..range.end];
+            if self.is_backward.get() {
+                halves.reverse();
+            }
+            return halves.into_iter().try_for_each(|half| self.bisect(connection, stage, kind, half, is_last));
+        }
+        if may_wait {
+            self.blocked.update(|count| count + 1);
+            return Ok(());
+        }
+        stage.refuse(connection, kind, range.start, &refusal(&state, &message))
+    }
+
+    /// Applies some changes. A delete fails if it cascades to a row whose upsert is blocked, and perhaps to that row's children.
+    fn attempt(&self, connection: &mut Connection, stage: &Stage<'_>, kind: Kind, range: &Range<u64>) -> PgResult<()> {
+        let statement = stage.statement(kind, range);
+        if kind == Kind::Upsert || !stage.cascades {
+            return connection.execute(&statement);
+        }
+        let counts = self.stages.iter().filter_map(|stage| Some(format!("(SELECT count(*) FROM {})", stage.updates()?)));
+        let count = format!("SELECT {}", counts.collect::<Vec<_>>().join(" + "));
+        let before: u64 = connection.value(&count)?;
+        connection.execute(&statement)?;
+        if before == 0 || connection.value::<u64>(&count)? == before {
+            return Ok(());
+        }
+        let message = format!("a delete from {} would cascade to a row whose update a constraint blocks", stage.target.table);
+        // Raised by the server, so that it is handled like any other violation.
+        let raise = format!("BEGIN RAISE foreign_key_violation USING MESSAGE = {}; END", literal(&message));
+        connection.execute(&format!("DO {}", literal(&raise)))
+    }
+
+    /// Resolves updates that wait for each other, as when two rows swap a unique value. Returns whether it did.
+    fn replace(&self, connection: &mut Connection) -> PgResult<bool> {
+        for stage in self.stages.iter().filter(|stage| stage.may_replace) {
+            let Some(updates) = stage.updates() else { continue };
+            if connection.value::<u64>(&format!("SELECT count(*) FROM {updates}"))? < 2 {
+                continue;
+            }
+            let Target { table, columns, key } = &stage.target;
+            let stored = attributes(connection, stage.oid)?.into_iter().filter(|attribute| !attribute.is_generated);
+            let (all, key) = (stored.map(|attribute| identifier(&attribute.name)).collect::<Vec<_>>(), key.join(", "));
+            let values =
+                list(all.iter().map(|name| format!("{}.{name}", if columns.contains(name) { "staged" } else { "gone" })));
+            // The count makes the server finish deleting before it inserts.
+            let statement = format!(
+                "WITH staged AS (DELETE FROM {updates} RETURNING *), \
+                   gone AS (DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM staged) RETURNING *) \
+                 INSERT INTO {table} ({}) OVERRIDING SYSTEM VALUE \
+                 SELECT {values} FROM staged JOIN gone USING ({key}) WHERE (SELECT count(*) FROM gone) > 0",
+                all.join(", ")
+            );
+            if try_part(connection, |connection| connection.execute(&statement))?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl<'a> Stage<'a> {
+    fn create(
+        connection: &mut Connection,
+        number: usize,
+        sink: usize,
+        refusals: &'a Refusals,
+        target: &Target,
+    ) -> PgResult<Self> {
+        let (name, table, columns) = (format!("pg_temp.tiderace_stage_{number}"), &target.table, target.columns.join(", "));
+        refusals.check_at_once(connection)?;
+        connection.execute(&format!(
+            "CREATE TEMPORARY TABLE {name} ON COMMIT DROP AS \
+             SELECT 0::bigint AS tiderace_number, false AS tiderace_deletes, {columns} FROM {table} WITH NO DATA"
+        ))?;
+        let referrers = "SELECT FROM pg_constraint WHERE contype = 'f' AND confrelid = c.oid AND confdeltype <> 'a'";
+        let facts = connection.rows(&format!(
+            "SELECT oid, EXISTS ({referrers} AND confdeltype <> 'r'), \
+               NOT (EXISTS ({referrers}) OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal) \
+                 OR relhasrules OR relhassubclass OR relrowsecurity) AND relkind = 'r' AND has_table_privilege(oid, 'SELECT') \
+                 AND has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'DELETE') \
+             FROM pg_class c WHERE oid = {}::regclass",
+            literal(table)
+        ));
+        let [oid, cascades, may_replace] = facts?.pop().ok_or_else(Fault::garbled)?;
+        let (end, refused, is_indexed) = Default::default();
+        let (oid, cascades, may_replace) = (parsed(&oid)?, cascades == "t", may_replace == "t");
+        Ok(Self { sink, name, target: target.clone(), refusals, end, refused, is_indexed, cascades, may_replace, oid })
+    }
+
+    /// Removes all but the last change of each key.
+    fn keep_last(&self, connection: &mut Connection) -> PgResult<()> {
+        let (name, key) = (&self.name, self.target.key.join(", "));
+        if key.is_empty() {
+            return Ok(());
+        }
+        connection.execute(&format!(
+            "DELETE FROM {name} WHERE ctid = ANY (ARRAY(SELECT tiderace_row FROM \
+               (SELECT ctid AS tiderace_row, row_number() OVER (PARTITION BY {key} ORDER BY tiderace_number DESC) AS age FROM {name}) s \
+             WHERE age > 1))"
+        ))
+    }
+
+    fn count(&self, connection: &mut Connection, kind: Kind) -> PgResult<u64> {
+        connection.value(&format!("SELECT count(*) FROM {} WHERE {}", self.name, kind.filter()))
+    }
+
+    /// The staged upserts of rows that exist, as what follows `FROM`; `None` without a key.
+    fn updates(&self) -> Option<String> {
+        let (name, table, key) = (&self.name, &self.target.table, self.target.key.join(", "));
+        (!key.is_empty()).then(|| format!("{name} WHERE NOT tiderace_deletes AND ({key}) IN (SELECT {key} FROM {table})"))
+    }
+
+    /// Moves these changes from the stage to the table.
+    fn statement(&self, kind: Kind, Range { start, end }: &Range<u64>) -> String {
+        let (target, name, filter) = (&self.target, &self.name, kind.filter());
+        let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
+        let staged = format!(
+            "WITH staged AS (DELETE FROM {name} WHERE {filter} AND tiderace_number >= {start} AND tiderace_number < {end} RETURNING *)"
+        );
+        match kind {
+            Kind::Delete => format!("{staged} DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM staged)"),
+            Kind::Upsert => format!(
+                "{staged} INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM staged {}",
+                target.on_conflict()
+            ),
+        }
+    }
+
+    /// Removes a change from the stage, and reports it according to the sink's policy.
+    fn refuse(&self, connection: &mut Connection, kind: Kind, number: u64, message: &str) -> PgResult<()> {
+        let escaped = |column: &String| {
+            let escapes = [(r"\\", r"\\\\"), (r"\t", r"\\t"), (r"\n", r"\\n"), (r"\r", r"\\r")];
+            let text =
+                escapes.iter().fold(format!("{column}::text"), |text, (from, to)| format!("replace({text}, E'{from}', E'{to}')"));
+            format!(r"coalesce({text}, E'\\N')")
+        };
+        let values: String = connection.value(&format!(
+            r"DELETE FROM {} WHERE tiderace_number = {number} RETURNING array_to_string(ARRAY[{}], E'\t')",
+            self.name,
+            list(self.target.columns.iter().map(|column| format!("{} COLLATE \"C\"", escaped(column))))
+        ))?;
+        self.refused.update(|count| count + 1);
+        self.refusals.keep(connection, &self.target.table, kind == Kind::Delete, message, &values)
+    }
+}

@@ -1,0 +1,81 @@
+//! A job on several workers.
+
+use crate::group::Group;
+use crate::server::{Server, connectors};
+
+const LOGIN: &str = "'username' = 'tiderace', 'password' = 'tiderace'";
+
+fn jdbc(server: &Server, head: &str, more: &str) -> String {
+    let (name, port) = (head.split(' ').next().unwrap(), server.port);
+    format!(
+        "CREATE TABLE {head} WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace', {LOGIN},
+           'table-name' = '{name}'{more});"
+    )
+}
+
+fn is_same(server: &Server, a: &str, b: &str) -> bool {
+    server.sql(&format!("SELECT NOT EXISTS ((({a}) EXCEPT ALL ({b})) UNION ALL (({b}) EXCEPT ALL ({a})))")) == "t"
+}
+
+#[test]
+fn captured_transactions_are_committed_once_and_whole_across_aborts() {
+    let server = Server::start();
+    // The trigger fails each commit that holds only a part of a transfer.
+    server.sql(
+        "CREATE TABLE accounts (id int PRIMARY KEY, cents bigint); ALTER TABLE accounts REPLICA IDENTITY FULL;
+         CREATE TABLE branches (id int PRIMARY KEY, cents bigint);
+         CREATE FUNCTION balanced() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+           ASSERT (SELECT sum(cents) = 0 FROM branches), 'a transfer is torn'; RETURN NULL; END $$;
+         CREATE CONSTRAINT TRIGGER balanced AFTER INSERT OR UPDATE ON branches INITIALLY DEFERRED
+           FOR EACH ROW EXECUTE FUNCTION balanced();
+         INSERT INTO accounts SELECT n, 0 FROM generate_series(0, 99) n",
+    );
+    let cdc = |head: &str| {
+        let (name, port) = (head.split(' ').next().unwrap(), server.port);
+        format!(
+            "CREATE TABLE {head} WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{port}', {LOGIN},
+               'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = '{name}', 'slot.name' = '{name}');"
+        )
+    };
+    let sql = cdc("accounts (id INT, cents BIGINT)")
+        + &jdbc(&server, "branches (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)", "")
+        + "INSERT INTO branches SELECT id % 10, sum(cents) FROM accounts GROUP BY id % 10;";
+    let group = Group::new(3, connectors(), Some(&server.home.path().join("state")));
+    let is_current = || is_same(&server, "TABLE branches", "SELECT id % 10, sum(cents) FROM accounts GROUP BY 1");
+    let transfers = "DO $$ BEGIN FOR n IN 1..100 LOOP
+          UPDATE accounts SET cents = cents - n WHERE id = n % 100; UPDATE accounts SET cents = cents + n WHERE id = n * 7 % 99;
+          COMMIT; PERFORM pg_sleep(0.003);
+        END LOOP; END $$";
+    for worker in 0..3 {
+        let run = group.start(&sql);
+        run.until(is_current);
+        server.sql(transfers);
+        run.abort(worker);
+    }
+    let end = server.sql("SELECT pg_current_wal_flush_lsn()");
+    let run = group.start(&sql);
+    run.until(is_current);
+    run.until(|| server.sql(&format!("SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots")) == "t");
+    run.stop();
+    assert!(is_current());
+}
+
+#[test]
+fn a_table_is_scanned_once_and_looked_up_and_written_by_all_workers() {
+    let server = Server::start();
+    server.sql(
+        "CREATE TABLE numbers AS SELECT n FROM generate_series(0, 99) n; CREATE TABLE copy (n int, name text);
+         CREATE TABLE names AS SELECT n, md5(n::text) AS name FROM generate_series(0, 9999) n",
+    );
+    let sql = [
+        "CREATE TABLE g (n INT, pt AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '0',
+           'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '9999');",
+        &jdbc(&server, "numbers (n INT)", ""),
+        &jdbc(&server, "names (n INT, name STRING)", ""),
+        &jdbc(&server, "copy (n INT, name STRING)", ", 'sink.delivery-guarantee' = 'at-least-once'"),
+        "INSERT INTO copy SELECT n, 'scanned' FROM numbers;
+         INSERT INTO copy SELECT g.n, d.name FROM g JOIN names FOR SYSTEM_TIME AS OF g.pt AS d ON g.n = d.n;",
+    ];
+    Group::new(3, connectors(), None).start(&sql.concat()).finish();
+    assert!(is_same(&server, "TABLE copy", "TABLE names UNION ALL SELECT n, 'scanned' FROM numbers"));
+}
