@@ -12,9 +12,19 @@ use serde::{Deserialize, Serialize};
 pub const ADMIN_PORT: u16 = 8443;
 /// Port of `/livez`, `/readyz`, `/startupz` and `/metrics`, plain HTTP.
 pub const HEALTH_PORT: u16 = 8080;
+/// Port for Raft and rows between the workers of a job, mTLS. A job with one worker doesn't open it.
+pub const PEER_PORT: u16 = 8444;
+/// DNS name in every worker certificate of a job with several workers. Peers verify it in both directions.
+pub const PEER_NAME: &str = "tiderace-worker";
+/// The most workers that a job can have.
+pub const WORKERS_MAX: u32 = 32;
+/// The most cores that all workers of a job can have together, if there are several workers.
+pub const CORES_MAX: u32 = 256;
 
 /// Folder in the pod with the manifest: `job.yaml`, and `job.sql` with the statements where the manifest takes them from a ConfigMap.
 pub const JOB_DIRECTORY: &str = "/etc/tiderace/job";
+/// File in [`JOB_DIRECTORY`] that exists once this revision of the job has had a checkpoint. A worker that sees it never starts with empty state.
+pub const CHECKPOINTED_FILE: &str = "checkpointed";
 /// Folder in the pod with `ca.crt`, `tls.crt` and `tls.key`, read anew when they change.
 pub const TLS_DIRECTORY: &str = "/etc/tiderace/tls";
 /// Folder in the pod with one file for each name of `spec.sql.secretRefs`.
@@ -28,6 +38,12 @@ pub const EPOCH_VARIABLE: &str = "TIDERACE_DEPLOY_EPOCH";
 /// Environment variable with the uid of the pod's job. A job that is deleted and made again has the same name and begins at the first epoch again: only by
 /// its uid does a worker tell what an earlier job left on the volume. Pods of older operators have none.
 pub const JOB_UID_VARIABLE: &str = "TIDERACE_JOB_UID";
+
+/// Environment variable with the pod's name, which ends with the worker's ordinal. Set only for a job with several workers.
+pub const POD_NAME_VARIABLE: &str = "TIDERACE_POD_NAME";
+
+/// Environment variable with the pod's IP address. Set only for a job with several workers.
+pub const POD_IP_VARIABLE: &str = "TIDERACE_POD_IP";
 
 /// Environment variable with the collector that a worker's spans go to, `http://HOST:PORT`; none are sent without it.
 pub const OTLP_VARIABLE: &str = "TIDERACE_OTLP_ENDPOINT";
@@ -157,6 +173,9 @@ pub struct FullStatusReply {
     /// By sink, the rows that its server hasn't confirmed; without sinks that have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unsent_rows: BTreeMap<String, u64>,
+    /// The job's workers as this one sees them; absent in replies of version 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterStatus>,
 }
 
 impl FullStatusReply {
@@ -172,8 +191,58 @@ impl FullStatusReply {
             notices: Vec::new(),
             notices_version: 0,
             unsent_rows: BTreeMap::new(),
+            cluster: None,
         }
     }
+}
+
+/// One worker's view of its Raft group, and its own share of the work.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The ordinal of the worker that answers.
+    pub ordinal: u32,
+    /// The ordinal of the Raft leader; absent while there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader: Option<u32>,
+    /// The Raft term.
+    pub term: u64,
+    /// The number of the current or last run. It grows each time the workers start from a checkpoint.
+    pub run: u64,
+    /// `Forming` until the Raft group exists, then `Join`, `Store`, `Publish`, `Restore` or `Run`.
+    pub phase: String,
+    /// What the job is waiting for, as a phrase such as `worker 2 to join`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting_for: Option<String>,
+    /// The version of the newest checkpoint that all workers have published, also one that was restored; absent if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_complete_checkpoint: Option<u64>,
+    /// Why the last run ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_run_ended: Option<String>,
+    /// By source, the partitions or splits that this worker reads.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub partitions: BTreeMap<String, Vec<String>>,
+    /// The share of the last few seconds that this worker's cores were busy, from 0 to 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub busy: Option<f64>,
+    /// All workers of the job, by ordinal.
+    pub workers: Vec<PeerStatus>,
+}
+
+/// A worker in [`ClusterStatus`].
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct PeerStatus {
+    /// Its ordinal.
+    pub ordinal: u32,
+    /// How many vnodes its cores own.
+    pub vnodes: u32,
+    /// Since when the answering worker has not heard from it, Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_since_ms: Option<i64>,
 }
 
 /// Something that lasts, about one source or sink.

@@ -21,6 +21,7 @@ mod sql;
 mod status;
 mod streaming_job;
 mod streaming_snapshot;
+mod workers_status;
 
 pub use definition::{DEFINITION_BYTES_MAX, definitions, missing_fields, streaming_job_yaml, streaming_snapshot_yaml};
 pub use document::Place;
@@ -38,3 +39,4 @@ pub use streaming_job::{
     UpgradeMode,
 };
 pub use streaming_snapshot::{StreamingSnapshot, StreamingSnapshotSpec, StreamingSnapshotStatus};
+pub use workers_status::{Checkpointed, FRESH_START_ANNOTATION, MemberStatus, WorkersStatus};

@@ -13,6 +13,7 @@ pub const FAILURES_MAX: usize = 101;
 #[serde(rename_all = "camelCase")]
 // Until an operator has seen a job, tools that wait for it must not take it for one that is as asked.
 #[schemars(extend("default" = serde_json::json!({"observedGeneration": -1})))]
+#[schemars(transform = crate::workers_status::add_to_schema)]
 pub struct StreamingJobStatus {
     /// The generation of the manifest that the rest of the status speaks of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -265,7 +266,7 @@ pub struct Outcome {
     pub at: Time,
     /// Generation of the manifest that ended.
     pub generation: i64,
-    /// `Finished`, `RestartsExhausted`, `DeadlineExceeded`.
+    /// `Finished`, `RestartsExhausted`, `DeadlineExceeded`, `StateLost`.
     pub reason: String,
     /// For people.
     pub message: String,

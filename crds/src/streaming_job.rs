@@ -45,6 +45,7 @@ pub const RESTART_ANNOTATION: &str = "tiderace.dev/restart";
     printcolumn(name = "Restarts", type_ = "integer", json_path = ".status.restarts.count"),
     printcolumn(name = "CPU", type_ = "string", json_path = ".spec.resources.cpu"),
     printcolumn(name = "Memory", type_ = "string", json_path = ".spec.resources.memory"),
+    printcolumn(name = "Workers", type_ = "string", json_path = ".status.workers.ready"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.deployed.epoch", priority = "1"),
     printcolumn(name = "Image", type_ = "string", json_path = ".status.deployed.image", priority = "1"),
@@ -89,7 +90,7 @@ pub struct StreamingJobSpec {
     #[serde(default)]
     pub state: DesiredState,
 
-    /// Workers. One for now: more is refused by the condition PlanValid. Only in a cluster.
+    /// The number of workers, 1 to 32. More than one requires `storage`. It cannot change once the job is deployed. Only in a cluster.
     #[serde(default = "replicas_default")]
     #[schemars(schema_with = "replicas_schema")]
     #[x_kube(validation = Rule::new("self >= 1").message("replicas must be 1 or more: a job is stopped by `state: Suspended`"))]
@@ -100,7 +101,7 @@ pub struct StreamingJobSpec {
     #[schemars(extend("maxProperties" = CONFIG_KEYS_MAX), schema_with = "config_schema")]
     pub config: BTreeMap<String, String>,
 
-    /// Cores and memory of the worker.
+    /// Cores and memory of each worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 

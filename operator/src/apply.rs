@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
-use tiderace_crds::StreamingJobStatus;
+use tiderace_crds::{StreamingJobStatus, WorkersStatus};
 
 use crate::context::Context;
 use crate::decide::Job;
@@ -17,12 +17,18 @@ use crate::render::{Scale, TemplateInput, owner_reference};
 use crate::{managed_fields, names};
 
 impl Context {
-    pub(crate) async fn apply_settings(&self, job: &Job, scene: &Scene, status: &StreamingJobStatus) -> Result<(), ExecuteError> {
+    pub(crate) async fn apply_settings(
+        &self,
+        job: &Job,
+        scene: &Scene,
+        status: &StreamingJobStatus,
+        workers: &WorkersStatus,
+    ) -> Result<(), ExecuteError> {
         let statements = scene.statements.clone().unwrap_or_default();
         let revision = scene.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
         let input = self.template_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
         self.apply_certificates(&input, scene).await?;
-        for object in input.settings(&job.spec) {
+        for object in input.settings_with_marker(&job.spec, workers) {
             let kind = object["kind"].as_str().unwrap_or_default();
             if !DISPENSABLE_KINDS.contains(&kind) {
                 self.apply(job, &object).await?;

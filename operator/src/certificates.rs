@@ -18,7 +18,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use tiderace_crds::admin::PEER_NAME;
 use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
 use crate::names;
@@ -127,6 +129,16 @@ fn is_good(contents: &Contents, authorities: &str, now: Timestamp) -> bool {
     })
 }
 
+/// Whether workers can use a certificate to call each other. Those issued by version 0.1 serve only a single worker.
+pub(crate) fn suits_peers(worker: &Contents) -> bool {
+    let suits = |certificate: &X509Certificate<'_>| {
+        let is_client = certificate.extended_key_usage().ok().flatten().is_some_and(|usage| usage.value.client_auth);
+        let names = certificate.subject_alternative_name().ok().flatten();
+        is_client && names.is_some_and(|names| names.value.general_names.contains(&GeneralName::DNSName(PEER_NAME)))
+    };
+    worker.get(CERTIFICATE).and_then(|pem| with_first(pem, suits)).unwrap_or(false)
+}
+
 /// Whether a key matches the first certificate.
 fn is_pair(certificate: &str, key: Option<&String>) -> bool {
     let Some(key) = key.and_then(|pem| KeyPair::from_pem(pem).ok()) else { return false };
@@ -181,7 +193,7 @@ pub fn issue(
             &issuer,
             FIELD_NAME_OPERATOR,
             vec![FIELD_NAME_OPERATOR.to_owned()],
-            ExtendedKeyUsagePurpose::ClientAuth,
+            vec![ExtendedKeyUsagePurpose::ClientAuth],
             lifetimes,
             now,
         )?,
@@ -191,9 +203,15 @@ pub fn issue(
         None => {
             let server = names::server_name(job, namespace);
             let pods = format!("*.{}.{namespace}.svc", names::headless_service(job));
-            let also = [format!("{server}.cluster.local"), format!("{pods}.cluster.local"), "localhost".to_owned()];
+            let also = [
+                format!("{server}.cluster.local"),
+                format!("{pods}.cluster.local"),
+                "localhost".to_owned(),
+                PEER_NAME.to_owned(),
+            ];
             let all = [server.clone(), pods].into_iter().chain(also).collect();
-            leaf(&issuer, &server, all, ExtendedKeyUsagePurpose::ServerAuth, lifetimes, now)?
+            let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            leaf(&issuer, &server, all, usages, lifetimes, now)?
         }
     };
     let worker = BTreeMap::from([(CA_CERTIFICATE, authorities.clone()), (CERTIFICATE, of_worker.0), (KEY, of_worker.1)]);
@@ -211,7 +229,8 @@ pub fn issue_server(
     let ca = ca_params("webhook", "tiderace", lifetimes.authority_seconds, now).self_signed(&key)?.pem();
     let issuer = Issuer::from_ca_cert_pem(&ca, &key)?;
     let common_name = names.first().map_or("tiderace-webhook", String::as_str);
-    let (certificate, key) = leaf(&issuer, common_name, names.to_vec(), ExtendedKeyUsagePurpose::ServerAuth, lifetimes, now)?;
+    let (certificate, key) =
+        leaf(&issuer, common_name, names.to_vec(), vec![ExtendedKeyUsagePurpose::ServerAuth], lifetimes, now)?;
     Ok((ca, certificate, key))
 }
 
@@ -249,7 +268,7 @@ fn leaf(
     issuer: &Issuer<'_, &KeyPair>,
     common_name: &str,
     names: Vec<String>,
-    usage: ExtendedKeyUsagePurpose,
+    usages: Vec<ExtendedKeyUsagePurpose>,
     lifetimes: Lifetimes,
     now: Timestamp,
 ) -> Result<(String, String), CertificateError> {
@@ -257,7 +276,7 @@ fn leaf(
     // An X.509 common name has at most 64 characters; verification uses the alternative names.
     params.distinguished_name = name(&common_name.chars().take(64).collect::<String>());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![usage];
+    params.extended_key_usages = usages;
     params.use_authority_key_identifier_extension = true;
     set_life(&mut params, lifetimes.leaf_seconds, now);
     let key = KeyPair::generate()?;
@@ -339,6 +358,19 @@ mod tests {
         assert!(!due(&first, 59));
         assert!(due(&first, 61));
         assert_eq!(renew(Some(&first), 59), first);
+    }
+
+    /// Version 0.1 issued server certificates only. A single worker keeps one; several workers need a new one.
+    #[test]
+    fn only_new_certificates_suit_peers() {
+        let mut issued = renew(None, 0);
+        assert!(suits_peers(&contents(&issued.worker)) && !suits_peers(&contents(&issued.authority)));
+        let key = KeyPair::from_pem(&issued.authority[CA_KEY]).unwrap();
+        let issuer = Issuer::from_ca_cert_pem(&issued.authority[CA_CERTIFICATE], &key).unwrap();
+        let (names, usages) = (vec![names::server_name("orders", "shop")], vec![ExtendedKeyUsagePurpose::ServerAuth]);
+        let (certificate, key) = leaf(&issuer, "worker", names, usages, Lifetimes::default(), at(0)).unwrap();
+        issued.worker.extend([(CERTIFICATE, certificate), (KEY, key)]);
+        assert!(!due(&issued, 1) && !suits_peers(&contents(&issued.worker)));
     }
 
     #[test]

@@ -7,15 +7,19 @@ use axum::http::Uri;
 use clap::{Parser, Subcommand, ValueEnum};
 use tiderace_telemetry::Endpoint;
 
-const EXAMPLES: &str = "\
+const EXAMPLES: &str = concat!(
+    "\
 Examples:
-  tiderace-operator run --default-image ghcr.io/tiderace/tiderace:0.1.0
+  tiderace-operator run --default-image ghcr.io/tiderace/tiderace:",
+    env!("CARGO_PKG_VERSION"),
+    "
   tiderace-operator run --watch-namespace shop --watch-namespace billing
   tiderace-operator render job.yaml          what the operator would write for a job; needs no cluster
   tiderace-operator crds | kubectl apply --server-side -f -
   tiderace-operator rbac                     the rights that `run` needs, as rules of roles
 
-`run` finds the cluster as kubectl does: in a pod by its service account, elsewhere by KUBECONFIG.";
+`run` finds the cluster as kubectl does: in a pod by its service account, elsewhere by KUBECONFIG."
+);
 
 /// Runs StreamingJobs on Kubernetes: watches the manifests, and keeps workers as they ask.
 #[derive(Debug, Parser)]

@@ -79,7 +79,8 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
     // A pass fetches the job itself, so the cache keeps only its name and the fields that reveal a change.
     let slim = |job: &mut DynamicObject| {
         job.managed_fields_mut().clear();
-        job.annotations_mut().retain(|key, _| key == tiderace_crds::RESTART_ANNOTATION);
+        job.annotations_mut()
+            .retain(|key, _| key == tiderace_crds::RESTART_ANNOTATION || key == tiderace_crds::FRESH_START_ANNOTATION);
         job.labels_mut().retain(|key, _| is_inherited(key));
         job.data = serde_json::Value::Null;
     };

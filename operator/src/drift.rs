@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DynamicObject};
 use kube::core::ObjectMeta;
 use serde_json::{Value, json};
-use tiderace_crds::StreamingJobStatus;
+use tiderace_crds::{StreamingJobStatus, WorkersStatus};
 
 use crate::context::Context;
 use crate::decide::{Job, Reason};
@@ -80,12 +80,13 @@ impl Context {
         &self,
         job: &Job,
         status: &StreamingJobStatus,
+        workers: &WorkersStatus,
         statements: &str,
         relabels: &mut Vec<Relabel>,
     ) -> Result<(bool, Option<Reason>), kube::Error> {
         let revision = revision(job, status, statements);
         let input = self.template_input(job, &job.spec, statements, &revision, self.current_image(job, status));
-        let wanted = input.settings(&job.spec);
+        let wanted = input.settings_with_marker(&job.spec, workers);
         // Read again only when a watch has reported a change: a starting job has one pass per second.
         let key = (job.namespace.clone(), job.name.clone());
         let mut hasher = DefaultHasher::new();

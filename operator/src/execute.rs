@@ -2,19 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
 use kube::core::ObjectMeta;
 use serde_json::json;
-use tiderace_crds::StreamingJobStatus;
 use tiderace_crds::admin::StopRequest;
+use tiderace_crds::{StreamingJobStatus, WorkersStatus};
 use tracing::Instrument as _;
 
 use crate::context::Context;
-use crate::decide::{Action, Decision, Event, Job, Reason};
+use crate::decide::{Action, Decision, Event, Job, PodFacts, Reason, WorkersDecision};
+use crate::job_status::read_workers;
 use crate::names;
 use crate::names::{FIELD_MANAGER, FINALIZER};
 use crate::observe::Scene;
+use crate::places::Places;
 use crate::render::Scale;
 
 #[doc(hidden)]
@@ -89,8 +92,22 @@ impl Context {
         scene: &Scene,
         decision: &Decision,
     ) -> Result<(), ExecuteError> {
-        if decision.status != *before {
-            self.write_status(job, object, &decision.status).await?;
+        let workers = WorkersDecision { status: read_workers(object), replaced_pods: Vec::new() };
+        self.execute_with(job, object, before, scene, decision, &workers).await
+    }
+
+    /// Like [`Self::execute`], with what was decided about the workers.
+    pub(crate) async fn execute_with(
+        &self,
+        job: &Job,
+        object: &DynamicObject,
+        before: &StreamingJobStatus,
+        scene: &Scene,
+        decision: &Decision,
+        workers: &WorkersDecision,
+    ) -> Result<(), ExecuteError> {
+        if decision.status != *before || workers.status != read_workers(object) {
+            self.write_status(job, object, &decision.status, &workers.status).await?;
         }
         for event in &decision.happenings {
             self.teller.record(job, event).await;
@@ -106,7 +123,7 @@ impl Context {
             }
             tracing::debug!(job = %job.name, namespace = %job.namespace, ?action, "acting");
             let span = tracing::info_span!("act", action = action.name());
-            let result = self.act(job, object, scene, &decision.status, action).instrument(span).await;
+            let result = self.act(job, object, scene, &decision.status, &workers.status, action).instrument(span).await;
             if let (Err(error), Action::DeleteClaims) = (&result, action)
                 && decision.actions.contains(&Action::RemoveFinalizer)
                 && error.trouble().is_some()
@@ -118,6 +135,17 @@ impl Context {
             }
             result?;
         }
+        self.delete_pods(job, &workers.replaced_pods).await
+    }
+
+    async fn delete_pods(&self, job: &Job, pods: &[PodFacts]) -> Result<(), ExecuteError> {
+        let api = Api::<Pod>::namespaced(self.client.clone(), &job.namespace);
+        for pod in pods.iter().filter(|pod| !pod.is_deleting && !pod.uid.is_empty()) {
+            if !self.leadership.is_held() {
+                return Err(ExecuteError::NotLeading);
+            }
+            gone(api.delete(&pod.name, &only(&pod.uid)).await.map(drop)).or_else(at(format!("deleting the pod {}", pod.name)))?;
+        }
         Ok(())
     }
 
@@ -127,13 +155,14 @@ impl Context {
         object: &DynamicObject,
         scene: &Scene,
         status: &StreamingJobStatus,
+        workers: &WorkersStatus,
         action: &Action,
     ) -> Result<(), ExecuteError> {
         let jobs = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         match action {
             Action::AddFinalizer => self.set_finalizers(object, &jobs, true).await,
             Action::RemoveFinalizer => self.set_finalizers(object, &jobs, false).await,
-            Action::ApplySettings => self.apply_settings(job, scene, status).await,
+            Action::ApplySettings => self.apply_settings(job, scene, status, workers).await,
             Action::StartCheck => self.start_check(job, scene, status).await,
             Action::ForgetChecks => self.forget_check_jobs(job).await,
             Action::StoreRevision => {
@@ -154,19 +183,12 @@ impl Context {
                 let sets = self.api("apps/v1", "StatefulSet", &job.namespace);
                 sets.patch(&job.name, &params, &Patch::Merge(&patch)).await.map(drop).or_else(at("scaling the StatefulSet down"))
             }
-            Action::DeletePods => {
-                let pods = Api::<Pod>::namespaced(self.client.clone(), &job.namespace);
-                for pod in scene.observed.pods.iter().filter(|pod| !pod.is_deleting && !pod.uid.is_empty()) {
-                    gone(pods.delete(&pod.name, &only(&pod.uid)).await.map(drop))
-                        .or_else(at(format!("deleting the pod {}", pod.name)))?;
-                }
-                Ok(())
-            }
+            Action::DeletePods => self.delete_pods(job, &scene.observed.pods).await,
             Action::StopWorker { operation_id, epoch, mode } => {
-                let Some(worker) = &scene.worker else { return Ok(()) };
                 let order = StopRequest { operation_id: operation_id.clone(), epoch: *epoch, mode: *mode };
                 // A worker that doesn't accept the order is stopped by SIGTERM when its time is up; the step is bounded.
-                if let Err(error) = self.workers.stop(worker, &order).await {
+                let calls: Vec<_> = scene.targets.iter().map(|worker| self.workers.stop(worker, &order)).collect();
+                for error in Places::leave(join_all(calls)).await.into_iter().filter_map(Result::err) {
                     tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker didn't take the order to stop");
                 }
                 Ok(())

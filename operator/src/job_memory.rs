@@ -9,7 +9,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use tiderace_crds::StreamingJobStatus;
+use tiderace_crds::{StreamingJobStatus, WorkersStatus};
 
 use crate::certificates::{self, CertificateError, Contents, Issued};
 use crate::context::Context;
@@ -49,8 +49,8 @@ struct Watched {
     shown: Option<Box<Shown>>,
     /// When its row counts were last written to the status.
     progress_at: Option<Duration>,
-    /// The version of the worker's notices that the job's conditions reflect.
-    notices_version: u64,
+    /// Its workers, while it is idle.
+    polled: PolledWorkers,
     /// The ConfigMap that it takes its statements from.
     config_map: Option<String>,
 }
@@ -67,7 +67,7 @@ impl Watched {
             idle: None,
             shown: None,
             progress_at: None,
-            notices_version: 0,
+            polled: PolledWorkers::default(),
             config_map: None,
         }
     }
@@ -84,6 +84,17 @@ pub struct HealthPoll {
     pub statements: Option<StatementsVersion>,
     /// When the job reaches its run time limit.
     pub deadline: Option<Timestamp>,
+}
+
+/// The workers of an idle job, as its last full pass found them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PolledWorkers {
+    /// All but [`HealthPoll::worker`].
+    pub others: Vec<IpAddr>,
+    /// The sum of the versions of their notices that the job's conditions reflect.
+    pub notices_version: u64,
+    /// `status.workers`, which a write of the row counts must keep.
+    pub status: WorkersStatus,
 }
 
 /// A user's ConfigMap with statements, as it was read.
@@ -335,13 +346,12 @@ impl Context {
         });
     }
 
-    /// Records the version of the worker's notices that the job's conditions reflect.
-    pub(crate) fn set_notices_version(&self, key: &JobKey, version: u64) {
-        self.watched(key, |job| job.notices_version = version);
+    pub(crate) fn set_polled(&self, key: &JobKey, polled: PolledWorkers) {
+        self.watched(key, |job| job.polled = polled);
     }
 
-    pub(crate) fn notices_version(&self, key: &JobKey) -> Option<u64> {
-        self.watched(key, |job| job.notices_version)
+    pub(crate) fn polled(&self, key: &JobKey) -> Option<PolledWorkers> {
+        self.watched(key, |job| job.polled.clone())
     }
 
     /// The poll data of the job, if it is idle.

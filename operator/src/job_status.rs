@@ -2,24 +2,27 @@
 
 use kube::ResourceExt;
 use kube::api::{DynamicObject, Patch, PatchParams};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tiderace_crds::StreamingJobStatus;
 use tiderace_crds::admin::Notice;
+use tiderace_crds::{OperationKind, OutcomeKind, Phase, Step, StreamingJobStatus, WorkersStatus};
 
 use crate::context::{Context, JobKey, Shown};
-use crate::decide::Job;
+use crate::decide::{Job, Reason, WORKER_MISSING};
 use crate::execute::{ExecuteError, at};
 use crate::names;
 use crate::names::{FIELD_MANAGER, STATUS_MANAGER};
+use crate::render::RENDERER_VERSION;
 
 /// The types of conditions that this operator writes.
-const CONDITIONS: [&str; 9] = [
+const CONDITIONS: [&str; 10] = [
     "Ready",
     "Stalled",
     "Reconciling",
     "Running",
     "PlanValid",
     "Warning",
+    WORKER_MISSING,
     Notice::WATERMARK_HELD,
     Notice::CONNECTOR_WAITING,
     Notice::REPLICATION_SLOT,
@@ -31,6 +34,7 @@ impl Context {
         job: &Job,
         object: &DynamicObject,
         status: &StreamingJobStatus,
+        workers: &WorkersStatus,
     ) -> Result<(), ExecuteError> {
         if !self.leadership.is_held() {
             return Err(ExecuteError::NotLeading);
@@ -39,14 +43,16 @@ impl Context {
         let patch = json!({
             "apiVersion": names::API_VERSION, "kind": "StreamingJob",
             "metadata": {"name": job.name, "namespace": job.namespace, "uid": job.uid, "resourceVersion": object.metadata.resource_version},
-            "status": status,
+            "status": whole(status, workers),
         });
         let params = PatchParams::apply(STATUS_MANAGER).force();
         let api = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         let what = "writing the status";
         let version = match api.patch_status(&job.name, &params, &Patch::Apply(&patch)).await {
             // Compare as JSON: the value sent may be more precise than the one that the API server returns.
-            Ok(written) if json!(read_status(&written)) == json!(status) => return Ok(()),
+            Ok(written) if json!(read_status(&written)) == json!(status) && self.has_workers(job, &written, workers) => {
+                return Ok(());
+            }
             Ok(written) => written.metadata.resource_version,
             Err(kube::Error::Api(refused)) if refused.code == 422 => object.metadata.resource_version.clone(),
             Err(error) => return at(what)(error),
@@ -54,11 +60,23 @@ impl Context {
         // A manual edit owns parts of the status that an apply can't remove, so replace the whole status.
         tracing::warn!(job = %job.name, namespace = %job.namespace, "the status was edited by somebody else: it is replaced");
         let path = format!("{}/{}/status", api.resource_url(), job.name);
-        let whole = json!([
-            {"op": "add", "path": "/status", "value": status},
+        let replacement = json!([
+            {"op": "add", "path": "/status", "value": whole(status, workers)},
             {"op": "replace", "path": "/metadata/resourceVersion", "value": version},
         ]);
-        self.json_patch(&path, &whole, what).await.map(drop)
+        self.json_patch(&path, &replacement, what).await.map(drop)
+    }
+
+    /// Whether `workers` was stored as well as it can be. An outdated definition drops the field, which is reported.
+    fn has_workers(&self, job: &Job, written: &DynamicObject, workers: &WorkersStatus) -> bool {
+        let is_dropped = written.data["status"]["workers"].is_null();
+        let warning = (is_dropped && (workers.checkpointed.is_some() || !workers.members.is_empty())).then(|| {
+            let message = "the installed StreamingJob definition drops status.workers, so lost volumes and failed workers may \
+                           go unnoticed: upgrade the chart tiderace-crds";
+            Reason::new("DefinitionOutdated", message)
+        });
+        self.remember_warning(&job.uid, "definition", warning);
+        is_dropped || json!(read_workers(written)) == json!(workers)
     }
 
     pub(crate) async fn json_patch(&self, path: &str, operations: &Value, what: &str) -> Result<DynamicObject, ExecuteError> {
@@ -80,12 +98,47 @@ pub fn read_status(object: &DynamicObject) -> StreamingJobStatus {
     status
 }
 
+/// Reads `status.workers`.
+pub(crate) fn read_workers(object: &DynamicObject) -> WorkersStatus {
+    serde_json::from_value(object.data["status"]["workers"].clone()).unwrap_or_default()
+}
+
+fn whole(status: &StreamingJobStatus, workers: &WorkersStatus) -> Value {
+    let mut whole = json!(status);
+    whole["workers"] = json!(workers);
+    whole
+}
+
+/// The part of a status that only a newer operator can have written, if there is one. Acting on such a job could restart it with
+/// older templates, or abandon an operation halfway.
+pub(crate) fn unknown_part(object: &DynamicObject) -> Option<String> {
+    fn is_known<T: DeserializeOwned>(value: &Value) -> bool {
+        T::deserialize(value).is_ok()
+    }
+    fn is_rendered(value: &Value) -> bool {
+        value.as_u64().is_none_or(|version| version <= u64::from(RENDERER_VERSION))
+    }
+    let parts: [(&str, fn(&Value) -> bool); 6] = [
+        ("/status/phase", is_known::<Phase>),
+        ("/status/operation/type", is_known::<OperationKind>),
+        ("/status/operation/step", is_known::<Step>),
+        ("/status/outcome/kind", is_known::<OutcomeKind>),
+        ("/status/deployed/rendererVersion", is_rendered),
+        ("/status/operation/rendererVersion", is_rendered),
+    ];
+    parts.into_iter().find_map(|(path, is_understood)| {
+        let value = object.data.pointer(path).filter(|value| !value.is_null() && !is_understood(value))?;
+        Some(format!("{} is {value}", path[1..].replace('/', ".")))
+    })
+}
+
 /// Replaces the `shown` status if it is still current; returns the object's new version.
 pub(crate) async fn apply_status(
     key: &JobKey,
     context: &Context,
     shown: &Shown,
     status: &StreamingJobStatus,
+    workers: &WorkersStatus,
 ) -> Result<Option<String>, kube::Error> {
     let api = context.api(names::API_VERSION, "StreamingJob", &key.0);
     let version = match &shown.version {
@@ -100,7 +153,7 @@ pub(crate) async fn apply_status(
     let patch = json!({
         "apiVersion": names::API_VERSION, "kind": "StreamingJob",
         "metadata": {"name": key.1, "namespace": key.0, "uid": shown.uid, "resourceVersion": version},
-        "status": status,
+        "status": whole(status, workers),
     });
     match api.patch_status(&key.1, &PatchParams::apply(STATUS_MANAGER).force(), &Patch::Apply(&patch)).await {
         Ok(written) => Ok(written.resource_version()),

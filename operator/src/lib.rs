@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod ask_workers;
 pub mod certificates;
 pub mod check;
 pub mod command;

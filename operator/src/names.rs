@@ -104,6 +104,16 @@ pub fn first_pod(job: &str) -> String {
     format!("{job}-0")
 }
 
+/// The pod of a worker.
+pub(crate) fn pod(job: &str, ordinal: u32) -> String {
+    format!("{job}-{ordinal}")
+}
+
+/// The ConfigMap that tells workers which definition of the job has had a checkpoint.
+pub(crate) fn checkpoint_marker(job: &str) -> String {
+    format!("{job}-checkpoint-marker")
+}
+
 /// The pod's ordinal in the job's StatefulSet; `None` if the name doesn't match.
 #[must_use]
 pub fn ordinal(job: &str, pod: &str) -> Option<u32> {
@@ -175,7 +185,6 @@ pub fn server_name(job: &str, namespace: &str) -> String {
 pub fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
     StreamingJobSpec {
         state: tiderace_crds::DesiredState::Running,
-        replicas: 1,
         storage: spec.storage.clone().map(|mut storage| {
             storage.size = smallest_size();
             storage.retention = tiderace_crds::Retention::Retain;
@@ -201,6 +210,18 @@ fn smallest_size() -> tiderace_crds::MemorySize {
 #[must_use]
 pub fn revision(job: &str, spec: &StreamingJobSpec, statements: &str) -> String {
     revision_of(job, &hashed_parts(spec), statements)
+}
+
+/// A hash of what selects a job's checkpoints. Revisions that differ only otherwise, in memory or image for example, resume from
+/// each other's. Different hashes prove nothing: a changed comment keeps the checkpoints too.
+pub(crate) fn definition(spec: &StreamingJobSpec, statements: &str) -> String {
+    let parts = json!([statements, spec.config, spec.replicas, cores(spec), spec.max_parallelism]);
+    hash_text(&parts.to_string())[..16].to_owned()
+}
+
+/// The cores of each worker.
+pub(crate) fn cores(spec: &StreamingJobSpec) -> usize {
+    spec.resources.as_ref().and_then(|resources| resources.cpu).map_or(1, tiderace_crds::Cores::count)
 }
 
 /// Whether a ConfigMap of that name can hold a revision of the job.
@@ -311,7 +332,6 @@ mod tests {
         assert_eq!(first.len(), "orders-".len() + 10);
         for ignored in [
             json!({"state": "Suspended"}),
-            json!({"replicas": 3}),
             json!({"storage": {"size": "2Gi"}}),
             json!({"storage": {"size": "1Gi", "retention": "Delete"}}),
             json!({"upgrade": {"rollback": "Automatic"}}),
@@ -327,6 +347,7 @@ mod tests {
         }
         for restarting in [
             json!({"image": "a:2"}),
+            json!({"replicas": 3}),
             json!({"imagePullSecrets": [{"name": "r"}]}),
             json!({"config": {"engine.tick": "1ms"}}),
             json!({"resources": {"cpu": "2"}}),

@@ -36,14 +36,14 @@ pub(crate) fn epoch_of(metadata: &ObjectMeta) -> u64 {
     metadata.labels.as_ref().and_then(|labels| labels.get(EPOCH_LABEL)?.parse().ok()).unwrap_or_default()
 }
 
-/// Returns `None` if the claim doesn't belong to a worker.
-pub(crate) fn claim_facts(job: &str, claim: &PersistentVolumeClaim) -> Option<ClaimFacts> {
+/// Returns `None` if the claim doesn't belong to a worker of a job that has `count`.
+pub(crate) fn claim_facts(job: &str, count: u32, claim: &PersistentVolumeClaim) -> Option<ClaimFacts> {
     let ordinal = names::ordinal_of_claim(job, &claim.name_any())?;
     let has_labels = names::claim_labels(job).iter().all(|(key, value)| claim.labels().get(key) == Some(value));
-    // The single worker takes its volume by name, even one restored from a backup. Higher ordinals come from manual scaling of
-    // the StatefulSet.
-    let is_made_here = has_labels && (ordinal == 0 || !is_made_by_others(claim));
-    if ordinal > 0 && !is_made_here {
+    // A worker takes its volume by name, even one restored from a backup. Higher ordinals come from manual scaling of the
+    // StatefulSet.
+    let is_made_here = has_labels && (ordinal < count || !is_made_by_others(claim));
+    if ordinal >= count && !is_made_here {
         return None;
     }
     let bytes = |q: Option<&k8s_openapi::apimachinery::pkg::api::resource::Quantity>| q.and_then(|q| quantity::bytes(&q.0));
@@ -91,7 +91,7 @@ mod tests {
     fn volumes_of_others_are_not_the_jobs() {
         let (labels, controller) = (names::labels("orders"), "kube-controller-manager");
         let is_made =
-            |name, labels, manager| claim_facts("orders", &claim(name, labels, manager)).map(|facts| facts.is_made_here);
+            |name, labels, manager| claim_facts("orders", 1, &claim(name, labels, manager)).map(|facts| facts.is_made_here);
         assert_eq!(is_made("work-orders-0", &labels, controller), Some(true));
         assert_eq!(is_made("work-orders-2", &labels, controller), Some(true), "of a StatefulSet that somebody scaled");
         assert_eq!(is_made("work-orders-0", &labels, "velero-server"), Some(true), "brought back by a backup");

@@ -1,8 +1,6 @@
 //! Reads all that `decide` needs to know of one job. It writes nothing.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
 
 use futures::future::join;
 use jiff::{SignedDuration, Timestamp};
@@ -12,13 +10,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
-use tiderace_crds::admin::{FullStatusReply, WorkerState};
-use tiderace_crds::{DesiredState, StreamingJobStatus};
+use tiderace_crds::{DesiredState, StreamingJobStatus, WorkersStatus};
 
 use crate::apply::label_of;
 use crate::certificates::Contents;
 use crate::context::{Context, StatementsVersion};
-use crate::decide::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, Worker};
+use crate::decide::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, WorkerFacts, combine, worker_count};
 use crate::drift::{Relabel, relabel, relabel_set};
 use crate::execute::ExecuteError;
 use crate::job_labels::JobLabels;
@@ -26,7 +23,7 @@ use crate::names::{JOB_LABEL, REVISION_ANNOTATION};
 use crate::object_facts::{claim_facts, epoch_of, set_facts};
 use crate::ownership::{foreign_metadata, is_orphan};
 use crate::plan_check::needs_check;
-use crate::render::{TemplateInput, beyond_restricted};
+use crate::render::{TemplateInput, beyond_restricted, workers_of};
 use crate::revisions::revision;
 use crate::validation::invalid;
 use crate::{certificates, names, pod_facts, preflight, worker_client};
@@ -48,7 +45,7 @@ pub struct Scene {
     pub statements: Option<String>,
     /// The ConfigMap that they came from, if they did.
     pub statements_version: Option<StatementsVersion>,
-    /// The worker to call, whether or not it responded.
+    /// Worker 0, whether or not it responded.
     pub worker: Option<worker_client::Target>,
     /// The contents of the CA's Secret and of the worker's.
     pub secrets: Secrets,
@@ -62,10 +59,10 @@ pub struct Scene {
     pub claim_labels: Option<Value>,
     /// Objects that lack the job's current labels.
     pub(crate) relabels: Vec<Relabel>,
-    /// The worker's full status.
-    pub(crate) said: Option<FullStatusReply>,
-    /// The unsent rows of a stopping worker, by sink.
-    pub(crate) unsent_rows: BTreeMap<String, u64>,
+    /// All running workers.
+    pub(crate) targets: Vec<worker_client::Target>,
+    /// For `decide`.
+    pub(crate) workers: WorkerFacts,
 }
 
 impl std::fmt::Debug for Scene {
@@ -76,8 +73,19 @@ impl std::fmt::Debug for Scene {
 }
 
 impl Context {
-    /// Reads the job's state from the cluster.
+    /// Reads the job's state from the cluster, as if its status had no `workers`.
     pub async fn observe(&self, job: &Job, status: &StreamingJobStatus) -> Result<Scene, kube::Error> {
+        self.observe_with(job, status, WorkersStatus::default(), None).await
+    }
+
+    /// Reads the job's state from the cluster.
+    pub(crate) async fn observe_with(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        mut workers: WorkersStatus,
+        fresh_start_nonce: Option<String>,
+    ) -> Result<Scene, kube::Error> {
         let now = self.now();
         let namespace = job.namespace.as_str();
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
@@ -101,6 +109,9 @@ impl Context {
         let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata));
         let set_fields = set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default();
         let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
+        // The status may have been lost, or pruned by an outdated definition.
+        workers.count = workers.count.or_else(|| template.and_then(workers_of));
+        let count = worker_count(&workers);
         let runs_with_more = template.is_some_and(|template| beyond_restricted(template).is_some());
         let labels = JobLabels::new(&job.labels, self.current_image(job, status));
         // A StatefulSet that is about to be rewritten gets the labels from that write.
@@ -115,15 +126,15 @@ impl Context {
         let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         relabels.extend(staying.filter_map(|pod| relabel("v1", "Pod", &pod.metadata, labels)));
         let mut facts: Vec<PodFacts> = own.iter().map(|pod| pod_facts::worker(pod, now)).collect();
-        if facts.is_empty() && set.is_some() {
-            match self.unlabelled_pod(job, now).await? {
+        for ordinal in absent(job, count, &facts).into_iter().filter(|_| set.is_some()) {
+            match self.unlabelled_pod(job, ordinal, now).await? {
                 Some(Ok(stray)) => facts.push(stray),
                 Some(Err(trouble)) => foreign = both(foreign, Some(trouble)),
                 None => {}
             }
         }
         let is_steady = status.operation.is_none()
-            && facts.iter().any(|p| p.is_ready)
+            && facts.iter().filter(|p| p.is_ready).count() >= count as usize
             && matches!((&target, &status.deployed), (Target::Revision(r), Some(d)) if *r == d.revision);
         let is_wanted = job.spec.state == DesiredState::Running && job.deleted_at.is_none();
         let is_restart_wanted = job.restart_nonce.is_some() && job.restart_nonce != status.restart_nonce;
@@ -156,11 +167,15 @@ impl Context {
                 target = Target::Missing(trouble);
             }
         }
-        self.ask_events(namespace, job, set.as_ref(), status, &mut facts, now).await?;
-        let (secrets, foreign_secret, has_orphans) = self.secrets(job, labels, &mut relabels).await?;
+        self.ask_events(job, count, set.as_ref(), status, &mut facts, now).await?;
+        let (mut secrets, foreign_secret, has_orphans) = self.secrets(job, labels, &mut relabels).await?;
+        if workers.count.unwrap_or(job.spec.replicas) > 1 {
+            secrets.1 = secrets.1.filter(certificates::suits_peers);
+        }
         let has_orphans = has_orphans || is_orphaned;
         foreign = both(foreign, foreign_secret);
-        let (worker, asked, said) = self.ask_worker(job, status, &facts, secrets.0.as_ref()).await;
+        let asked = self.ask_workers(job, status, &facts, count, secrets.0.as_ref()).await;
+        let said = combine(&asked.replies, count);
         let unsent_rows = self.unsent_rows(job, &facts, said.as_ref()).await;
         let check = match &target {
             Target::Revision(revision) if is_wanted && needs_check(status, revision, &image) => {
@@ -169,7 +184,7 @@ impl Context {
             _ => Check::None,
         };
         let revisions = if is_steady && !is_restart_wanted { None } else { Some(self.stored_revisions(job).await?) };
-        let claims = if job.spec.storage.is_some() { self.claims(job).await? } else { Vec::new() };
+        let claims = if job.spec.storage.is_some() { self.claims(job, count).await? } else { Vec::new() };
         let certificates_current = !certificates::is_due(secrets.0.as_ref(), secrets.1.as_ref(), now);
         if status.observed_generation != Some(job.generation) {
             self.try_again(&job.uid);
@@ -177,7 +192,7 @@ impl Context {
         let is_labelled = |claim: &ClaimFacts| claim.has_instance_label && !self.is_refused(&job.uid, &label_of(&claim.name));
         let settings_current = match &statements {
             Some(text) if job.deleted_at.is_none() => {
-                let current = self.settings_are_current(job, status, text, &mut relabels).await?;
+                let current = self.settings_are_current(job, status, &workers, text, &mut relabels).await?;
                 foreign = both(foreign, current.1);
                 relabels.retain(|relabel| !self.is_refused(&job.uid, &relabel.about()));
                 current.0 && certificates_current && !has_orphans && relabels.is_empty() && !claims.iter().any(is_labelled)
@@ -190,7 +205,7 @@ impl Context {
             set,
             pods: facts,
             check,
-            worker: asked,
+            worker: asked.summary(said.as_ref()),
             checkpoints_completed: said.as_ref().and_then(|said| said.checkpoints_completed),
             claims,
             revisions,
@@ -203,20 +218,55 @@ impl Context {
             token: self.leadership.token(),
         };
         let revision = statements.as_deref().map(|statements| revision(job, status, statements));
+        let definitions = self.definitions(job, status, &workers, revision.as_deref().zip(statements.as_deref())).await?;
         Ok(Scene {
             observed,
             has_orphans,
             revision,
             statements,
             statements_version,
-            worker,
+            worker: asked.targets.get(&0).cloned(),
             secrets,
             set_fields,
             claim_labels,
             relabels,
-            said,
-            unsent_rows,
+            targets: asked.targets.into_values().collect(),
+            workers: WorkerFacts {
+                status: workers,
+                replies: asked.replies,
+                combined: said,
+                unsent_rows,
+                definitions,
+                fresh_start_nonce,
+            },
         })
+    }
+
+    /// [`names::definition`] of the manifest's revision and, unless the status records it, of the deployed one.
+    async fn definitions(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        workers: &WorkersStatus,
+        manifest: Option<(&str, &str)>,
+    ) -> Result<BTreeMap<String, String>, kube::Error> {
+        let mut definitions = BTreeMap::new();
+        if job.spec.storage.is_none() {
+            return Ok(definitions);
+        }
+        definitions.extend(manifest.map(|(revision, text)| (revision.to_owned(), names::definition(&job.spec, text))));
+        if let Some(revision) = status.deployed.as_ref().map(|deployed| &deployed.revision)
+            && !definitions.contains_key(revision)
+            && workers.checkpointed.as_ref().is_none_or(|record| record.revision != *revision)
+        {
+            match self.read_revision(job, revision).await {
+                Ok((spec, text)) => drop(definitions.insert(revision.clone(), names::definition(&spec, &text))),
+                Err(ExecuteError::Kube { error, .. }) => return Err(*error),
+                // Whatever starts that revision reports its loss.
+                Err(_) => {}
+            }
+        }
+        Ok(definitions)
     }
 
     /// The image that a job runs, or would.
@@ -225,10 +275,15 @@ impl Context {
         deployed.or(job.spec.image.as_ref()).unwrap_or(&self.options.default_image)
     }
 
-    /// Looks up the job's first pod by name when the label selector misses it. A pod that lost its labels still runs, released by
+    /// Looks up a worker's pod by name when the label selector misses it. A pod that lost its labels still runs, released by
     /// its StatefulSet; a pod that never belonged to the job is an error. Either way it blocks the name.
-    async fn unlabelled_pod(&self, job: &Job, now: Timestamp) -> Result<Option<Result<PodFacts, Reason>>, kube::Error> {
-        let name = names::first_pod(&job.name);
+    async fn unlabelled_pod(
+        &self,
+        job: &Job,
+        ordinal: u32,
+        now: Timestamp,
+    ) -> Result<Option<Result<PodFacts, Reason>>, kube::Error> {
+        let name = names::pod(&job.name, ordinal);
         let Some(pod) = Api::<Pod>::namespaced(self.client.clone(), &job.namespace).get_opt(&name).await? else {
             return Ok(None);
         };
@@ -381,14 +436,14 @@ impl Context {
     /// Reads events to learn why a pod is waiting, or why the StatefulSet can't create one.
     async fn ask_events(
         &self,
-        namespace: &str,
         job: &Job,
+        count: u32,
         set: Option<&SetFacts>,
         status: &StreamingJobStatus,
         pods: &mut Vec<PodFacts>,
         now: Timestamp,
     ) -> Result<(), kube::Error> {
-        let events = Api::<Event>::namespaced(self.client.clone(), namespace);
+        let events = Api::<Event>::namespaced(self.client.clone(), &job.namespace);
         let limit = SignedDuration::from_secs(QUIET_SECONDS);
         for pod in pods.iter_mut().filter(|p| !p.is_running && !p.is_deleting && p.trouble.is_none() && !p.is_backing_off) {
             if pod.created_at.is_some_and(|at| now.duration_since(at) > limit) && pod.restarts == 0 {
@@ -400,13 +455,15 @@ impl Context {
             .operation
             .as_ref()
             .is_some_and(|o| o.step == tiderace_crds::Step::Starting && now.duration_since(o.step_at.0) > limit);
-        if let Some(set) = set.filter(|set| set.replicas > 0 && pods.is_empty() && waits) {
+        if let Some(set) = set.filter(|set| set.replicas > 0 && waits)
+            && let Some(&ordinal) = absent(job, count, pods).first()
+        {
             let of_set = ListParams::default().fields(&format!("involvedObject.uid={}", set.uid)).limit(50);
             let trouble =
                 pod_facts::trouble_of_events(&format!("the StatefulSet {}", job.name), &events.list(&of_set).await?.items);
             if trouble.is_some() {
                 // A placeholder for the pod that couldn't be created.
-                pods.push(PodFacts { name: names::first_pod(&job.name), epoch: status.epoch, trouble, ..PodFacts::default() });
+                pods.push(PodFacts { name: names::pod(&job.name, ordinal), epoch: status.epoch, trouble, ..PodFacts::default() });
             }
         }
         Ok(())
@@ -432,54 +489,17 @@ impl Context {
         Ok(((ca.map(contents), worker.map(contents)), trouble, has_orphans))
     }
 
-    /// The status of the worker of the newest epoch, if one can be queried.
-    async fn ask_worker(
-        &self,
-        job: &Job,
-        status: &StreamingJobStatus,
-        pods: &[PodFacts],
-        ca: Option<&Contents>,
-    ) -> (Option<worker_client::Target>, Worker, Option<FullStatusReply>) {
-        let newest = pods.iter().filter(|p| p.is_running).max_by_key(|p| (p.epoch == status.epoch, !p.is_deleting));
-        let Some(pod) = newest else { return (None, Worker::None, None) };
-        let Some(address) = pod.address.as_deref().and_then(|a| a.parse::<IpAddr>().ok()) else {
-            return (None, Worker::None, None);
-        };
-        let Some(identity) = ca.and_then(certificates::client_identity) else {
-            return (None, Worker::Unreachable("the job's certificates are missing".to_owned()), None);
-        };
-        let target = worker_client::Target {
-            address,
-            server_name: names::server_name(&job.name, &job.namespace),
-            identity: Arc::new(identity.for_job(&job.uid)),
-            token: self.leadership.token(),
-        };
-        match self.workers.full_status(&target).await {
-            Ok(said) => (Some(target), Worker::Status(said.status.clone()), Some(said)),
-            Err(error) => (Some(target), Worker::Unreachable(error.to_string()), None),
-        }
-    }
-
-    async fn unsent_rows(&self, job: &Job, pods: &[PodFacts], said: Option<&FullStatusReply>) -> BTreeMap<String, u64> {
-        let ending = pods.iter().find(|pod| job.deleted_at.is_some() && pod.is_running && pod.is_deleting);
-        match (said, ending.and_then(|pod| pod.address.as_deref()?.parse::<IpAddr>().ok())) {
-            (Some(said), _) if said.status.state != WorkerState::Running => said.unsent_rows.clone(),
-            // Foreground deletion removes the certificates first.
-            (None, Some(address)) => self.workers.unsent_rows(address).await.unwrap_or_default(),
-            _ => BTreeMap::new(),
-        }
-    }
-
     /// The claims that the job's workers use, by name: copies and others' volumes may carry the job's labels.
-    pub(crate) async fn claims(&self, job: &Job) -> Result<Vec<ClaimFacts>, kube::Error> {
+    pub(crate) async fn claims(&self, job: &Job, count: u32) -> Result<Vec<ClaimFacts>, kube::Error> {
         let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
         let found = api.list(&ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name))).await?;
-        let mut claims: Vec<ClaimFacts> = found.items.iter().filter_map(|claim| claim_facts(&job.name, claim)).collect();
-        let first = names::claim(&job.name, 0);
-        if !claims.iter().any(|claim| claim.name == first)
-            && let Some(unlabelled) = api.get_opt(&first).await?
-        {
-            claims.extend(claim_facts(&job.name, &unlabelled));
+        let mut claims: Vec<ClaimFacts> = found.items.iter().filter_map(|claim| claim_facts(&job.name, count, claim)).collect();
+        for name in (0..count).map(|ordinal| names::claim(&job.name, ordinal)) {
+            if !claims.iter().any(|claim| claim.name == name)
+                && let Some(unlabelled) = api.get_opt(&name).await?
+            {
+                claims.extend(claim_facts(&job.name, count, &unlabelled));
+            }
         }
         let wanted = job.spec.storage.as_ref().map_or(0, |storage| storage.size.bytes());
         for claim in claims.iter_mut().filter(|claim| claim.must_grow_to(wanted)) {
@@ -506,6 +526,11 @@ impl Context {
             Err(error) => Err(error),
         }
     }
+}
+
+/// The ordinals below `count` that have no pod.
+fn absent(job: &Job, count: u32, pods: &[PodFacts]) -> Vec<u32> {
+    (0..count).filter(|ordinal| !pods.iter().any(|pod| names::ordinal(&job.name, &pod.name) == Some(*ordinal))).collect()
 }
 
 /// Merges two conflicts.

@@ -5,20 +5,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
+use futures::future::try_join_all;
 use jiff::Timestamp;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::runtime::controller::Action as Requeue;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
 use tiderace_crds::admin::WorkerState;
-use tiderace_crds::{JobSpec, StreamingJobStatus};
+use tiderace_crds::{FRESH_START_ANNOTATION, JobSpec, Rows, StreamingJobStatus};
 use tracing::Instrument;
 use tracing::field::Empty;
 
 use crate::context::{Context, HealthPoll, JobKey, Shown};
-use crate::decide::{Action, EARLY, Job, POLL_EARLY_MS, Target, Worker, after, decide_with, is_true};
+use crate::decide::{Action, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide_with, is_true};
 use crate::execute::ExecuteError;
-use crate::job_status::{apply_status, say};
+use crate::job_memory::PolledWorkers;
+use crate::job_status::{apply_status, read_workers, say, unknown_part};
 use crate::names;
 use crate::names::{FINALIZER, STATUS_MANAGER};
 
@@ -48,6 +50,9 @@ const POLL_GRID_MS: i64 = 1_000;
 
 /// The longest wait between checks of something that no watch reports, and between polls of a long-running job.
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(60);
+
+/// The requeue delay for a job that this version cannot read.
+const UNREADABLE_WAIT: Duration = Duration::from_secs(300);
 
 /// Why a pass failed.
 #[derive(Debug, thiserror::Error)]
@@ -181,12 +186,15 @@ async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
         return None;
     }
     let poll = context.idle(key)?;
-    let version = context.workers.notices_version(poll.worker).await.ok()??;
-    if version != context.notices_version(key)? || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
+    let polled = context.polled(key)?;
+    let calls: Vec<_> = polled.others.iter().chain([&poll.worker]).map(|at| context.workers.notices_version(*at)).collect();
+    let version =
+        try_join_all(calls).await.ok()?.into_iter().try_fold(0, |sum: u64, version| Some(sum.wrapping_add(version?)))?;
+    if version != polled.notices_version || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
         return None;
     }
     if let Some(shown) = context.due_progress(key) {
-        write_progress(key, context, &poll, shown).await;
+        write_progress(key, context, &poll, &polled, shown).await;
     }
     Some(until_next_poll(&poll, context.now()))
 }
@@ -206,15 +214,19 @@ fn until(at: Timestamp, now: Timestamp) -> Duration {
 }
 
 /// Updates the progress in the job's stored status.
-async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, shown: Shown) {
-    let Ok(progress) = context.workers.progress(poll.worker).await else { return };
-    context.metrics.set_lag([&key.0, &key.1], progress.lag);
+async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, polled: &PolledWorkers, shown: Shown) {
+    let calls: Vec<_> = polled.others.iter().chain([&poll.worker]).map(|at| context.workers.progress(*at)).collect();
+    let Ok(progress) = try_join_all(calls).await else { return };
+    let sum = |count: fn(&Rows) -> u64| progress.iter().map(|one| count(&one.rows)).fold(0, u64::saturating_add);
+    let rows = Rows { read: sum(|rows| rows.read), written: sum(|rows| rows.written), dropped: sum(|rows| rows.dropped) };
+    let lag = progress.iter().filter_map(|one| one.lag).max_by_key(|lag| lag.seconds);
+    context.metrics.set_lag([&key.0, &key.1], lag);
     let mut status = shown.status.clone();
-    (status.rows, status.lag) = (Some(progress.rows), progress.lag);
+    (status.rows, status.lag) = (Some(rows), lag);
     if status == shown.status || !context.leadership.is_held() {
         return;
     }
-    match apply_status(key, context, &shown, &status).await {
+    match apply_status(key, context, &shown, &status, &polled.status).await {
         Ok(Some(version)) => context.set_shown(key, Some(Shown { version: Some(version), status, ..shown })),
         // The job has been modified since, so a full pass is needed.
         Ok(None) => context.mark_changed(key.clone()),
@@ -250,6 +262,10 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         context.forget(&known);
         context.metrics.forget(&known);
     }
+    // A deletion goes ahead regardless: the finalizer would otherwise hold the job forever.
+    if let Some(part) = unknown_part(&object).filter(|_| object.metadata.deletion_timestamp.is_none()) {
+        return Ok(Some(leave_alone(context, &object, &part).await));
+    }
     let (job, before) = match job_of(&object) {
         Ok(read) => read,
         Err(error) => return say_unreadable(context, &object, &error).await,
@@ -261,14 +277,16 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     // Register the ConfigMap before reading it, so that no later change is missed.
     let config_map = job.spec.sql.config_map_key_ref.as_ref().filter(|_| job.spec.sql.inline.is_none());
     context.follow_config_map(&key, config_map.map(|at| at.name.as_str()));
-    let scene = context.observe(&job, &before).instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
-    let mut decision = decide_with(&job, &before, &scene.observed, scene.said.as_ref(), &scene.unsent_rows, context.now());
+    let (workers_before, fresh_start) = (read_workers(&object), object.annotations().get(FRESH_START_ANNOTATION).cloned());
+    let observing = context.observe_with(&job, &before, workers_before.clone(), fresh_start);
+    let scene = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
+    let (mut decision, workers) = decide_with(&job, &before, &scene.observed, &scene.workers, context.now());
     context.metrics.show(&job, &decision.status);
     tell_span(&job, &before, &decision.status);
     if tells_progress_alone(&before, &decision.status) && !context.may_write_progress(&key) {
         (decision.status.rows, decision.status.lag) = (before.rows, before.lag);
     }
-    let is_written = decision.status != before;
+    let is_written = decision.status != before || workers.status != workers_before;
     if is_written {
         context.mark_progress_written(&key);
     }
@@ -276,7 +294,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         context.mark_moved(&key);
     }
     let span = tracing::info_span!("execute", actions = decision.actions.len());
-    let result = context.execute(&job, &object, &before, &scene, &decision).instrument(span).await;
+    let result = context.execute_with(&job, &object, &before, &scene, &decision, &workers).instrument(span).await;
     let mut mended = false;
     match &result {
         Ok(()) if decision.actions.contains(&Action::RemoveFinalizer) => {
@@ -317,7 +335,9 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     {
         let early_until = deployed.map_or(Timestamp::MIN, |deployed| after(deployed.at.0, EARLY.as_secs()));
         let statements = scene.statements_version.clone();
-        context.set_notices_version(&key, scene.said.as_ref().map_or(0, |said| said.notices_version));
+        let others = scene.targets.iter().map(|target| target.address).filter(|address| *address != worker.address).collect();
+        let notices_version = scene.workers.combined.as_ref().map_or(0, |said| said.notices_version);
+        context.set_polled(&key, PolledWorkers { others, notices_version, status: workers.status });
         context.set_idle(&key, changes, HealthPoll { worker: worker.address, early_until, statements, deadline });
         let version = object.resource_version().filter(|_| !is_written);
         context.set_shown(&key, Some(Shown { uid: uid.clone(), version, status: decision.status.clone() }));
@@ -351,6 +371,17 @@ fn tell_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
     }
 }
 
+/// Reports a job whose status a newer operator wrote, without changing it; returns when to look again.
+async fn leave_alone(context: &Context, object: &DynamicObject, part: &str) -> Duration {
+    let message =
+        format!("{part}, which this version of the operator does not know, so it leaves the job alone: upgrade the operator");
+    match job_of(object) {
+        Ok((job, _)) => context.teller.record(&job, &Event { is_warning: true, reason: "StatusTooNew", message }).await,
+        Err(_) => tracing::warn!("{message}"),
+    }
+    UNREADABLE_WAIT
+}
+
 /// Reports a custom resource that the API server accepted but this operator can't parse: it is from a newer version, or has a
 /// value that no rule rejects.
 async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) -> Result<Option<Duration>, ReconcileError> {
@@ -366,7 +397,7 @@ async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) 
     let message = format!("the spec can't be read by this version of the operator: {error}");
     let conditions = [("Ready", "False"), ("Stalled", "True"), ("PlanValid", "False")];
     say(context, object, &conditions, "InvalidSpec", &message).await.map_err(Box::new)?;
-    Ok(Some(Duration::from_secs(300)))
+    Ok(Some(UNREADABLE_WAIT))
 }
 
 /// Reports a pass that failed before deciding anything: the status is kept, but readiness becomes unknown.

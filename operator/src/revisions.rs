@@ -31,6 +31,11 @@ impl Context {
         {
             return Ok((StreamingJobSpec::clone(&job.spec), statements.clone()));
         }
+        self.read_revision(job, revision).await
+    }
+
+    /// The spec and statements in a revision's ConfigMap.
+    pub(crate) async fn read_revision(&self, job: &Job, revision: &str) -> Result<(StreamingJobSpec, String), ExecuteError> {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
         let map = maps.get_opt(revision).await.or_else(at(format!("reading the ConfigMap {revision}")))?;
         let data = map.and_then(|map| map.data).unwrap_or_default();
@@ -84,6 +89,7 @@ impl Context {
             .items
             .into_iter()
             .filter(|map| is_owned_by(&map.metadata, &job.uid))
+            .filter(|map| names::is_revision(&job.name, map.metadata.name.as_deref().unwrap_or_default()))
             .filter(|map| !in_use.contains(&map.metadata.name.as_deref().unwrap_or_default()))
             .collect();
         unused.sort_by_key(|map| map.metadata.creation_timestamp.as_ref().map(|t| t.0));

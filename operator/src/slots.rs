@@ -1,4 +1,5 @@
-//! The replication slots of a deleted job. They are dropped along with its checkpoints; only its worker can reach their servers.
+//! The replication slots of a deleted job. They are dropped along with its checkpoints; only its workers can reach their servers, and
+//! worker 0 reads them.
 
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice};
 use tiderace_crds::{OperationKind, Step, StreamingJobStatus};
@@ -46,7 +47,7 @@ impl Context {
         // A pod that is being deleted may still drain, and the order would cut that short.
         let stays = scene.observed.pods.iter().all(|pod| !pod.is_deleting)
             && scene.observed.set.as_ref().is_none_or(|set| !set.is_deleting);
-        let (Some(worker), Some(said), true) = (&scene.worker, &scene.said, stays) else {
+        let (Some(worker), Some(said), true) = (&scene.worker, &scene.workers.combined, stays) else {
             return Err("no worker is left to drop it".to_owned());
         };
         let order = DropSlotsRequest { epoch: said.status.epoch };

@@ -90,6 +90,11 @@ fn render(args: &RenderArgs) -> Result<()> {
     let mut all = plan.settings(spec);
     all.push(plan.config_map()?);
     all.push(plan.check_job());
-    all.push(plan.stateful_set(Scale { epoch: 1, replicas: 1, claim_size: None, renderer_version: RENDERER_VERSION }));
+    all.push(plan.stateful_set(Scale {
+        epoch: 1,
+        replicas: plan.spec.replicas,
+        claim_size: None,
+        renderer_version: RENDERER_VERSION,
+    }));
     print_yaml(&all)
 }

@@ -15,12 +15,15 @@ mod conditions;
 mod connectors;
 mod facts;
 mod finish;
+mod replies;
 mod rollback;
 mod start;
+mod state_lost;
 mod stop;
 mod verdict;
 mod volumes;
 mod wording;
+mod workers;
 
 use std::collections::BTreeMap;
 
@@ -38,8 +41,10 @@ pub use conditions::{find, is_true};
 #[doc(hidden)]
 pub use facts::Reason as Trouble;
 pub use facts::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, Worker};
+pub(crate) use replies::{Replies, combine};
 use verdict::Verdict;
 pub use wording::problems_text;
+pub(crate) use workers::{WORKER_MISSING, WorkerFacts, WorkersDecision, worker_count};
 
 use crate::names;
 
@@ -69,24 +74,25 @@ const DELETION_GRACE_SECONDS: i64 = 60;
 /// The reason given for restarting a worker that stopped unasked.
 const STOPPED: &str = "it had stopped, and nobody had asked it to";
 
-/// Decides. Pure: the same facts give the same decision.
+/// Decides for a job with one worker and no record of checkpoints. Pure: the same facts give the same decision.
 #[must_use]
 pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: Timestamp) -> Decision {
-    decide_with(job, status, observed, None, &BTreeMap::new(), now)
+    decide_with(job, status, observed, &WorkerFacts::default(), now).0
 }
 
-/// Like [`decide`], but with the worker's full status.
+/// Decides for any job.
 pub(crate) fn decide_with(
     job: &Job,
     status: &StreamingJobStatus,
     observed: &Observed,
-    said: Option<&FullStatusReply>,
-    unsent_rows: &BTreeMap<String, u64>,
+    facts: &WorkerFacts,
     now: Timestamp,
-) -> Decision {
+) -> (Decision, WorkersDecision) {
     let mut pass = Pass {
-        said,
-        unsent_rows,
+        facts,
+        said: facts.combined.as_ref(),
+        unsent_rows: &facts.unsent_rows,
+        workers: WorkersDecision { status: facts.status.clone(), replaced_pods: Vec::new() },
         job,
         observed,
         now,
@@ -98,25 +104,29 @@ pub(crate) fn decide_with(
         only_polls: false,
     };
     pass.run();
-    Decision {
+    let decision = Decision {
         status: pass.status,
         actions: pass.actions,
         happenings: pass.happenings,
         requeue_ms: pass.requeue_ms,
         only_polls: pass.only_polls,
-    }
+    };
+    (decision, pass.workers)
 }
 
 /// One pass over one job.
 struct Pass<'a> {
     job: &'a Job,
     observed: &'a Observed,
+    facts: &'a WorkerFacts,
+    /// The workers' replies, combined.
     said: Option<&'a FullStatusReply>,
     unsent_rows: &'a BTreeMap<String, u64>,
     now: Timestamp,
     /// The status as it was read.
     before: &'a StreamingJobStatus,
     status: StreamingJobStatus,
+    workers: WorkersDecision,
     actions: Vec<Action>,
     happenings: Vec<Event>,
     requeue_ms: u64,
@@ -139,8 +149,11 @@ impl Pass<'_> {
             return;
         }
         self.count_pods();
+        self.note_count();
         self.hear_worker();
         self.count_failures();
+        self.note_checkpoint();
+        self.ignore_needless_fresh_start();
         let verdict = self.validate();
         if self.observed.foreign.is_some() {
             // Never write under a name that has another owner, not even for a check.
@@ -151,6 +164,7 @@ impl Pass<'_> {
         } else {
             self.consider(&verdict);
         }
+        self.update_marker();
         self.say(&verdict);
         self.tell_changes();
     }
@@ -171,7 +185,9 @@ impl Pass<'_> {
 
     fn hear_worker(&mut self) {
         let Worker::Status(said) = &self.observed.worker else { return };
-        let Some(deployed) = self.status.deployed.as_mut().filter(|d| d.epoch == said.epoch) else { return };
+        // A sum over some of the workers would understate the rows.
+        let is_partial = self.has_several() && (0..self.count()).any(|ordinal| self.reply(ordinal).is_none());
+        let Some(deployed) = self.status.deployed.as_mut().filter(|d| d.epoch == said.epoch && !is_partial) else { return };
         if said.plan_hash.is_some() {
             deployed.plan_hash.clone_from(&said.plan_hash);
         }
@@ -179,9 +195,14 @@ impl Pass<'_> {
         self.status.lag = said.lag_ms.map(|ms| Lag { seconds: ms / 1000 });
     }
 
-    /// The pod of the newest epoch.
+    /// The pods of the newest epoch.
+    fn pods(&self) -> impl Iterator<Item = &PodFacts> {
+        self.observed.pods.iter().filter(|p| p.epoch == self.status.epoch && !p.is_deleting && self.ordinal(p) < self.count())
+    }
+
+    /// The one of them that is worst off.
     fn pod(&self) -> Option<&PodFacts> {
-        self.observed.pods.iter().find(|p| p.epoch == self.status.epoch && !p.is_deleting)
+        self.pods().min_by_key(|p| (p.trouble.is_none(), !p.is_backing_off, p.is_running, p.is_ready))
     }
 
     /// Whether the worker of `epoch` has stopped although no operation stopped it. Older workers do so when their volume holds
@@ -195,24 +216,25 @@ impl Pass<'_> {
     /// Counts container restarts and replaced pods since the last pass.
     fn count_failures(&mut self) {
         // Once the job has ended, nothing that happens to its pod counts as a failure.
-        let Some(pod) = self.pod().cloned().filter(|_| self.status.outcome.is_none()) else { return };
+        if self.status.outcome.is_some() {
+            return;
+        }
+        if self.has_several() {
+            return self.count_incidents();
+        }
+        let Some(pod) = self.pod().cloned() else { return };
         let mut restarts = self.status.restarts.clone().unwrap_or_default();
         let is_same = restarts.pod_uid.as_deref() == Some(pod.uid.as_str());
         if !is_same {
             let is_replacement = restarts.pod_uid.is_some() && self.status.operation.is_none();
             restarts.pod_uid = Some(pod.uid.clone());
             restarts.pod_restarts = 0;
+            self.status.restarts = Some(restarts);
             if is_replacement {
-                // The pod was removed externally (a drain, a delete, an eviction): not the job's fault, so the policy doesn't
-                // count it.
-                restarts.count += 1;
-                let message = format!("the worker's pod was replaced by another {}", pod.name);
-                restarts.last_reason = Some(message.clone());
-                restarts.last_time = Some(Time(self.now));
-                self.happenings.push(Event { is_warning: true, reason: "WorkerLost", message });
+                self.record_replacement(format!("the worker's pod was replaced by another {}", pod.name));
             }
-            self.status.restarts = Some(restarts.clone());
         }
+        let mut restarts = self.status.restarts.clone().unwrap_or_default();
         let new = pod.restarts.saturating_sub(restarts.pod_restarts);
         if new > 0 {
             restarts.pod_restarts = pod.restarts;
@@ -295,7 +317,11 @@ impl Pass<'_> {
         if deployed.suspended {
             return self.wait_for(verdict);
         }
+        if self.is_state_lost() && self.wants_fresh_start() && !is_up {
+            return self.begin_fresh_start(verdict);
+        }
         if self.job.restart_nonce.is_some() && self.job.restart_nonce != self.status.restart_nonce {
+            self.accept_claims();
             return self.begin_again("a restart was asked for", verdict);
         }
         if let Some((kind, generation, at)) = outcome {
@@ -318,6 +344,9 @@ impl Pass<'_> {
         if self.ended(deployed) {
             return self.advance(verdict);
         }
+        if self.regroup(verdict) {
+            return;
+        }
         self.note_proof();
         if let Some(why) = self.fruitless_change(deployed.started_at.0) {
             self.roll_back(&why);
@@ -328,7 +357,9 @@ impl Pass<'_> {
         }
         let failure = match self.pod() {
             _ if self.has_stopped(deployed.epoch) => Some((STOPPED.to_owned(), "the worker stands still")),
-            Some(pod) if pod.is_backing_off => Some((pod.last_words(), "the worker fails again and again")),
+            Some(pod) if pod.is_backing_off && !self.has_several() => {
+                Some((pod.last_words(), "the worker fails again and again"))
+            }
             _ => None,
         };
         if let Some((cause, why)) = failure
@@ -341,7 +372,7 @@ impl Pass<'_> {
             return self.advance(verdict);
         }
         let is_right = self.observed.set.as_ref().is_some_and(|set| {
-            set.replicas == 1
+            set.replicas == self.count()
                 && set.epoch == deployed.epoch
                 && set.revision == deployed.revision
                 && !set.is_deleting
@@ -353,13 +384,14 @@ impl Pass<'_> {
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
         }
+        self.tend_workers();
         self.resize_volumes();
         if !self.is_growing() && self.has_small_template() {
             self.begin(OperationKind::ResizeVolumes, Step::RecreatingStatefulSet, "spec.storage.size grew");
             return self.advance(verdict);
         }
         self.keep_settings(verdict);
-        let poll_ms = if self.pod().is_none_or(|p| !p.is_ready) {
+        let poll_ms = if !self.is_serving() {
             // A watch reports when the pod is ready. A thousand pods on lost nodes must not be polled every second.
             let since = find(&self.before.conditions, "Running").map_or(self.now, |running| running.last_transition_time.0);
             patience(self.now.duration_since(since), POLL_EARLY_MS)
@@ -373,6 +405,8 @@ impl Pass<'_> {
         let waits = matches!(verdict, Verdict::Pending(_) | Verdict::Missing(_))
             || self.is_growing()
             || self.awaits_proof()
+            || self.awaits_checkpoint()
+            || (self.has_several() && !self.is_serving())
             || !self.observed.warnings.is_empty();
         self.only_polls = !waits && self.requeue_ms == poll_ms;
     }
@@ -389,6 +423,9 @@ impl Pass<'_> {
             if !self.keeps_output(self.now) {
                 self.begin(OperationKind::Finish, Step::Stopping, "the job finished");
             }
+            return true;
+        }
+        if self.end_if_state_is_lost() {
             return true;
         }
         if let Some(message) = self.exhausted() {
@@ -528,7 +565,7 @@ impl Pass<'_> {
             Step::Starting => self.start(operation, verdict),
             Step::ResizingVolumes => self.leave_off(verdict),
             Step::RecreatingStatefulSet => self.recreate(verdict),
-            Step::DeletingVolumes => self.done(),
+            Step::DeletingVolumes => self.discard_volumes(operation),
         }
     }
 

@@ -23,8 +23,7 @@ impl Pass<'_> {
 
     /// Whether the deployed revision has written a checkpoint or, if it writes none, has run for a while.
     fn is_proven(&self) -> bool {
-        let is_up =
-            self.pod().is_some_and(|pod| pod.is_ready && self.status.deployed.as_ref().is_some_and(|d| d.epoch == pod.epoch));
+        let is_up = self.is_serving() && self.status.deployed.as_ref().is_some_and(|d| d.epoch == self.status.epoch);
         let running = find(&self.before.conditions, "Running").filter(|running| running.status == "True");
         is_up
             && match self.observed.checkpoints_completed {
@@ -59,7 +58,7 @@ impl Pass<'_> {
     /// Makes a revision that is about to be replaced the rollback target if it hasn't failed so far: it is a better one than its
     /// predecessor.
     pub(super) fn note_replacement(&mut self) {
-        let is_up = self.pod().is_some_and(|pod| pod.is_ready) && self.status.deployed.as_ref().is_some_and(|d| d.was_ready);
+        let is_up = self.is_serving() && self.status.deployed.as_ref().is_some_and(|d| d.was_ready);
         if !self.is_stable() && (self.is_proven() || (is_up && self.failures() == 0)) {
             self.set_stable();
         }

@@ -55,7 +55,7 @@ impl Pass<'_> {
 
     /// Begins restarting the deployed revision in a new epoch, and resets its failure count.
     pub(super) fn begin_again(&mut self, why: &str, verdict: &Verdict) {
-        let is_up = self.pod().is_some_and(|pod| pod.is_ready);
+        let is_up = self.is_serving();
         if is_up && matches!(verdict, Verdict::Missing(trouble) if trouble.reason != "ConfigMapMissing") {
             // The running revision couldn't be started again, so don't stop it.
             return self.wait_for(verdict);
@@ -77,7 +77,7 @@ impl Pass<'_> {
     /// Whether `kubectl rollout restart` was called since the pod was created. Our StatefulSet never replaces pods by itself.
     pub(super) fn is_restart_ordered(&self) -> bool {
         let order = self.observed.set.as_ref().and_then(|set| set.restarted_at.as_ref());
-        order.is_some() && self.pod().is_some_and(|pod| pod.restarted_at.as_ref() != order)
+        order.is_some() && self.pods().any(|pod| pod.restarted_at.as_ref() != order)
     }
 
     /// Resets the restart budget, after a new manifest or a manual request.
@@ -101,6 +101,7 @@ impl Pass<'_> {
             operation.id = format!("{:?}-{epoch}-{}", operation.kind, self.now.as_millisecond()).to_lowercase();
         }
         self.status.epoch = self.status.epoch.max(epoch);
+        self.note_count();
     }
 
     /// Handles a manifest that changed again while its last change was being rolled out.
@@ -128,6 +129,12 @@ impl Pass<'_> {
             return self.look_again(0);
         }
         self.order(operation, &revision, &image);
+        if self.end_if_state_is_lost() {
+            return self.advance(verdict);
+        }
+        if self.regroup(verdict) {
+            return;
+        }
         if self.observed.namespace_is_terminating {
             return self.look_again(MISSING_MS);
         }
@@ -138,7 +145,7 @@ impl Pass<'_> {
         let is_right = set.is_some_and(|set| {
             set.epoch == operation.to_epoch
                 && set.revision == revision
-                && set.replicas == 1
+                && set.replicas == self.count()
                 && !set.is_deleting
                 && !set.is_changed
         });
@@ -148,7 +155,7 @@ impl Pass<'_> {
                     revision,
                     image,
                     epoch: operation.to_epoch,
-                    replicas: 1,
+                    replicas: self.count(),
                     renderer_version: operation.renderer_version.unwrap_or(RENDERER_VERSION),
                     seen: set.map(|set| set.resource_version.clone()),
                 });
@@ -160,7 +167,7 @@ impl Pass<'_> {
         }
         let pod = self.pod().cloned();
         let has_finished = matches!(&self.observed.worker, Worker::Status(said) if said.epoch == operation.to_epoch && said.state == WorkerState::Finished);
-        if has_finished || pod.as_ref().is_some_and(|p| p.is_ready) {
+        if has_finished || self.is_serving() {
             return self.started(operation);
         }
         self.struggle(operation, pod.as_ref(), verdict);
@@ -192,6 +199,7 @@ impl Pass<'_> {
             suspended: false,
             was_ready: false,
         });
+        self.workers.status.members.clear();
         self.status.rows = None;
         self.status.lag = None;
     }
@@ -222,9 +230,10 @@ impl Pass<'_> {
             self.roll_back(&why);
             return self.advance(verdict);
         }
-        if let Some(pod) = pod.filter(|p| p.is_backing_off) {
+        if let Some(pod) = pod.filter(|p| p.is_backing_off && !self.has_several()) {
             return self.try_again(&pod.last_words(), verdict);
         }
+        self.tend_workers();
         if self.way_back().is_some() {
             self.look_again_at(after(operation.started_at.0, i64::from(self.progress_limit()) + 1));
         }
@@ -254,6 +263,11 @@ impl Pass<'_> {
     /// Delays the next start after a failure that the operator itself restarts from.
     pub(super) fn back_off(&mut self, cause: &str) {
         self.record_failure(cause);
+        self.delay_start();
+    }
+
+    /// Sets the time of the next start by the restart policy, and returns it.
+    pub(super) fn delay_start(&mut self) -> Time {
         let policy = self.job.spec.restart_policy.clone().unwrap_or_default();
         let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
         // The kubelet made the first restart at once; each one after that waits twice as long.
@@ -266,6 +280,7 @@ impl Pass<'_> {
         for at in &mut restarts.window {
             at.0 = after(at.0, seconds);
         }
+        Time(after(self.now, seconds))
     }
 
     /// The step BackingOff.

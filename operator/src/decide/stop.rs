@@ -30,6 +30,9 @@ impl Pass<'_> {
         if !can_drain || waited > limit {
             return true;
         }
+        if self.has_several() {
+            return self.have_all_drained(operation, waited);
+        }
         match &self.observed.worker {
             Worker::Status(said) if said.epoch == operation.from_epoch => match said.state {
                 WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => return true,
@@ -72,7 +75,7 @@ impl Pass<'_> {
         self.wait_to_start(&operation, verdict);
     }
 
-    fn scale_down(&mut self) {
+    pub(super) fn scale_down(&mut self) {
         let is_alone = self.observed.set.is_none() && self.observed.foreign.is_none();
         if self.observed.pods.iter().any(|pod| !pod.is_deleting && (is_alone || pod.is_stray)) {
             // Somebody deleted the StatefulSet and left its pods, or removed their labels.

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 //! Table tests, and a simulated cluster in which decisions are carried out, delayed, repeated and cut off at random.
 
+mod workers;
 mod world;
 
 use std::collections::BTreeSet;

@@ -47,6 +47,9 @@ impl Pass<'_> {
             Target::Missing(_) => return Verdict::Idle,
             Target::Revision(revision) => revision.clone(),
         };
+        if let Some(refusal) = self.changed_count() {
+            return Verdict::Refused(refusal);
+        }
         if let Some(plan) = self.status.plan.as_ref().filter(|plan| plan.reason.as_deref() == Some("RolledBack")) {
             if plan.revision == revision {
                 // Regardless of the image: a new default image is no reason to retry.

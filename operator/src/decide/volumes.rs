@@ -81,7 +81,7 @@ impl Pass<'_> {
                 revision: deployed.revision,
                 image: deployed.image,
                 epoch: deployed.epoch,
-                replicas: 1,
+                replicas: self.count(),
                 renderer_version: deployed.renderer_version,
                 seen: None,
             }),

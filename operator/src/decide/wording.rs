@@ -4,8 +4,9 @@ use jiff::SignedDuration;
 use tiderace_crds::{OperationKind, OutcomeKind, Phase, Step};
 
 use super::conditions::{Wanted, find, is_true, transition};
+use super::state_lost::STATE_LOST;
 use super::verdict::Verdict;
-use super::{Event, Pass, Reason, Worker, starts_workers};
+use super::{Event, Pass, Reason, WORKER_MISSING, Worker, starts_workers};
 
 /// A worker that has never been ready is reported as needing attention after this many failures.
 const HOPELESS_FAILURES: u32 = 3;
@@ -29,7 +30,7 @@ const MENDING: [&str; 10] = [
 const UNREACHABLE: SignedDuration = SignedDuration::from_secs(60);
 
 /// Every reason of the condition Stalled, which are also reasons of events.
-pub(super) const STALLED_REASONS: [&str; 24] = [
+pub(super) const STALLED_REASONS: [&str; 26] = [
     "PlanInvalid",
     "ForbiddenTemplate",
     "RolledBack",
@@ -54,6 +55,8 @@ pub(super) const STALLED_REASONS: [&str; 24] = [
     "QuotaExceeded",
     "StartFailed",
     "InvalidSpec",
+    "ReplicasImmutable",
+    STATE_LOST,
 ];
 
 impl Pass<'_> {
@@ -78,7 +81,8 @@ impl Pass<'_> {
             Verdict::Valid { .. } | Verdict::Pending(None) | Verdict::Idle => {}
         }
         if let Some(outcome) = self.status.outcome.as_ref().filter(|o| o.kind == OutcomeKind::Failed && self.wants_to_run()) {
-            let reason = if outcome.reason == "DeadlineExceeded" { "DeadlineExceeded" } else { "RestartsExhausted" };
+            let reason = ["DeadlineExceeded", STATE_LOST].into_iter().find(|reason| *reason == outcome.reason);
+            let reason = reason.unwrap_or("RestartsExhausted");
             return Some(Reason::new(reason, outcome.message.clone()));
         }
         if self.status.outcome.is_none()
@@ -126,7 +130,7 @@ impl Pass<'_> {
         let trouble = self.stalled(verdict);
         let (waiting, stalled) = trouble.into_iter().partition::<Vec<_>, _>(|trouble| self.may_mend(trouble));
         let (waiting, stalled) = (waiting.into_iter().next(), stalled.into_iter().next());
-        let is_pod_ready = self.status.deployed.is_some() && self.pod().is_some_and(|p| p.is_ready);
+        let is_pod_ready = self.status.deployed.is_some() && self.is_serving();
         let phase = self.phase(verdict, stalled.is_some(), is_pod_ready);
         let mut wanted = Vec::with_capacity(6);
         wanted.push(self.ready(phase, verdict, stalled.as_ref().or(waiting.as_ref()), is_pod_ready));
@@ -144,6 +148,7 @@ impl Pass<'_> {
             let message = warnings.iter().map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
             wanted.push(Wanted { kind: "Warning", status: "True", reason: first.reason, message });
         }
+        wanted.extend(self.report_workers());
         wanted.extend(self.notices());
         self.status.phase = Some(phase);
         self.status.conditions = transition(&self.before.conditions, wanted, self.job.generation, self.now);
@@ -260,9 +265,12 @@ impl Pass<'_> {
         let Some(operation) = &self.status.operation else { return "working".to_owned() };
         let why = operation.reason.as_deref().map(|r| format!(" ({r})")).unwrap_or_default();
         let text = match operation.step {
+            Step::Draining if self.has_several() => "the workers take a last checkpoint",
+            Step::Stopping if self.has_several() => "the workers' pods are terminating",
             Step::Draining => "the worker brings what it took in to the sinks",
             Step::Stopping => "the worker's pod goes away",
             Step::BackingOff => "waiting before the next start",
+            Step::Starting if self.has_several() => &self.waiting_text(),
             Step::Starting => "a worker is being started",
             Step::ResizingVolumes => "the volumes grow",
             Step::RecreatingStatefulSet => "the StatefulSet is made anew around its pods",
@@ -290,7 +298,11 @@ impl Pass<'_> {
         if let Some(until) = self.status.restarts.as_ref().and_then(|r| r.backoff_until.clone()).filter(|at| at.0 > self.now) {
             return format!("the next start is at {:.0}{last}", until.0);
         }
-        format!("a worker is started anew{last}")
+        match &self.status.operation {
+            None if self.has_several() => format!("{}{last}", self.waiting_text()),
+            Some(_) if self.has_several() => self.operation_text(),
+            _ => format!("a worker is started anew{last}"),
+        }
     }
 
     fn running(&self, phase: Phase, is_pod_ready: bool) -> Wanted {
@@ -304,7 +316,7 @@ impl Pass<'_> {
                 Phase::Failed => ("Failed", "the job was given up"),
                 Phase::Deleting => ("NoWorkers", "the job is being deleted"),
                 Phase::Pending | Phase::Starting | Phase::Running | Phase::Upgrading | Phase::Recovering => {
-                    ("NoWorkers", "no worker is ready")
+                    ("NoWorkers", if self.has_several() { "not all workers are running" } else { "no worker is ready" })
                 }
             };
             ("False", reason, text.to_owned())
@@ -352,6 +364,9 @@ impl Pass<'_> {
             && let Some(first) = self.warnings().first()
         {
             happenings.push(Event { is_warning: true, reason: first.reason, message: warning.message.clone() });
+        }
+        if let Some(missing) = find(new, WORKER_MISSING).filter(|_| !is_true(old, WORKER_MISSING)) {
+            happenings.push(Event { is_warning: true, reason: WORKER_MISSING, message: missing.message.clone() });
         }
         let resizes = |conditions| find(conditions, "Reconciling").is_some_and(|c| c.reason == "ResizingVolumes");
         if resizes(new) && !resizes(old) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
-use tiderace_crds::{DesiredState, RESTART_ANNOTATION, StreamingJob};
+use tiderace_crds::{DesiredState, FRESH_START_ANNOTATION, RESTART_ANNOTATION, StreamingJob};
 
-use super::cli::ChangeArgs;
+use super::cli::{ChangeArgs, RestartArgs};
 use super::{Outcome, Session, explain_error};
 
 /// How often the job is polled.
@@ -29,7 +29,8 @@ pub(crate) async fn resume(session: &Session, arguments: &ChangeArgs, out: &mut 
 }
 
 /// Restarts a job.
-pub(crate) async fn restart(session: &Session, arguments: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+pub(crate) async fn restart(session: &Session, restart: &RestartArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let arguments = &restart.change;
     let api: Api<StreamingJob> = Api::namespaced(session.client.clone(), &session.namespace);
     let job =
         api.get(&arguments.job).await.map_err(|error| explain_error(error, &format!("the StreamingJob {}", arguments.job)))?;
@@ -40,6 +41,18 @@ pub(crate) async fn restart(session: &Session, arguments: &ChangeArgs, out: &mut
         arguments.job
     );
     let nonce = (session.now)().to_string();
+    if restart.fresh {
+        let status = job.status.unwrap_or_default();
+        anyhow::ensure!(
+            status.outcome.is_some_and(|outcome| outcome.reason == "StateLost"),
+            "{} has not lost its state: --fresh applies only to a job in StateLost",
+            arguments.job
+        );
+        writeln!(out, "warning: the job's volumes are deleted and its input is read again, so output repeats")?;
+        let patch = json!({"metadata": {"annotations": {FRESH_START_ANNOTATION: nonce}}});
+        let acted = move |job: &StreamingJob| job.status.as_ref().is_some_and(|now| now.epoch > status.epoch);
+        return change(session, arguments, patch, "restarted with empty state", acted, out).await;
+    }
     let patch = json!({"metadata": {"annotations": {RESTART_ANNOTATION: nonce}}});
     let acted = move |job: &StreamingJob| job.status.as_ref().and_then(|s| s.restart_nonce.as_deref()) == Some(nonce.as_str());
     change(session, arguments, patch, "restarted", acted, out).await

@@ -52,7 +52,7 @@ pub(crate) enum Command {
     #[command(after_help = STATUS_HELP)]
     Status(StatusArgs),
 
-    /// Show what jobs use and do right now: rows a second, cores, state, lag
+    /// Show what jobs use and do right now: rows a second, cores, state, lag, Raft role, vnodes, partitions
     #[command(
         after_help = "Examples:\n  kubectl tiderace top\n  kubectl tiderace top orders --watch\n  kubectl tiderace top --all-namespaces"
     )]
@@ -80,9 +80,9 @@ pub(crate) enum Command {
 
     /// Stop a job after it drained, and start it anew as it is
     #[command(
-        after_help = "Writes the annotation tiderace.dev/restart, which the operator acts on. A job of upgrade mode Stateless begins without its state."
+        after_help = "Writes the annotation tiderace.dev/restart, which the operator acts on. A job with checkpoints on a volume resumes from them; any other starts with empty state."
     )]
-    Restart(ChangeArgs),
+    Restart(RestartArgs),
 
     /// Show what a job's workers say
     #[command(
@@ -233,6 +233,18 @@ pub(crate) struct ChangeArgs {
     /// How long to wait, seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86400))]
     pub timeout: u64,
+}
+
+/// Arguments of `restart`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RestartArgs {
+    /// The job, and how long to wait.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+
+    /// For a job in StateLost: delete all its volumes and start with empty state. Input is read again, so output repeats
+    #[arg(long)]
+    pub fresh: bool,
 }
 
 /// Arguments of `logs`.

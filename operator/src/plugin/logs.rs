@@ -23,7 +23,7 @@ async fn workers(session: &Session, arguments: &LogsArgs) -> anyhow::Result<Vec<
     let deadline = tokio::time::Instant::now() + WORKER_WAIT;
     loop {
         let pods = pods(session, &arguments.job).await?;
-        if !arguments.follow || pods.iter().any(has_begun) || tokio::time::Instant::now() >= deadline {
+        if !arguments.follow || (!pods.is_empty() && pods.iter().all(has_begun)) || tokio::time::Instant::now() >= deadline {
             return Ok(pods);
         }
         tokio::time::sleep(LOOK).await;
@@ -53,26 +53,45 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
         tail_lines: Some(arguments.tail),
         ..LogParams::default()
     };
-    let mut streams = Vec::new();
+    let (mut streams, mut errors) = (Vec::new(), Vec::new());
     for pod in &pods {
         let name = pod.name_any();
-        let stream = api
-            .log_stream(&name, &parameters)
-            .await
-            .map_err(|error| explain_error(error, &format!("the log of the pod {name}")))?;
-        let prefix = if pods.len() > 1 { format!("{name}  ") } else { String::new() };
-        streams.push(Box::pin(stream.lines()).map(move |line| (prefix.clone(), line)));
+        match api.log_stream(&name, &parameters).await {
+            Ok(stream) => streams.push(Box::pin(stream.lines()).map(move |line| (name.clone(), line))),
+            Err(error) => errors.push(explain_error(error, &format!("the log of the pod {name}"))),
+        }
+    }
+    // A pod that has not started, or has no previous process, must not hide the logs of the others.
+    if streams.is_empty()
+        && let Some(error) = errors.pop()
+    {
+        return Err(error);
+    }
+    for error in errors {
+        writeln!(std::io::stderr(), "warning: {error:#}")?;
     }
     let mut lines = futures::stream::select_all(streams);
-    while let Some((prefix, line)) = lines.next().await {
+    while let Some((pod, line)) = lines.next().await {
         let line = line?;
-        let text = if arguments.raw { line } else { readable(&line) };
-        writeln!(out, "{prefix}{text}")?;
+        let text = match (arguments.raw, pods.len() > 1) {
+            (true, false) => line,
+            (true, true) => with_pod(&line, &pod),
+            (false, false) => readable(&line),
+            (false, true) => format!("{pod}  {}", readable(&line)),
+        };
+        writeln!(out, "{text}")?;
         if arguments.follow {
             out.flush()?;
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Adds the pod's name to a line; as a field if the line is JSON, so that it stays JSON.
+fn with_pod(line: &str, pod: &str) -> String {
+    let Ok(mut event) = serde_json::from_str::<Map<String, Value>>(line) else { return format!("{pod}  {line}") };
+    event.insert("pod".to_owned(), pod.into());
+    Value::Object(event).to_string()
 }
 
 /// A line of the worker's JSON as text; any other line as it is.

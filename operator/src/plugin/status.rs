@@ -77,6 +77,13 @@ pub(crate) struct PodFacts {
     pub pages: Option<(Page, Page, Duration)>,
 }
 
+impl PodFacts {
+    /// The latest value of a metric, summed over its labels.
+    pub fn metric(&self, name: &str) -> Option<f64> {
+        self.pages.as_ref()?.1.sum(name)
+    }
+}
+
 impl Facts {
     /// Whether the job is in its desired state.
     fn is_ready(&self) -> bool {
@@ -93,17 +100,35 @@ pub(crate) async fn pods(session: &Session, job: &str) -> anyhow::Result<Vec<Pod
     let api: Api<Pod> = Api::namespaced(session.client.clone(), &session.namespace);
     let selector = ListParams::default().labels(&names::selector_text(job));
     let mut pods = api.list(&selector).await.map_err(|error| explain_error(error, "the job's pods"))?.items;
-    pods.sort_by_key(ResourceExt::name_any);
+    pods.sort_by_key(|pod| (names::ordinal(job, &pod.name_any()), pod.name_any()));
     Ok(pods)
 }
 
 /// Two pages of a pod's metrics, `apart` from each other.
-pub(crate) async fn pages(session: &Session, namespace: &str, pod: &str, apart: Duration) -> Option<(Page, Page, Duration)> {
+async fn pages(session: &Session, namespace: &str, pod: &str, apart: Duration) -> Option<(Page, Page, Duration)> {
     let first = scrape::page(&session.client, namespace, pod).await?;
     let began = tokio::time::Instant::now();
     tokio::time::sleep(apart).await;
     let second = scrape::page(&session.client, namespace, pod).await?;
     Some((first, second, began.elapsed()))
+}
+
+/// Reads the metrics of all pods over the same interval.
+pub(crate) async fn measure(session: &Session, pods: Vec<Pod>, apart: Duration) -> Vec<PodFacts> {
+    let measured = pods.into_iter().map(|pod| async move {
+        let pages = pages(session, &session.namespace, &pod.name_any(), apart).await;
+        PodFacts { pod, pages }
+    });
+    futures::future::join_all(measured).await
+}
+
+/// The name of the Raft leader's pod. A worker that is cut off may still claim an earlier term.
+pub(crate) fn leader(pods: &[PodFacts]) -> Option<String> {
+    let term = |pod: &PodFacts| pod.metric("tiderace_raft_term").unwrap_or(0.0);
+    let newest = pods.iter().map(term).reduce(f64::max)?;
+    pods.iter()
+        .find(|pod| pod.metric("tiderace_raft_is_leader") == Some(1.0) && term(pod) == newest)
+        .map(|pod| pod.pod.name_any())
 }
 
 async fn gather(session: &Session, name: &str) -> anyhow::Result<Facts> {
@@ -127,11 +152,7 @@ async fn gather(session: &Session, name: &str) -> anyhow::Result<Facts> {
         .await
         .map(|list| list.items)
         .unwrap_or_default();
-    let mut facts = Vec::new();
-    for pod in pods(session, name).await? {
-        let pages = pages(session, namespace, &pod.name_any(), RATE).await;
-        facts.push(PodFacts { pod, pages });
-    }
+    let facts = measure(session, pods(session, name).await?, RATE).await;
     Ok(Facts { job, sets, pods: facts, claims, events, now: (session.now)() })
 }
 
@@ -217,6 +238,7 @@ fn tree(facts: &Facts) -> String {
         let ready = set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0);
         tree.line(1, &format!("StatefulSet {}  {ready} of {of} ready", set.name_any()));
     }
+    group_lines(&mut tree, facts);
     for pod in &facts.pods {
         pod_lines(&mut tree, pod, facts.now);
     }
@@ -315,6 +337,20 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
     }
 }
 
+/// The Raft group of several workers, and the job's last checkpoint.
+fn group_lines(tree: &mut Tree, facts: &Facts) {
+    let newest = |name: &str| facts.pods.iter().filter_map(|pod| pod.metric(name)).reduce(f64::max);
+    if newest("tiderace_workers").is_some_and(|workers| workers > 1.0) {
+        let leader = leader(&facts.pods).map_or_else(|| "no leader".to_owned(), |pod| format!("leader {pod}"));
+        let (term, run) = (newest("tiderace_raft_term").unwrap_or(0.0), newest("tiderace_run").unwrap_or(0.0));
+        tree.line(1, &format!("Raft  {leader}, term {term}, run {run}"));
+    }
+    if let Some(time) = newest("tiderace_checkpoint_timestamp_seconds") {
+        let (version, age) = (newest("tiderace_checkpoint_version").unwrap_or(0.0), facts.now.as_second() - time as i64);
+        tree.line(1, &format!("Checkpoint  {version}, {} ago", seconds(age.max(0))));
+    }
+}
+
 fn pod_lines(tree: &mut Tree, facts: &PodFacts, now: Timestamp) {
     let pod = &facts.pod;
     let status = pod.status.as_ref();
@@ -340,6 +376,13 @@ fn pod_lines(tree: &mut Tree, facts: &PodFacts, now: Timestamp) {
     if let Some(last) = worker.and_then(|w| w.last_state.as_ref()).and_then(|state| state.terminated.as_ref()) {
         let message = last.message.as_deref().map(one_line).unwrap_or_default();
         tree.line(2, &format!("ended before with {} ({}): {message}", last.exit_code, last.reason.as_deref().unwrap_or("?")));
+    }
+    if facts.metric("tiderace_workers").is_some_and(|workers| workers > 1.0) {
+        let amount = |name| facts.metric(name).unwrap_or(0.0);
+        tree.line(
+            2,
+            &format!("{} vnodes, {} partitions", amount("tiderace_worker_vnodes"), amount("tiderace_source_partitions")),
+        );
     }
     if let Some((first, second, apart)) = &facts.pages {
         metrics_lines(tree, first, second, *apart);

@@ -361,3 +361,71 @@ async fn a_report_has_everything_but_credentials() {
     assert!(!all.contains("hunter2"), "a password got out");
     assert!(all.contains("v1.36.2") && all.contains("SELECT 1"));
 }
+
+/// Three workers. The third is cut off: it still claims to lead an earlier term, and its log cannot be read.
+fn three_workers(call: &Call, before: usize) -> Option<(u16, String)> {
+    let page = |is_leader: u8, term: u8, vnodes: u8| {
+        let group = format!(
+            "tiderace_workers 3\ntiderace_run 2\ntiderace_raft_has_leader 1\ntiderace_raft_is_leader {is_leader}\n\
+             tiderace_raft_term {term}\ntiderace_worker_vnodes {vnodes}\ntiderace_source_partitions{{source=\"orders\"}} 2\n\
+             tiderace_checkpoint_version 41\ntiderace_checkpoint_timestamp_seconds {}\n",
+            mock::NOW_S - 4
+        );
+        Some((200, mock::metrics(before) + &group))
+    };
+    match call.path.split('?').next()?.strip_prefix("/api/v1/namespaces/shop/pods") {
+        Some("") => list(&json!(["orders-2", "orders-0", "orders-1"].map(|name| {
+            let mut pod = pod();
+            pod["metadata"]["name"] = json!(name);
+            pod
+        }))),
+        Some("/orders-0:8080/proxy/metrics") => page(0, 5, 86),
+        Some("/orders-1:8080/proxy/metrics") => page(1, 5, 85),
+        Some("/orders-2:8080/proxy/metrics") => page(1, 4, 85),
+        Some("/orders-1/log") => Some((200, "{\"message\":\"joined\"}\n".to_owned())),
+        _ => cluster(call, before),
+    }
+}
+
+#[tokio::test]
+async fn status_and_top_show_the_leader_and_each_workers_share() {
+    let (session, _) = mock::session(three_workers);
+    let (_, text) = command(&session, &["status", "orders"]).await;
+    for line in ["Raft  leader orders-1, term 5, run 2", "Checkpoint  41, 4s ago", "86 vnodes, 2 partitions"] {
+        assert!(text.contains(line), "{line} is not in\n{text}");
+    }
+    let (_, text) = command(&session, &["top", "orders"]).await;
+    let ends = |line: &str| {
+        let cells: Vec<&str> = line.split_whitespace().collect();
+        format!("{} {}", cells[0], cells[cells.len() - 3..].join(" "))
+    };
+    let rows: Vec<String> = text.lines().skip(1).map(ends).collect();
+    assert_eq!(rows, ["orders-0 follower 86 2", "orders-1 leader 85 2", "orders-2 follower 85 2"], "{text}");
+}
+
+#[tokio::test]
+async fn logs_cover_all_pods_that_have_one() {
+    let (session, _) = mock::session(three_workers);
+    let (outcome, text) = command(&session, &["logs", "orders"]).await;
+    assert_eq!(outcome.unwrap(), Outcome::Done);
+    assert!(text.contains("orders-0  19:08:32 INFO") && text.contains("orders-1  {"), "{text}");
+    let (_, text) = command(&session, &["logs", "orders", "--raw"]).await;
+    let events: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    assert!(events.contains(&json!({"message": "joined", "pod": "orders-1"})), "{text}");
+}
+
+#[tokio::test]
+async fn a_fresh_start_is_only_for_lost_state_and_warns() {
+    let (session, calls) = mock::session(cluster);
+    let (outcome, _) = command(&session, &["restart", "orders", "--fresh"]).await;
+    assert!(outcome.unwrap_err().to_string().contains("only to a job in StateLost") && patches(&calls).is_empty());
+    let (session, calls) = mock::session(|_: &Call, _| {
+        let mut job = job();
+        job["status"]["outcome"] =
+            json!({"kind": "Failed", "at": "2026-11-21T18:59:00Z", "generation": 7, "reason": "StateLost", "message": ""});
+        object(&job)
+    });
+    let (_, text) = command(&session, &["restart", "orders", "--fresh", "--no-wait"]).await;
+    assert!(text.contains("output repeats"), "{text}");
+    assert!(patches(&calls)[0]["metadata"]["annotations"]["tiderace.dev/fresh-start"].is_string());
+}

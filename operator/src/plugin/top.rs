@@ -9,10 +9,10 @@ use tiderace_crds::StreamingJob;
 
 use super::cli::TopArgs;
 use super::format::{bytes, short, table};
-use super::status::{jobs, pages, pods, rate};
+use super::status::{self, jobs, leader, pods, rate};
 use super::{Outcome, Session, explain_error};
 
-/// How many workers are scraped concurrently.
+/// How many jobs are scraped concurrently.
 const ASKED_MAX: usize = 16;
 
 /// Runs the command.
@@ -44,7 +44,8 @@ async fn measure(session: &Session, arguments: &TopArgs) -> anyhow::Result<Strin
         .buffered(ASKED_MAX)
         .collect()
         .await;
-    let mut all = vec![["WORKER", "ROWS IN/S", "ROWS OUT/S", "CORES", "STATE", "BUDGET", "LAG"].map(str::to_owned).to_vec()];
+    let head = ["WORKER", "ROWS IN/S", "ROWS OUT/S", "CORES", "STATE", "BUDGET", "LAG", "ROLE", "VNODES", "PARTITIONS"];
+    let mut all = vec![head.map(str::to_owned).to_vec()];
     all.extend(rows.into_iter().flatten());
     if all.len() == 1 {
         return Ok("no job has a worker\n".to_owned());
@@ -54,15 +55,24 @@ async fn measure(session: &Session, arguments: &TopArgs) -> anyhow::Result<Strin
 
 async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<Vec<String>> {
     let namespace = job.namespace().unwrap_or_default();
-    let there = Session { client: session.client.clone(), namespace: namespace.clone(), now: session.now };
+    let there = Session { client: session.client.clone(), namespace, now: session.now };
     let mut rows = Vec::new();
-    for pod in pods(&there, &job.name_any()).await.unwrap_or_default() {
-        let name = pod.name_any();
-        let Some((first, second, apart)) = pages(&there, &namespace, &name, apart).await else {
+    let pods = status::measure(&there, pods(&there, &job.name_any()).await.unwrap_or_default(), apart).await;
+    let leader = leader(&pods);
+    for pod in &pods {
+        let name = pod.pod.name_any();
+        let Some((first, second, apart)) = &pod.pages else {
             rows.push(vec![name, "no answer".to_owned()]);
             continue;
         };
-        let rate = |metric| rate(&first, &second, metric, apart);
+        let rate = |metric| rate(first, second, metric, *apart);
+        let count = |metric| pod.metric(metric).map_or_else(|| "-".to_owned(), |count| count.to_string());
+        let role = match pod.metric("tiderace_raft_has_leader") {
+            _ if leader.as_ref() == Some(&name) => "leader",
+            Some(0.0) => "no leader",
+            Some(_) => "follower",
+            None => "-",
+        };
         let amount = |metric| second.sum(metric).unwrap_or(0.0);
         let lag = second.max_with("tiderace_lag_seconds", "kind", "source");
         rows.push(vec![
@@ -73,6 +83,9 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
             bytes(amount("tiderace_state_bytes")),
             bytes(amount("tiderace_state_budget_bytes")),
             lag.map_or_else(|| "-".to_owned(), |lag| format!("{lag:.1}s")),
+            role.to_owned(),
+            count("tiderace_worker_vnodes"),
+            count("tiderace_source_partitions"),
         ]);
     }
     rows

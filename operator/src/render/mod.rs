@@ -13,21 +13,24 @@ mod merge;
 mod pod;
 mod restricted;
 
-pub(crate) use pod::CHECK_SIZES;
 pub use pod::CheckSize;
+pub(crate) use pod::{CHECK_SIZES, workers_of};
 pub use restricted::beyond_restricted;
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT};
-use tiderace_crds::{DesiredState, JobSpec, NetworkPolicyMode, StreamingJobSpec};
+use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT, PEER_PORT};
+use tiderace_crds::{DesiredState, JobSpec, NetworkPolicyMode, StreamingJobSpec, WorkersStatus};
 
 use crate::job_labels::JobLabels;
 use crate::names::{self, RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
 
 /// The version used for new epochs. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
-pub const RENDERER_VERSION: u32 = 2;
+pub const RENDERER_VERSION: u32 = 3;
+
+/// The first version whose pods mount the checkpoint marker.
+pub(crate) const CHECKPOINT_MARKER_VERSION: u32 = 3;
 
 /// A ConfigMap may hold this many bytes in total; the rest is for the other key and the object itself.
 pub const CONFIG_MAP_BYTES_MAX: usize = 1 << 20;
@@ -132,6 +135,19 @@ impl TemplateInput<'_> {
         objects.into_iter().map(|object| self.finish(object)).collect()
     }
 
+    /// [`Self::settings`] and the checkpoint marker, once the job has one.
+    ///
+    /// The marker has a key for the definition that has had a checkpoint. A pod mounts the key of its own definition as an
+    /// optional file, which therefore appears without a restart; the revision's ConfigMap is immutable and cannot hold it.
+    pub(crate) fn settings_with_marker(&self, wanted: &JobSpec, workers: &WorkersStatus) -> Vec<Value> {
+        let mut objects = self.settings(wanted);
+        if workers.checkpointed.is_some() || (workers.fresh_start_nonce.is_some() && wanted.storage.is_some()) {
+            let data: BTreeMap<&str, &str> = workers.checkpointed.iter().map(|c| (c.definition.as_str(), "true")).collect();
+            objects.push(self.finish(self.object("v1", "ConfigMap", &names::checkpoint_marker(self.job), json!({"data": data}))));
+        }
+        objects
+    }
+
     /// The revision's ConfigMap: the manifest that the worker reads, and from which the operator renders the revision again.
     pub fn config_map(&self) -> Result<Value, RenderError> {
         if let Some(reason) = self.spec.template.as_ref().and_then(pod::forbidden) {
@@ -158,7 +174,6 @@ impl TemplateInput<'_> {
     /// The StatefulSet of an epoch.
     #[must_use]
     pub fn stateful_set(&self, scale: Scale<'_>) -> Value {
-        // An unknown version (from a newer operator, after a downgrade) is rendered with the newest one from the next epoch on.
         let mut spec = json!({
             "serviceName": names::headless_service(self.job),
             "replicas": scale.replicas,
@@ -284,7 +299,11 @@ impl TemplateInput<'_> {
             "clusterIP": "None",
             "publishNotReadyAddresses": true,
             "selector": names::selector(self.job),
-            "ports": [{"name": "admin", "port": ADMIN_PORT, "targetPort": "admin", "protocol": "TCP"}],
+            // The peer port is here and in the NetworkPolicy for every job, so that a refused change of `replicas` cannot close it.
+            "ports": [
+                {"name": "admin", "port": ADMIN_PORT, "targetPort": "admin", "protocol": "TCP"},
+                {"name": "peer", "port": PEER_PORT, "targetPort": PEER_PORT, "protocol": "TCP"},
+            ],
         }})
     }
 
@@ -310,6 +329,10 @@ impl TemplateInput<'_> {
                         {"podSelector": {"matchLabels": names::selector(self.job)}},
                     ],
                     "ports": [{"port": "admin", "protocol": "TCP"}],
+                },
+                {
+                    "from": [{"podSelector": {"matchLabels": names::selector(self.job)}}],
+                    "ports": [{"port": PEER_PORT, "protocol": "TCP"}],
                 },
                 {"ports": [{"port": "health", "protocol": "TCP"}]},
             ],
@@ -432,9 +455,40 @@ mod tests {
     #[test]
     fn earlier_versions_render_what_they_did() {
         let full = full();
-        let set = plan(&full).stateful_set(Scale { renderer_version: 1, ..scale() });
-        let text = serde_saphyr::to_string(&set["spec"]["template"]).unwrap();
+        let template = |plan: TemplateInput<'_>, renderer_version| {
+            plan.stateful_set(Scale { renderer_version, ..scale() })["spec"]["template"].clone()
+        };
+        let text = serde_saphyr::to_string(&template(plan(&full), 1)).unwrap();
         assert_eq!(text, include_str!("../../tests/golden/pod_of_version_1.yaml"));
+        let labels = BTreeMap::from([("team".to_owned(), "shop".to_owned())]);
+        let second = template(TemplateInput { labels: JobLabels::new(&labels, "tiderace:1"), ..plan(&full) }, 2);
+        assert_eq!(serde_saphyr::to_string(&second).unwrap(), include_str!("../../tests/golden/pod_of_version_2.yaml"));
+    }
+
+    #[test]
+    fn several_workers_can_find_and_reach_each_other() {
+        let three = spec(json!({"sql": {"inline": "SELECT 1"}, "replicas": 3, "storage": {"size": "1Gi"}}));
+        let template = plan(&three).stateful_set(Scale { replicas: 3, ..scale() })["spec"]["template"].clone();
+        let worker = &template["spec"]["containers"][0];
+        assert_eq!(
+            worker["args"],
+            json!(["serve", "--workers", "3", "--peers", "orders-{ordinal}.orders-workers.shop.svc:8444"])
+        );
+        assert_eq!(workers_of(&template), Some(3));
+        let variable = |name: &str| worker["env"].as_array().unwrap().iter().find(|v| v["name"] == name).unwrap().clone();
+        assert_eq!(variable("TIDERACE_POD_NAME")["valueFrom"]["fieldRef"]["fieldPath"], "metadata.name");
+        assert_eq!(variable("TIDERACE_POD_IP")["valueFrom"]["fieldRef"]["fieldPath"], "status.podIP");
+        assert_eq!(template["spec"]["topologySpreadConstraints"][1]["topologyKey"], "kubernetes.io/hostname");
+        let annotations = &template["metadata"]["annotations"];
+        assert_eq!(annotations["traffic.sidecar.istio.io/excludeInboundPorts"], "8080,8443,8444");
+        assert_eq!(annotations["config.linkerd.io/skip-outbound-ports"], "8444");
+        assert_eq!(beyond_restricted(&template), None);
+        let map = plan(&three).config_map().unwrap();
+        assert_eq!(
+            Manifest::parse(map["data"]["job.yaml"].as_str().unwrap()).unwrap().job.spec.replicas,
+            3,
+            "for the plan check"
+        );
     }
 
     /// A volume may hold data of an earlier job of the same name; and a pod gets the deletion's drain time however it is removed.

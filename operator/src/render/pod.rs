@@ -5,12 +5,12 @@
 
 use serde_json::{Value, json};
 use tiderace_crds::admin::{
-    ADMIN_PORT, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, OTLP_ATTRIBUTES_VARIABLE, OTLP_VARIABLE,
-    SECRETS_DIRECTORY, TLS_DIRECTORY, WORK_DIRECTORY,
+    ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, OTLP_ATTRIBUTES_VARIABLE,
+    OTLP_VARIABLE, PEER_PORT, POD_IP_VARIABLE, POD_NAME_VARIABLE, SECRETS_DIRECTORY, TLS_DIRECTORY, WORK_DIRECTORY,
 };
 
 use super::merge::merge;
-use super::{TemplateInput, job_files};
+use super::{CHECKPOINT_MARKER_VERSION, TemplateInput, job_files};
 use crate::names::{self, EPOCH_LABEL, JOB_LABEL, REVISION_ANNOTATION, WORK_VOLUME, WORKER_CONTAINER};
 
 /// The minimum drain time on SIGTERM, in seconds. From version 2 on the worker gets `deletion.timeoutSeconds`, because foreground
@@ -22,6 +22,9 @@ const END_SECONDS: u32 = 5;
 const START_SECONDS: [u32; 2] = [300, 1800];
 /// The user that the image runs as.
 const USER: u32 = 65532;
+
+/// The argument of `tiderace serve` with the number of workers.
+const WORKERS_FLAG: &str = "--workers";
 
 /// Container fields that a user's template may not override.
 const OWNED_CONTAINER_FIELDS: [&str; 5] = ["command", "args", "image", "ports", "resources"];
@@ -49,7 +52,7 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Va
         json!({"name": "tmp", "mountPath": "/tmp"}),
     ];
     let mut volumes = vec![
-        json!({"name": "job", "configMap": {"name": plan.revision, "items": job_files(spec)}}),
+        job_volume(plan, version),
         json!({"name": "tls", "secret": {"secretName": names::worker_secret(plan.job), "defaultMode": 0o440}}),
         json!({"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}}),
     ];
@@ -124,7 +127,10 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Va
         annotations["traffic.sidecar.istio.io/excludeInboundPorts"] = ports.clone();
         annotations["config.linkerd.io/skip-inbound-ports"] = ports;
     }
-    let base = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
+    let mut base = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
+    if spec.replicas > 1 {
+        add_peers(&mut base, plan);
+    }
     let mut template = match &spec.template {
         Some(over) => merge(base, over),
         None => base,
@@ -134,6 +140,50 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Va
     }
     plan.labels.put(&mut template["metadata"], true);
     template
+}
+
+/// The volume with the manifest and, once the job has had a checkpoint, the file that says so.
+fn job_volume(plan: &TemplateInput<'_>, version: u32) -> Value {
+    let manifest = json!({"name": plan.revision, "items": job_files(plan.spec)});
+    if version < CHECKPOINT_MARKER_VERSION || plan.spec.storage.is_none() {
+        return json!({"name": "job", "configMap": manifest});
+    }
+    let item = json!({"key": names::definition(plan.spec, plan.statements), "path": CHECKPOINTED_FILE});
+    let marker = json!({"name": names::checkpoint_marker(plan.job), "optional": true, "items": [item]});
+    json!({"name": "job", "projected": {"sources": [{"configMap": manifest}, {"configMap": marker}]}})
+}
+
+/// Adds what several workers need to find and reach each other.
+fn add_peers(template: &mut Value, plan: &TemplateInput<'_>) {
+    let append = |list: &mut Value, items: Vec<Value>| list.as_array_mut().map(|list| list.extend(items));
+    let field =
+        |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}});
+    let peers = format!("{}-{{ordinal}}.{}.{}.svc:{PEER_PORT}", plan.job, names::headless_service(plan.job), plan.namespace);
+    let container = &mut template["spec"]["containers"][0];
+    // Arguments rather than variables: an older image would ignore a variable, and each pod would run the whole job.
+    container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers]);
+    append(&mut container["env"], vec![field(POD_NAME_VARIABLE, "metadata.name"), field(POD_IP_VARIABLE, "status.podIP")]);
+    append(&mut container["ports"], vec![json!({"name": "peer", "containerPort": PEER_PORT, "protocol": "TCP"})]);
+    let by_host = json!({
+        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": names::selector(plan.job)},
+    });
+    append(&mut template["spec"]["topologySpreadConstraints"], vec![by_host]);
+    // Peers have their own mTLS, and a proxy would hide a broken connection.
+    let annotations = &mut template["metadata"]["annotations"];
+    for (inbound, outbound) in [
+        ("traffic.sidecar.istio.io/excludeInboundPorts", "traffic.sidecar.istio.io/excludeOutboundPorts"),
+        ("config.linkerd.io/skip-inbound-ports", "config.linkerd.io/skip-outbound-ports"),
+    ] {
+        annotations[inbound] = json!(format!("{HEALTH_PORT},{ADMIN_PORT},{PEER_PORT}"));
+        annotations[outbound] = json!(PEER_PORT.to_string());
+    }
+}
+
+/// The number of workers that a rendered template starts, if it is more than one.
+pub(crate) fn workers_of(template: &Value) -> Option<u32> {
+    let worker = template.pointer("/spec/containers")?.as_array()?.iter().find(|c| c["name"] == WORKER_CONTAINER)?;
+    worker["args"].as_array()?.iter().skip_while(|argument| *argument != WORKERS_FLAG).nth(1)?.as_str()?.parse().ok()
 }
 
 /// The resource requests of a check pod, never more than its worker's. Which sizes a namespace admits depends on its LimitRanges.

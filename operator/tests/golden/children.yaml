@@ -30,7 +30,7 @@ kind: Service
 metadata:
   annotations:
     tiderace.dev/inherited-labels: app.kubernetes.io/version,team
-    tiderace.dev/rendered: d4fba5aee6a5b1a4
+    tiderace.dev/rendered: ade39e4d5c434943
   labels:
     app.kubernetes.io/component: worker
     app.kubernetes.io/instance: orders
@@ -56,6 +56,10 @@ spec:
     port: 8443
     protocol: TCP
     targetPort: admin
+  - name: peer
+    port: 8444
+    protocol: TCP
+    targetPort: 8444
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: streamingjob
@@ -105,7 +109,7 @@ kind: NetworkPolicy
 metadata:
   annotations:
     tiderace.dev/inherited-labels: app.kubernetes.io/version,team
-    tiderace.dev/rendered: 051bdf3cb5798fbe
+    tiderace.dev/rendered: 9707fd467d61dbb7
   labels:
     app.kubernetes.io/component: worker
     app.kubernetes.io/instance: orders
@@ -136,6 +140,14 @@ spec:
           tiderace.dev/job: orders
     ports:
     - port: admin
+      protocol: TCP
+  - from:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/name: streamingjob
+          tiderace.dev/job: orders
+    ports:
+    - port: 8444
       protocol: TCP
   - ports:
     - port: health
@@ -391,7 +403,7 @@ kind: StatefulSet
 metadata:
   annotations:
     tiderace.dev/inherited-labels: app.kubernetes.io/version,team
-    tiderace.dev/rendered: c8af683bd7b3c97e
+    tiderace.dev/rendered: 76f1246777043d2a
     tiderace.dev/revision: orders-0123456789
   labels:
     app.kubernetes.io/component: worker
@@ -545,12 +557,20 @@ spec:
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:
-      - configMap:
-          items:
-          - key: job.yaml
-            path: job.yaml
-          name: orders-0123456789
-        name: job
+      - name: job
+        projected:
+          sources:
+          - configMap:
+              items:
+              - key: job.yaml
+                path: job.yaml
+              name: orders-0123456789
+          - configMap:
+              items:
+              - key: b0917c2556ee9b94
+                path: checkpointed
+              name: orders-checkpoint-marker
+              optional: true
       - name: tls
         secret:
           defaultMode: 288

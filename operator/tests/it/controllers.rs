@@ -3,7 +3,10 @@
 use serde_json::{Value, json};
 
 use crate::api_server::{ApiServer, Key, Propagation, State};
-use crate::worker::{Outcome, statements_of};
+use crate::worker::{Outcome, revision_of, statements_of, workers_of};
+
+/// The most pods that a test gives a StatefulSet.
+const PODS_MAX: u64 = 3;
 
 impl ApiServer {
     /// What they do in a while.
@@ -90,25 +93,30 @@ impl State {
             if set["spec"]["template"].is_null() || !set["metadata"]["deletionTimestamp"].is_null() {
                 continue; // a test's, of somebody else; or it is done with
             }
-            let pod_key = ("pods".to_owned(), key.1.clone(), format!("{}-0", key.2));
-            let wants = set["spec"]["replicas"].as_u64().unwrap_or(1) > 0;
-            match self.objects.get(&pod_key).cloned() {
-                Some(mut pod) => {
-                    let selected = set["spec"]["selector"]["matchLabels"].as_object().unwrap();
-                    if !selected.iter().all(|(label, value)| pod["metadata"]["labels"][label] == *value) {
-                        continue; // it isn't its own any more
-                    }
-                    if pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty) {
-                        pod["metadata"]["ownerReferences"] = owner(&set);
-                        self.put(&pod_key, pod, false);
-                    }
-                    if !wants {
-                        self.delete(&pod_key, Propagation::Background);
-                    }
-                }
-                None if wants => self.make_worker(&set, &pod_key),
-                None => {}
+            let replicas = set["spec"]["replicas"].as_u64().unwrap_or(1);
+            for ordinal in 0..replicas.max(PODS_MAX) {
+                self.tend_set_pod(&set, &("pods".to_owned(), key.1.clone(), format!("{}-{ordinal}", key.2)), ordinal < replicas);
             }
+        }
+    }
+
+    fn tend_set_pod(&mut self, set: &Value, pod_key: &Key, is_wanted: bool) {
+        match self.objects.get(pod_key).cloned() {
+            Some(mut pod) => {
+                let selected = set["spec"]["selector"]["matchLabels"].as_object().unwrap();
+                if !selected.iter().all(|(label, value)| pod["metadata"]["labels"][label] == *value) {
+                    return; // it isn't its own any more
+                }
+                if pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty) {
+                    pod["metadata"]["ownerReferences"] = owner(set);
+                    self.put(pod_key, pod, false);
+                }
+                if !is_wanted {
+                    self.delete(pod_key, Propagation::Background);
+                }
+            }
+            None if is_wanted => self.make_worker(set, pod_key),
+            None => {}
         }
     }
 
@@ -120,7 +128,10 @@ impl State {
             let labels = &p["metadata"]["labels"];
             k.0 == "pods" && labels["tiderace.dev/epoch"].is_string() && labels["tiderace.dev/job"] == *job
         });
-        assert_eq!(others.count(), 0, "two workers at once");
+        let peers = others.inspect(|(_, other)| {
+            assert_eq!(other["metadata"]["labels"]["tiderace.dev/epoch"], epoch.to_string(), "two epochs at once");
+        });
+        assert!(peers.count() < workers_of(&pod), "more pods than the job has workers");
         for template in set["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten() {
             let volume = template["metadata"]["name"].as_str().unwrap();
             let claim = format!("{volume}-{}", pod_key.2);
@@ -206,7 +217,7 @@ impl State {
                 );
                 self.objects.contains_key(&at)
             };
-            let (map, secret) = (&volume["configMap"]["name"], &volume["secret"]["secretName"]);
+            let (map, secret) = (revision_of(volume), &volume["secret"]["secretName"]);
             if (!map.is_null() && !has("configmaps", map)) || (!secret.is_null() && !has("secrets", secret)) {
                 return Some(waits("ContainerCreating", ""));
             }

@@ -14,6 +14,8 @@ mod labels;
 mod left_behind;
 mod operator;
 mod pace;
+mod several_workers;
+mod state_lost;
 mod volumes;
 mod worker;
 

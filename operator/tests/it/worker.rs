@@ -60,6 +60,12 @@ pub struct Process {
     restarts: i32,
     started: u64,
     token: u64,
+    name: String,
+    /// How many workers its job has.
+    workers: usize,
+    is_old: bool,
+    /// Its termination message if it fails.
+    cause: &'static str,
 }
 
 /// How a worker's container stands.
@@ -100,6 +106,14 @@ pub struct Workers {
     pub unsent_rows: Option<u64>,
     /// Whether one was told to drop its slots.
     pub has_dropped_slots: bool,
+    /// The pods that were told to.
+    pub slots_dropped_by: Vec<String>,
+    /// Whether running workers complete checkpoints.
+    pub take_checkpoints: bool,
+    /// The checkpoints on volumes: the uid of the claim, and the statements.
+    pub checkpoints: BTreeSet<(String, String)>,
+    /// The pods that were ordered to stop.
+    pub stopped: BTreeSet<String>,
     handshakes: HashMap<String, Result<(), String>>,
 }
 
@@ -112,11 +126,29 @@ fn variable<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
     variables.iter().find(|v| v["name"] == name)?["value"].as_str()
 }
 
+/// The name of the ConfigMap that a volume requires; null if there is none.
+pub fn revision_of(volume: &Value) -> &Value {
+    &volume.pointer("/projected/sources/0").unwrap_or(volume)["configMap"]["name"]
+}
+
+/// The value of a pod's `--workers`.
+pub fn workers_of(pod: &Value) -> usize {
+    pod["spec"]["containers"][0]["args"][2].as_str().map_or(1, |count| count.parse().unwrap())
+}
+
+/// Whether the file `checkpointed` is in a pod's folder with the manifest.
+pub fn sees_marker(state: &State, pod: &Value) -> bool {
+    let marker = &pod["spec"]["volumes"][0]["projected"]["sources"][1]["configMap"];
+    let (Some(name), Some(key)) = (marker["name"].as_str(), marker["items"][0]["key"].as_str()) else { return false };
+    let map = state.objects.get(&("configmaps".into(), pod["metadata"]["namespace"].as_str().unwrap().into(), name.into()));
+    marker["items"][0]["path"] == "checkpointed" && map.is_some_and(|map| map["data"][key].is_string())
+}
+
 /// The statements that a pod's ConfigMap holds.
 pub fn statements_of(state: &State, pod: &Value) -> String {
     let namespace = pod["metadata"]["namespace"].as_str().unwrap();
     let volumes = pod["spec"]["volumes"].as_array().unwrap();
-    let map = volumes.iter().find_map(|v| v["configMap"]["name"].as_str()).unwrap();
+    let map = volumes.iter().find_map(|v| revision_of(v).as_str()).unwrap();
     let map = &state.objects[&("configmaps".into(), namespace.into(), map.into())];
     if let Some(text) = map["data"]["job.sql"].as_str() {
         return text.to_owned();
@@ -157,7 +189,16 @@ impl Process {
             restarts: 0,
             started: now,
             token: 0,
+            name: pod["metadata"]["name"].as_str().unwrap().to_owned(),
+            workers: workers_of(pod),
+            is_old,
+            cause: "TR-2002: division by zero",
         };
+        if process.workers > 1 {
+            let (worker, time) = (&process.certificates.0, Timestamp::from_millisecond(now as i64).unwrap());
+            is_trusted(&worker["ca.crt"], &worker["tls.crt"], Some("tiderace-worker"), time).unwrap();
+            is_trusted(&worker["ca.crt"], &worker["tls.crt"], None, time).unwrap();
+        }
         let ended = process.volume.as_ref().and_then(|volume| state.workers.volumes.get(volume));
         let is_own = |ended: &&Ended| {
             let is_uid = is_old || ended.job_uid == process.job_uid;
@@ -167,6 +208,8 @@ impl Process {
             process.state = ended.state;
         } else if process.statements.contains("fails") || process.statements.contains("nope") {
             process.state = WorkerState::Failed;
+        } else if !is_old && sees_marker(state, pod) && !state.workers.has_checkpoint(&process) {
+            (process.state, process.cause) = (WorkerState::Failed, "TR-5003: the volume has no checkpoint");
         }
         process
     }
@@ -184,6 +227,32 @@ impl Workers {
             IpAddr::V6(_) => 0,
         });
         IpAddr::V4(Ipv4Addr::from_bits(0x7f01_0000 + last + 1))
+    }
+
+    fn has_checkpoint(&self, process: &Process) -> bool {
+        process.volume.clone().is_some_and(|volume| self.checkpoints.contains(&(volume, process.statements.clone())))
+    }
+
+    /// What a worker reports: rows flow only while all workers of its job run.
+    fn state_of(&self, process: &Process) -> WorkerState {
+        let runs = |p: &&Process| p.job == process.job && p.state == WorkerState::Running && !self.silent.contains(&p.address);
+        let waits = process.state == WorkerState::Running && self.processes.values().filter(runs).count() < process.workers;
+        if waits && process.workers > 1 { WorkerState::Starting } else { process.state }
+    }
+
+    /// Changes the state of one pod's process.
+    pub fn set_one(&mut self, pod: &str, state: WorkerState) {
+        self.processes.values_mut().find(|p| p.name == pod).unwrap().state = state;
+    }
+
+    /// The process of a pod is killed, and the kubelet starts another at once.
+    pub fn kill(&mut self, pod: &str) {
+        self.processes.values_mut().find(|p| p.name == pod).unwrap().restarts += 1;
+    }
+
+    /// The node of a pod is cut off.
+    pub fn cut_off(&mut self, pod: &str) {
+        self.silent.extend(self.processes.values().filter(|p| p.name == pod).map(|p| p.address));
     }
 
     pub fn add(&mut self, pod: &Value, process: Process) {
@@ -230,6 +299,11 @@ impl Workers {
     }
 
     fn go_on(&mut self, uid: &str, now: u64) {
+        if let Some(process) =
+            self.processes.get(uid).filter(|p| self.take_checkpoints && self.state_of(p) == WorkerState::Running)
+        {
+            self.checkpoints.extend(process.volume.clone().map(|volume| (volume, process.statements.clone())));
+        }
         let Some(process) = self.processes.get_mut(uid) else { return };
         if process.state == WorkerState::Running && process.statements.contains("ends") && now >= process.started + 1000 {
             process.state = WorkerState::Finished;
@@ -251,8 +325,9 @@ impl Workers {
         self.go_on(&uid(pod), now);
         let process = self.processes.get_mut(&uid(pod)).unwrap();
         if process.state == WorkerState::Failed {
-            process.restarts += 1;
-            return Outcome::Failed { restarts: process.restarts, message: "TR-2002: division by zero" };
+            // The kubelet's back-off outlasts the operator's, during which one of several workers keeps its pod.
+            process.restarts += i32::from(process.workers == 1 || process.restarts < 2);
+            return Outcome::Failed { restarts: process.restarts, message: process.cause };
         }
         let is_ready = matches!(process.state, WorkerState::Running | WorkerState::Finished | WorkerState::Stopped);
         Outcome::Up { is_ready: is_ready && !self.silent.contains(&process.address) }
@@ -365,7 +440,7 @@ impl State {
         let process = &self.workers.processes[&uid];
         let rows = if self.workers.rows_move { now / 100 } else { 3 };
         let reply = json!({
-            "job": process.job, "epoch": process.epoch, "state": process.state, "planHash": "sha256:1", "cores": 1, "rowsIn": rows,
+            "job": process.job, "epoch": process.epoch, "state": self.workers.state_of(process), "planHash": "sha256:1", "cores": 1, "rowsIn": rows,
             "rowsOut": 2, "rowsDropped": 0, "stateBytes": 0, "stateBudgetBytes": 0, "startedMs": process.started,
             "operationId": process.operation_id,
         });
@@ -385,6 +460,7 @@ impl State {
             return Err(refused(409, "another epoch, or an older operator"));
         }
         process.token = target.token;
+        self.workers.stopped.insert(process.name.clone());
         process.operation_id = Some(order.operation_id.clone());
         if process.state == WorkerState::Running {
             process.state = WorkerState::Draining;
@@ -434,7 +510,7 @@ impl worker_client::Workers for ApiServer {
             let found = state.workers.processes.iter().find(|(_, p)| p.address == address).map(|(uid, _)| uid.clone());
             let Some(uid) = found else { return Err(CallError::Unreachable("connection refused".to_owned())) };
             state.workers.go_on(&uid, now);
-            Ok(state.workers.processes[&uid].state == WorkerState::Running)
+            Ok(state.workers.state_of(&state.workers.processes[&uid]) == WorkerState::Running)
         })
     }
 
@@ -447,6 +523,9 @@ impl worker_client::Workers for ApiServer {
         self.call(target.address, |state| {
             let mut reply = FullStatusReply::new(state.status_of(target)?, Vec::new());
             (reply.notices, reply.notices_version) = state.workers.notices.clone();
+            let process = state.workers.processes.values().find(|p| p.address == target.address).unwrap();
+            reply.cluster = (!process.is_old).then(Default::default);
+            reply.checkpoints_completed = state.workers.take_checkpoints.then(|| state.workers.has_checkpoint(process).into());
             let drains = state.workers.processes.values().any(|p| p.drains_since.is_some() && p.state != WorkerState::Stopped);
             if let Some(rows) = state.workers.unsent_rows.filter(|_| drains) {
                 reply.status.state = WorkerState::Draining;
@@ -458,7 +537,8 @@ impl worker_client::Workers for ApiServer {
 
     fn drop_slots<'a>(&'a self, target: &'a Target, _: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
         self.call(target.address, |state| {
-            state.reach(target)?;
+            let uid = state.reach(target)?;
+            state.workers.slots_dropped_by.push(state.workers.processes[&uid].name.clone());
             state.workers.has_dropped_slots = true;
             Ok(serde_json::from_value(json!({"dropped": ["slot 's' is dropped"], "kept": []})).unwrap())
         })

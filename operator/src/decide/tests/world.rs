@@ -93,10 +93,9 @@ impl World {
     }
 
     pub(super) fn observed(&self) -> Observed {
-        let target = if self.job.spec.replicas > 1 {
-            Target::Refused(Reason::new("PlanInvalid", "several workers are not yet available"))
-        } else {
-            Target::Revision(self.revision.clone())
+        let target = match crate::validation::invalid(&self.job.spec) {
+            Some(why) => Target::Refused(Reason::new("PlanInvalid", why)),
+            None => Target::Revision(self.revision.clone()),
         };
         let pod = self.pods.iter().find(|p| p.is_running);
         let worker = match (pod, self.worker, self.worker_answers) {

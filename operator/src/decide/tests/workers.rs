@@ -1,0 +1,109 @@
+//! Single decisions about a job with three workers. Whole histories are in the integration tests.
+
+use tiderace_crds::admin::FullStatusReply;
+
+use super::world::status_reply;
+use super::*;
+
+/// A running job with three workers, and what they answer.
+struct Three {
+    world: World,
+    facts: WorkerFacts,
+}
+
+impl Three {
+    fn new() -> Self {
+        let mut world = running(json!({"storage": {"size": "1Gi"}}));
+        world.change(json!({"replicas": 3}));
+        world.set.as_mut().unwrap().replicas = 3;
+        let pod = world.pods[0].clone();
+        world.pods = (0..3).map(|n| PodFacts { name: format!("orders-{n}"), uid: format!("pod-{n}"), ..pod.clone() }).collect();
+        let mut three = Self { world, facts: WorkerFacts::default() };
+        three.answer([WorkerState::Running; 3]);
+        three.pass();
+        three.world.expect(Phase::Running, "True", "Running");
+        three
+    }
+
+    fn answer(&mut self, states: [WorkerState; 3]) {
+        let reply = |state| Ok(FullStatusReply::new(status_reply(self.world.status.epoch, state), Vec::new()));
+        self.facts.replies = (0..).zip(states.map(reply)).collect();
+    }
+
+    /// Makes a worker report others as missing since `since`.
+    fn miss(&mut self, by: u32, missing: &[u32], since: Timestamp) {
+        let peers: Vec<Value> = missing.iter().map(|n| json!({"ordinal": n, "missingSinceMs": since.as_millisecond()})).collect();
+        self.reply(by).cluster = serde_json::from_value(json!({"ordinal": by, "workers": peers})).unwrap();
+    }
+
+    fn reply(&mut self, ordinal: u32) -> &mut FullStatusReply {
+        self.facts.replies.get_mut(&ordinal).unwrap().as_mut().unwrap()
+    }
+
+    fn pass(&mut self) -> Decision {
+        self.facts.combined = combine(&self.facts.replies, 3);
+        let worker = self.facts.combined.clone().map_or(Worker::None, |said| Worker::Status(said.status));
+        let observed = Observed { worker, ..self.world.observed() };
+        let (decision, workers) = decide_with(&self.world.job, &self.world.status, &observed, &self.facts, self.world.now);
+        self.world.check_invariants(&decision);
+        (self.world.status, self.facts.status) = (decision.status.clone(), workers.status);
+        self.world.now += SignedDuration::from_secs(1);
+        decision
+    }
+}
+
+#[test]
+fn ready_pods_are_not_enough() {
+    let mut three = Three::new();
+    three.answer([WorkerState::Running, WorkerState::Starting, WorkerState::Running]);
+    let decision = three.pass();
+    three.world.expect(Phase::Recovering, "False", "Recovering");
+    assert!(!decision.only_polls && decision.requeue_ms <= 2_000, "no watch reports that rows flow again: {decision:?}");
+}
+
+#[test]
+fn rows_are_summed_only_when_all_workers_answer() {
+    let mut three = Three::new();
+    three.reply(1).status.lag_ms = Some(9_000);
+    three.pass();
+    assert_eq!((three.world.status.rows.unwrap().read, three.world.status.lag.unwrap().seconds), (30, 9));
+    three.facts.replies.insert(2, Err("timeout".into()));
+    three.pass();
+    assert_eq!(three.world.status.rows.unwrap().read, 30);
+}
+
+#[test]
+fn the_worker_that_the_majority_misses_is_named() {
+    let mut three = Three::new();
+    let since = three.world.now - SignedDuration::from_secs(4);
+    three.answer([WorkerState::Starting; 3]);
+    three.miss(0, &[2], since);
+    three.miss(1, &[2], since);
+    three.miss(2, &[0, 1], since);
+    three.pass();
+    three.pass();
+    let message = &find(&three.world.status.conditions, "WorkerMissing").unwrap().message;
+    assert_eq!(*message, format!("worker 2 (pod orders-2) has been missing since {since}: the other workers cannot reach it"));
+    three.answer([WorkerState::Running; 3]);
+    three.pass();
+    assert!(find(&three.world.status.conditions, "WorkerMissing").is_none());
+}
+
+#[test]
+fn a_stop_ends_when_the_last_worker_has_stopped() {
+    let mut three = Three::new();
+    three.world.change(json!({"state": "Suspended"}));
+    assert!(matches!(three.pass().actions[..], [Action::StopWorker { .. }]));
+    three.answer([WorkerState::Stopped, WorkerState::Stopped, WorkerState::Draining]);
+    three.reply(2).status.operation_id = Some("suspend".into());
+    assert!(three.pass().actions.is_empty());
+    three.answer([WorkerState::Stopped; 3]);
+    assert!(matches!(three.pass().actions[..], [Action::ScaleDown { .. }]));
+}
+
+#[test]
+fn a_worker_that_a_signal_stopped_restarts_no_other() {
+    let mut three = Three::new();
+    three.answer([WorkerState::Stopped, WorkerState::Starting, WorkerState::Starting]);
+    assert!(three.pass().actions.is_empty() && three.world.status.operation.is_none());
+}
