@@ -46,6 +46,9 @@ spec:
     - jsonPath: .spec.resources.memory
       name: Memory
       type: string
+    - jsonPath: .status.workers.ready
+      name: Workers
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -192,8 +195,9 @@ spec:
                 type: integer
               replicas:
                 default: 1
-                description: 'Workers. One for now: more is refused by the condition
-                  PlanValid. Only in a cluster.'
+                description: The number of workers, 1 to 32. More than one requires
+                  `storage`. It cannot change once the job is deployed. Only in a
+                  cluster.
                 format: int32
                 maximum: 1024
                 minimum: 0
@@ -203,7 +207,7 @@ spec:
                     Suspended`'
                   rule: self >= 1
               resources:
-                description: Cores and memory of the worker.
+                description: Cores and memory of each worker.
                 nullable: true
                 properties:
                   cpu:
@@ -789,7 +793,8 @@ spec:
                     description: For people.
                     type: string
                   reason:
-                    description: '`Finished`, `RestartsExhausted`, `DeadlineExceeded`.'
+                    description: '`Finished`, `RestartsExhausted`, `DeadlineExceeded`,
+                      `StateLost`.'
                     type: string
                 required:
                 - at
@@ -952,6 +957,92 @@ spec:
                   returns to.'
                 nullable: true
                 type: string
+              workers:
+                description: The job's workers and their volumes.
+                properties:
+                  checkpointed:
+                    description: Set once the job has completed a checkpoint. From
+                      then on it does not start with empty state.
+                    nullable: true
+                    properties:
+                      claimUids:
+                        description: The uids of the volume claims that held the checkpoint,
+                          by ordinal.
+                        items:
+                          type: string
+                        type: array
+                      definition:
+                        description: A hash of its statements, settings and core counts.
+                          Revisions with the same hash share their checkpoints.
+                        type: string
+                      revision:
+                        description: The last revision that was seen with a checkpoint.
+                        type: string
+                      verifiedByWorkers:
+                        default: false
+                        description: Whether the workers check a replaced volume themselves.
+                          Those of version 0.1 do not.
+                        type: boolean
+                    required:
+                    - definition
+                    - revision
+                    type: object
+                  count:
+                    description: The number of workers that the job was deployed with.
+                    format: int64
+                    minimum: 0
+                    nullable: true
+                    type: integer
+                  freshStartNonce:
+                    description: The last value of the annotation `tiderace.dev/fresh-start`
+                      that was seen.
+                    nullable: true
+                    type: string
+                  members:
+                    description: The workers of the current deploy epoch, by ordinal.
+                      Only for a job with several workers.
+                    items:
+                      description: One worker of several.
+                      properties:
+                        claimUid:
+                          description: The uid of its volume claim.
+                          nullable: true
+                          type: string
+                        missingSince:
+                          description: Since when it has been missing.
+                          format: date-time
+                          nullable: true
+                          type: string
+                        podRestarts:
+                          default: 0
+                          description: The container restarts of that pod that have
+                            been counted.
+                          format: int32
+                          type: integer
+                        podUid:
+                          description: The uid of its pod.
+                          nullable: true
+                          type: string
+                        recentFailures:
+                          default: 0
+                          description: Its failures since rows last flowed. Workers
+                            that fail together count as one failure of the job.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        replaceAt:
+                          description: When the operator replaces its pod, whose container
+                            is in CrashLoopBackOff.
+                          format: date-time
+                          nullable: true
+                          type: string
+                      type: object
+                    type: array
+                  ready:
+                    description: Ready workers and all workers, such as `2/3`.
+                    nullable: true
+                    type: string
+                type: object
             type: object
         required:
         - spec
@@ -1117,7 +1208,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 spec:
   podSelector:
@@ -1140,7 +1231,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 spec:
   maxUnavailable: 1
@@ -1159,7 +1250,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 
 ---
@@ -1170,7 +1261,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 rules:
 - apiGroups:
@@ -1382,7 +1473,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
@@ -1400,7 +1491,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -1417,7 +1508,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: tiderace-operator}
 subjects:
@@ -1435,7 +1526,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 rules:
 - apiGroups:
@@ -1464,7 +1555,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: tiderace-operator}
 subjects:
@@ -1481,7 +1572,7 @@ metadata:
   labels:
     app.kubernetes.io/name: tiderace
     app.kubernetes.io/instance: tiderace
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
     app.kubernetes.io/part-of: tiderace
     app.kubernetes.io/component: operator
 spec:
@@ -1496,7 +1587,7 @@ spec:
       labels:
         app.kubernetes.io/name: tiderace
         app.kubernetes.io/instance: tiderace
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: "0.2.0"
         app.kubernetes.io/part-of: tiderace
         app.kubernetes.io/component: operator
       annotations:
@@ -1511,11 +1602,11 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: ghcr.io/tiderace/tiderace-operator:0.1.0
+          image: ghcr.io/tiderace/tiderace-operator:0.2.0
           imagePullPolicy: IfNotPresent
           args:
             - run
-            - --default-image=ghcr.io/tiderace/tiderace:0.1.0
+            - --default-image=ghcr.io/tiderace/tiderace:0.2.0
             - --image-pull-policy=IfNotPresent
             - --lease-name=tiderace-operator
             - --lease-namespace=$(POD_NAMESPACE)

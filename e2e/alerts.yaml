@@ -33,3 +33,33 @@ tests:
       - expr: count by (pod) (ALERTS{alertname="TideraceJobLag", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{pod="slow-0"}', value: 1}, {labels: '{pod="stuck-0"}', value: 1}]
+  - name: worker alerts fire for lasting trouble, and not for one restart, a long interval or a finished job
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_workers_missing{namespace="shop", pod="sick-0"}', values: "1x30"}
+      - {series: 'tiderace_workers_missing{namespace="shop", pod="well-0"}', values: "0x18 1 1 0x10"}
+      - {series: 'tiderace_raft_has_leader{namespace="shop", pod="sick-0"}', values: "0x30"}
+      - {series: 'tiderace_raft_has_leader{namespace="shop", pod="well-0"}', values: "1x18 0 0 1x10"}
+      - {series: 'tiderace_raft_leader_changes_total{namespace="shop", pod="sick-0"}', values: "0+1x30"}
+      - {series: 'tiderace_raft_leader_changes_total{namespace="shop", pod="well-0"}', values: "1x15 2x15"}
+      - {series: 'tiderace_runs_interrupted_total{namespace="shop", pod="sick-0"}', values: "0+1x30"}
+      - {series: 'tiderace_runs_interrupted_total{namespace="shop", pod="well-0"}', values: "0x15 1x15"}
+      - {series: 'tiderace_checkpoint_age_seconds{namespace="shop", pod="sick-0"}', values: "0+60x30"}
+      - {series: 'tiderace_checkpoint_age_seconds{namespace="shop", pod="well-0"}', values: "0+60x30"}
+      - {series: 'tiderace_checkpoint_interval_seconds{namespace="shop", pod="sick-0"}', values: "10x30"}
+      - {series: 'tiderace_checkpoint_interval_seconds{namespace="shop", pod="well-0"}', values: "3600x30"}
+      - {series: 'tiderace_checkpoints_failed_total{namespace="shop", pod="sick-0"}', values: "0+1x30"}
+      - {series: 'tiderace_checkpoints_failed_total{namespace="shop", pod="well-0"}', values: "0x15 1x15"}
+      - {series: 'tiderace_raft_has_leader{namespace="shop", pod="done-0"}', values: "0x30"}
+      - {series: 'tiderace_job_state{namespace="shop", pod="done-0", state="Finished"}', values: "1x30"}
+      - {series: 'tiderace_job_state{namespace="shop", pod="sick-0", state="Finished"}', values: "0x30"}
+    promql_expr_test:
+      - expr: count by (alertname, pod) (ALERTS{pod!="", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TideraceWorkerMissing", pod="sick-0"}', value: 1}
+          - {labels: '{alertname="TideraceRaftNoLeader", pod="sick-0"}', value: 1}
+          - {labels: '{alertname="TideraceRaftLeaderChanges", pod="sick-0"}', value: 1}
+          - {labels: '{alertname="TideraceRunsInterrupted", pod="sick-0"}', value: 1}
+          - {labels: '{alertname="TideraceCheckpointOverdue", pod="sick-0"}', value: 1}
+          - {labels: '{alertname="TideraceCheckpointsFail", pod="sick-0"}', value: 1}

@@ -2,8 +2,8 @@ apiVersion: v2
 name: tiderace-crds
 description: The resource definitions of Tiderace, StreamingJob among them
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.2.0
+appVersion: 0.2.0
 kubeVersion: ">=1.30.0-0"
 keywords: [streaming, sql]
 home: https://tiderace.dev

@@ -93,6 +93,29 @@ mod tests {
         assert!(std::fs::read_to_string(&path).unwrap() == wanted, "charts/tiderace/files/rbac.yaml is out of date: make update");
     }
 
+    /// The version is set in Cargo.toml alone. Image tags follow the charts' `appVersion`.
+    #[test]
+    fn versions_are_up_to_date() {
+        let version = regex::Regex::new(r"(?m)(^version: |^appVersion: |\?ref=v|newTag: )\d+\.\d+\.\d+").unwrap();
+        for file in [
+            "charts/tiderace/Chart.yaml",
+            "charts/tiderace-crds/Chart.yaml",
+            "deploy/kustomization.yaml",
+            "deploy/kustomize/kustomization.yaml",
+            "docs/guide/kubernetes.md",
+        ] {
+            let path = checkout().join(file);
+            let found = std::fs::read_to_string(&path).unwrap();
+            assert!(version.is_match(&found), "{file} names no version");
+            let wanted = version.replace_all(&found, concat!("${1}", env!("CARGO_PKG_VERSION")));
+            if std::env::var_os("UPDATE").is_some() {
+                std::fs::write(&path, &*wanted).unwrap();
+            } else {
+                assert!(found == wanted, "{file} has another version than Cargo.toml: make update");
+            }
+        }
+    }
+
     /// The guide shows the health checks of GitOps tools as they are tested.
     #[test]
     fn guide_shows_the_health_checks() {
@@ -107,6 +130,7 @@ mod tests {
     #[test]
     fn rendered_file_has_the_definitions() {
         let text = std::fs::read_to_string(checkout().join(RENDERED)).unwrap();
+        assert!(text.contains(concat!("/tiderace-operator:", env!("CARGO_PKG_VERSION"), "\n")), "another version: make update");
         let objects: Vec<Value> = text
             .split("\n---\n")
             .filter(|d| d.lines().any(|l| l.starts_with("kind:")))

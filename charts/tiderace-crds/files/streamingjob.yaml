@@ -35,6 +35,9 @@ spec:
     - jsonPath: .spec.resources.memory
       name: Memory
       type: string
+    - jsonPath: .status.workers.ready
+      name: Workers
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -180,7 +183,9 @@ spec:
                 type: integer
               replicas:
                 default: 1
-                description: "Workers. One for now: more is refused by the condition PlanValid. Only in a cluster."
+                description: >-
+                  The number of workers, 1 to 32. More than one requires `storage`. It cannot
+                  change once the job is deployed. Only in a cluster.
                 format: int32
                 maximum: 1024.0
                 minimum: 0.0
@@ -189,7 +194,7 @@ spec:
                 - message: "replicas must be 1 or more: a job is stopped by `state: Suspended`"
                   rule: self >= 1
               resources:
-                description: Cores and memory of the worker.
+                description: Cores and memory of each worker.
                 nullable: true
                 properties:
                   cpu:
@@ -749,7 +754,7 @@ spec:
                     description: For people.
                     type: string
                   reason:
-                    description: "`Finished`, `RestartsExhausted`, `DeadlineExceeded`."
+                    description: "`Finished`, `RestartsExhausted`, `DeadlineExceeded`, `StateLost`."
                     type: string
                 required:
                 - at
@@ -907,6 +912,93 @@ spec:
                 description: "The revision that was last seen ready: what a rollback returns to."
                 nullable: true
                 type: string
+              workers:
+                description: The job's workers and their volumes.
+                properties:
+                  checkpointed:
+                    description: >-
+                      Set once the job has completed a checkpoint. From then on it does not start
+                      with empty state.
+                    nullable: true
+                    properties:
+                      claimUids:
+                        description: The uids of the volume claims that held the checkpoint, by ordinal.
+                        items:
+                          type: string
+                        type: array
+                      definition:
+                        description: >-
+                          A hash of its statements, settings and core counts. Revisions with the same
+                          hash share their checkpoints.
+                        type: string
+                      revision:
+                        description: The last revision that was seen with a checkpoint.
+                        type: string
+                      verifiedByWorkers:
+                        default: false
+                        description: >-
+                          Whether the workers check a replaced volume themselves. Those of version 0.1 do
+                          not.
+                        type: boolean
+                    required:
+                    - definition
+                    - revision
+                    type: object
+                  count:
+                    description: The number of workers that the job was deployed with.
+                    format: int64
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  freshStartNonce:
+                    description: The last value of the annotation `tiderace.dev/fresh-start` that was seen.
+                    nullable: true
+                    type: string
+                  members:
+                    description: >-
+                      The workers of the current deploy epoch, by ordinal. Only for a job with
+                      several workers.
+                    items:
+                      description: One worker of several.
+                      properties:
+                        claimUid:
+                          description: The uid of its volume claim.
+                          nullable: true
+                          type: string
+                        missingSince:
+                          description: Since when it has been missing.
+                          format: date-time
+                          nullable: true
+                          type: string
+                        podRestarts:
+                          default: 0
+                          description: The container restarts of that pod that have been counted.
+                          format: int32
+                          type: integer
+                        podUid:
+                          description: The uid of its pod.
+                          nullable: true
+                          type: string
+                        recentFailures:
+                          default: 0
+                          description: >-
+                            Its failures since rows last flowed. Workers that fail together count as one
+                            failure of the job.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        replaceAt:
+                          description: When the operator replaces its pod, whose container is in CrashLoopBackOff.
+                          format: date-time
+                          nullable: true
+                          type: string
+                      type: object
+                    type: array
+                  ready:
+                    description: Ready workers and all workers, such as `2/3`.
+                    nullable: true
+                    type: string
+                type: object
             type: object
         required:
         - spec

@@ -73,3 +73,54 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} is nearly out of memory for state"
           description: "Core {{ $labels.core }} uses {{ $value | humanizePercentage }} of what its state may hold; at the bound the job fails with TR-2009."
           runbook: Raise spec.resources.memory, or bound the state (tiderace explain says what keeps it).
+  - name: tiderace-workers
+    rules:
+      - alert: TideraceWorkerMissing
+        expr: max by (namespace, pod) (tiderace_workers_missing) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} cannot reach another worker"
+          description: A job needs all its workers, so no rows flow until the missing one is back.
+          runbook: The job's condition WorkerMissing names the worker; check its pod, its node and port 8444 between the pods.
+      - alert: TideraceRaftNoLeader
+        expr: >-
+          max by (namespace, pod) (tiderace_raft_has_leader) == 0
+          unless on (namespace, pod) tiderace_job_state{state=~"Finished|Stopped"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} has no Raft leader"
+          description: Without a majority of its voters a job completes no checkpoint and publishes no exactly-once output.
+          runbook: "kubectl tiderace status JOB shows which workers are missing"
+      - alert: TideraceRaftLeaderChanges
+        expr: max by (namespace, pod) (increase(tiderace_raft_leader_changes_total[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} keeps seeing new Raft leaders"
+          description: "The leader changed {{ $value | humanize }} times in 15 minutes."
+          runbook: Look for a slow volume, a throttled CPU or packet loss between the workers.
+      - alert: TideraceRunsInterrupted
+        expr: max by (namespace, pod) (increase(tiderace_runs_interrupted_total[30m])) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} keeps losing its peers"
+          description: "A broken connection or a failed peer sent the job back to its checkpoint {{ $value | humanize }} times in half an hour."
+          runbook: "kubectl tiderace logs JOB shows why each run ended"
+      - alert: TideraceCheckpointOverdue
+        expr: >-
+          tiderace_checkpoint_age_seconds > 300
+          and on (namespace, pod) tiderace_checkpoint_age_seconds > 5 * tiderace_checkpoint_interval_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} completes no checkpoints"
+          description: "The last one is {{ $value | humanizeDuration }} old. Exactly-once output waits for the next."
+          runbook: "kubectl tiderace status JOB shows missing workers and sinks that wait; also check the volume's space and speed"
+      - alert: TideraceCheckpointsFail
+        expr: max by (namespace, pod) (increase(tiderace_checkpoints_failed_total[15m])) >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: "Checkpoints of {{ $labels.namespace }}/{{ $labels.pod }} fail"
+          description: "{{ $value | humanize }} checkpoints failed in 15 minutes."
+          runbook: "kubectl tiderace logs JOB shows the errors"

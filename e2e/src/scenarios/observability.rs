@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{cache, output};
 use crate::install;
-use crate::job::{Job, endless, http_get, manifest};
+use crate::job::{Job, endless, http_get, manifest, with};
 use crate::space::Space;
 use crate::wait::{secs, until};
 
@@ -136,7 +136,8 @@ pub async fn dashboards_and_alerts_tell_the_truth(space: Space) -> Result<()> {
     let rules = chart_file(&root, "alerts.yaml");
     output(Command::new("promtool").args(["check", "rules"]).arg(&rules)).context("promtool refuses the rules")?;
 
-    let job = Job::apply(&space, &manifest("watched", &endless(1))).await?;
+    let checkpoints = json!({"checkpoint.directory": "checkpoints", "checkpoint.interval": "1 s"});
+    let job = Job::apply(&space, &with(manifest("watched", &endless(1)), "/config", checkpoints)).await?;
     // This one has a sink, a window and late rows' counters as well.
     let example = space.cluster().root().join("examples/kubernetes/bids-by-channel.yaml").display().to_string();
     space.cluster().kubectl(&["-n", space.name(), "apply", "-f", &example]).await?;
