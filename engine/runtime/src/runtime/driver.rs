@@ -63,7 +63,7 @@ pub(super) struct Driver {
     schedule: Option<TickSchedule>,
     /// The job counts as open once its first checkpoint is stored.
     awaits_first_checkpoint: bool,
-    /// For a caller that waits until sources and sinks have begun, and doesn't need the end of the run to be agreed. Dropped then.
+    /// For a caller that waits until sources and sinks have begun; dropped then.
     begun: Option<Sender<()>>,
 }
 
@@ -87,7 +87,8 @@ impl Driver {
 
     fn follow(&mut self) -> Result<()> {
         let (seat, control) = (self.setup.seat.clone(), self.setup.control.clone());
-        let leaves_early = self.begun.is_some();
+        // Alone and without checkpoints, nothing is left to agree on once rows flow.
+        let leaves_early = self.begun.is_some() && self.directory.is_none();
         seat.propose(Command::Join(Box::new(self.join()?)));
         let (mut applied, mut reported) = (0, None);
         while !control.is_aborted() {

@@ -49,7 +49,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Starts the threads of a job. Errors, even immediate ones, are returned by [`Self::wait`].
+    /// Starts the threads of a job, and returns when its state is loaded and its sources have begun. Errors, even immediate
+    /// ones, are returned by [`Self::wait`].
     #[must_use]
     pub fn start(graph: Graph, options: JobOptions) -> Self {
         Self::launch(None, graph, options, None)
@@ -132,9 +133,9 @@ impl Job {
                 Ok(())
             })?;
         }
-        // With nothing to load and nobody to wait for, sources and sinks have begun when this returns.
+        // With nobody to wait for, sources and sinks have begun when this returns.
         let (begun, has_begun) = channel();
-        let begun = (!self.is_member && directory.is_none()).then_some(begun);
+        let begun = (!self.is_member).then_some(begun);
         let setup = Setup {
             graph,
             options,
