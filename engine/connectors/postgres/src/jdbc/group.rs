@@ -5,11 +5,13 @@
 //! commits for all.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::RunCheckpoints;
 
 use super::ledger::Ledger;
+use super::ordered;
 use super::refusals::Refusals;
 use super::sink::Settings;
 use crate::connection::{Connection, literal};
@@ -23,6 +25,8 @@ pub struct Member {
     pub settings: Arc<Settings>,
     pub ledger: Ledger,
     pub refusals: Refusals,
+    /// See [`ordered::may_stage`].
+    pub may_stage: bool,
     /// The job's unique name and its checkpoint directory.
     job: (String, Option<PathBuf>),
     table: String,
@@ -54,25 +58,44 @@ impl Member {
             settings: settings.clone(),
             ledger,
             refusals,
+            may_stage: ordered::may_stage(connection, table)?,
             job: (checkpoints.job.clone(), checkpoints.folder.parent().map(PathBuf::from)),
             table: table.to_owned(),
             parents: parents.into_iter().flatten().collect(),
             pending: Mutex::default(),
         });
         let mut members = MEMBERS.lock().unwrap_or_else(PoisonError::into_inner);
-        members.retain(|member| member.strong_count() > 0);
+        // A sink of an earlier run may not have been dropped yet.
+        let is_replaced = |old: &Self| old.job == member.job && old.settings.name == settings.name;
+        members.retain(|old| old.upgrade().is_some_and(|old| !is_replaced(&old)));
         members.push(Arc::downgrade(&member));
         Ok(member)
     }
 
-    /// Notes this sink's pieces. Returns the group once all its members have theirs.
-    pub fn offer(self: &Arc<Self>, version: u64, pieces: &[String]) -> Option<Group> {
-        *self.pending.lock().unwrap_or_else(PoisonError::into_inner) = Some((version, pieces.to_vec()));
+    /// Notes this sink's pieces. Returns the group once all its members have theirs; the caller then commits for all.
+    pub fn offer(self: &Arc<Self>, version: u64, pieces: &[String]) -> Result<Option<Group>> {
+        self.check_committed()?;
+        *self.pending() = Some((version, pieces.to_vec()));
+        let group = self.group();
+        if !group.iter().all(|member| member.pending().as_ref().is_some_and(|(of, _)| *of == version)) {
+            return Ok(None);
+        }
         let with_pieces = |member: Arc<Self>| {
-            let (of, pieces) = member.pending.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-            (of == version).then_some((member, pieces))
+            let pieces = member.pending().take().map(|(_, pieces)| pieces).unwrap_or_default();
+            (member, pieces)
         };
-        self.group().into_iter().map(with_pieces).collect()
+        Ok(Some(group.into_iter().map(with_pieces).collect()))
+    }
+
+    /// Fails if the last checkpoint still waits for another member, as its rows would be lost.
+    pub fn check_committed(&self) -> Result<()> {
+        let Some((version, _)) = *self.pending() else { return Ok(()) };
+        let message = format!("checkpoint {version} wasn't passed to all sinks whose tables are linked to {}", self.table);
+        Err(Diagnostic::new(Code::Internal, message))
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Option<(u64, Vec<String>)>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn group(self: &Arc<Self>) -> Vec<Arc<Self>> {

@@ -26,7 +26,13 @@ pub fn is_needed(connection: &mut Connection, target: &Target) -> PgResult<bool>
         "SELECT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = {table} AND confrelid = conrelid) \
            OR {has_key} AND (SELECT count(*) > 1 FROM pg_index WHERE indrelid = {table} AND (indisunique OR indisexclusion))"
     ))?;
-    Ok(answer == "t")
+    Ok(answer == "t" && (has_key || may_stage(connection, &target.table)?))
+}
+
+/// Whether the role may stage rows of this table. Upserts always need that; a role that only appends may lack the privileges.
+pub fn may_stage(connection: &mut Connection, table: &str) -> PgResult<bool> {
+    let query = "SELECT has_database_privilege(current_database(), 'TEMPORARY') AND has_table_privilege";
+    Ok(connection.value::<String>(&format!("{query}({}, 'SELECT')", literal(table)))? == "t")
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -247,8 +247,8 @@ impl Sink for JdbcSink {
     fn commit_version(&self, version: u64, pieces: &[String]) -> Result<()> {
         self.with_run(|Run { role, target, link, .. }| {
             let Role::Publisher(member) = role else { return Ok(()) };
-            let Some(mut group) = member.offer(version, pieces) else { return Ok(()) };
-            let is_linked = group.len() > 1;
+            let Some(mut group) = member.offer(version, pieces)? else { return Ok(()) };
+            let (is_linked, may_stage) = (group.len() > 1, group.iter().all(|(member, _)| member.may_stage));
             group.retain(|(_, pieces)| !pieces.is_empty());
             if group.is_empty() {
                 return Ok(());
@@ -256,7 +256,7 @@ impl Sink for JdbcSink {
             let loads = group.iter().map(|(member, pieces)| Load { ledger: &member.ledger, refusals: &member.refusals, pieces });
             let loads = Vec::from_iter(loads);
             let refused = link.persist(|connection| {
-                let is_ordered = is_linked || ordered::is_needed(connection, target)?;
+                let is_ordered = if is_linked { may_stage } else { ordered::is_needed(connection, target)? };
                 ledger::commit(connection, version, &loads, is_ordered)
             })?;
             for ((member, pieces), refused) in group.iter().zip(refused) {
@@ -282,7 +282,13 @@ impl Sink for JdbcSink {
     }
 
     fn remove_uncommitted(&self) -> Result<()> {
-        self.with_run(|run| if let Role::Publisher(member) = &run.role { member.ledger.outbox.clear() } else { Ok(()) })
+        self.with_run(|run| {
+            if let Role::Publisher(member) = &run.role {
+                member.check_committed().and_then(|()| member.ledger.outbox.clear())
+            } else {
+                Ok(())
+            }
+        })
     }
 
     fn end(&self) {
