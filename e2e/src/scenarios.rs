@@ -15,8 +15,10 @@ mod obstacles;
 mod owned;
 mod plugin;
 mod rules;
+mod servers;
 mod storage;
 mod tracing;
+mod workers;
 
 /// A scenario that can run concurrently with others.
 macro_rules! shared {
@@ -34,6 +36,7 @@ macro_rules! alone {
 
 /// All scenarios, longest first, so that concurrent ones finish at about the same time.
 pub const ALL: &[Scenario] = &[
+    shared!(workers::state_lost),
     shared!(faults::failing_job_uses_up_its_restarts),
     shared!(observability::dashboards_and_alerts_tell_the_truth),
     shared!(faults::missing_storage_class),
@@ -78,6 +81,7 @@ pub const ALL: &[Scenario] = &[
     shared!(storage::volume_outlives_the_job),
     shared!(rules::api_server_refuses_what_the_rules_refuse),
     alone!(life::ready_and_suspended_in_time),
+    alone!(workers::three_workers),
     alone!(connectors::topics_outboxes_and_slots),
     alone!(neighbours::monitoring_objects),
     alone!(neighbours::webhook_by_cert_manager),
@@ -90,6 +94,7 @@ pub const ALL: &[Scenario] = &[
     alone!(chaos::node_drained),
     alone!(chaos::node_killed),
     alone!(chaos::node_partitioned),
+    alone!(workers::worker_cut_off),
     alone!(helm::upgrade_restarts_no_worker),
     alone!(helm::uninstalled_operator_leaves_jobs_running),
 ];

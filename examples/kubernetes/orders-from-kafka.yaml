@@ -1,10 +1,12 @@
-# Totals by customer from the topic `orders` to the topic `totals`, each order once. Put in your brokers' address and user, then:
+# Totals by customer from the topic `orders` to the topic `totals`, each order once, on three workers.
+# Put in your brokers' address and user, then:
 #   kubectl create secret generic kafka --from-file=password --from-file=ca.crt
 apiVersion: tiderace.dev/v1alpha1
 kind: StreamingJob
 metadata:
   name: orders-from-kafka
 spec:
+  replicas: 3
   storage:
     size: 1Gi
   config:
@@ -28,7 +30,7 @@ spec:
         'properties.ssl.truststore.certificates' = SECRET 'ca'
       );
 
-      CREATE TABLE totals (customer STRING, total BIGINT, PRIMARY KEY (customer) NOT ENFORCED) WITH (
+      CREATE TABLE totals (customer STRING, total BIGINT, orders BIGINT, PRIMARY KEY (customer) NOT ENFORCED) WITH (
         'connector' = 'upsert-kafka',
         'topic' = 'totals',
         'key.format' = 'raw',
@@ -42,4 +44,4 @@ spec:
         'properties.ssl.truststore.certificates' = SECRET 'ca'
       );
 
-      INSERT INTO totals SELECT customer, sum(amount) FROM orders GROUP BY customer;
+      INSERT INTO totals SELECT customer, sum(amount), count(*) FROM orders GROUP BY customer;

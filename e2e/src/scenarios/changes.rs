@@ -82,7 +82,7 @@ pub async fn webhook_refuses_bad_sql(space: Space) -> Result<()> {
     Ok(())
 }
 
-/// Unimplemented features are rejected rather than ignored: multiple workers, stateful upgrades.
+/// What cannot run is rejected rather than ignored: several workers without volumes, stateful upgrades.
 pub async fn what_is_not_there_yet_is_refused(space: Space) -> Result<()> {
     for (name, pointer, value, word) in
         [("wide", "/replicas", json!(2), "replicas"), ("stateful", "/upgrade/mode", json!("Savepoint"), "Savepoint")]

@@ -26,12 +26,12 @@ async fn until_node(cluster: &Cluster, name: &str, ready: bool) -> Result<()> {
     .await
 }
 
-fn node_of(pod: &Pod) -> Result<String> {
+pub(super) fn node_of(pod: &Pod) -> Result<String> {
     pod.spec.as_ref().and_then(|s| s.node_name.clone()).context("the pod is on no node")
 }
 
 /// Waits until a recovered node's taints are gone, so that pods can be scheduled on it.
-async fn until_schedulable(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) async fn until_schedulable(cluster: &Cluster, name: &str) -> Result<()> {
     until_node(cluster, name, true).await?;
     until(format!("the node {name} takes pods"), secs(60), async || {
         let node = Api::<Node>::all(cluster.client()).get(name).await?;
@@ -43,7 +43,7 @@ async fn until_schedulable(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 /// Moves the operators off a node that is about to be broken, so that the scenario is about the job.
-async fn operators_off(cluster: &Cluster, node: &str) -> Result<()> {
+pub(super) async fn operators_off(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.kubectl(&["cordon", node]).await?;
     for pod in install::operator_pods(cluster).await? {
         if node_of(&pod)? == node {

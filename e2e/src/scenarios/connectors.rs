@@ -1,40 +1,13 @@
 //! Jobs with a real broker and a real PostgreSQL beside the cluster.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::cluster::{checkout, output, output_with_input};
+use super::servers::{KAFKA_BROKERS, Servers};
+use crate::cluster::checkout;
 use crate::job::{Job, condition, manifest, with};
 use crate::space::Space;
 use crate::wait::{secs, until};
-
-const KAFKA: &str = "'connector' = 'kafka', 'properties.bootstrap.servers' = '10.210.0.1:29092'";
-
-/// The demo's servers, stopped on drop.
-struct Servers;
-
-impl Servers {
-    fn command(words: &str) -> Command {
-        let mut command = Command::new(checkout().join("examples/kubernetes/servers"));
-        command.args(words.split(' '));
-        command
-    }
-
-    async fn run(&self, words: &str, input: &str) -> Result<String> {
-        let (mut command, input) = (Self::command(words), input.to_owned());
-        tokio::task::spawn_blocking(move || output_with_input(&mut command, &input)).await?
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        if let Err(error) = output(&mut Self::command("down")) {
-            eprintln!("e2e: servers may be left: {error:#}");
-        }
-    }
-}
 
 /// Copies a table to a topic. The source isn't Kafka, so rows can arrive while the broker is down.
 fn copy(added: u32) -> Value {
@@ -42,7 +15,7 @@ fn copy(added: u32) -> Value {
         "SET 'checkpoint.directory' = 'checkpoints'; SET 'checkpoint.interval' = '1 s';
          CREATE TABLE t (n INT) WITH ('connector' = 'postgres-cdc', 'hostname' = '10.210.0.1', 'port' = '25432', 'slot.name' = 'copy',
            'username' = 'tiderace', 'password' = 'tiderace', 'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = 't');
-         CREATE TABLE copies (n INT) WITH ({KAFKA}, 'topic' = 'copies', 'format' = 'debezium-json', 'sink.delivery-guarantee' = 'exactly-once');
+         CREATE TABLE copies (n INT) WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'copies', 'format' = 'debezium-json', 'sink.delivery-guarantee' = 'exactly-once');
          INSERT INTO copies SELECT n + {added} FROM t;"
     );
     let job = with(manifest("copy", &sql), "/storage", json!({"size": "1Gi", "retention": "Delete"}));
@@ -68,15 +41,12 @@ async fn has_unsent(job: &Job, rows: u32) -> Result<()> {
 
 /// One scenario, as a broker is costly to start.
 pub async fn topics_outboxes_and_slots(space: Space) -> Result<()> {
-    let servers = Servers;
-    for words in ["down", &format!("up {}", space.name())] {
-        servers.run(words, "").await?;
-    }
+    let servers = Servers::start(&space).await?;
     let orders = [("ann", 5), ("bob", 3), ("ann", 7)].map(|(who, amount)| json!({"customer": who, "amount": amount}).to_string());
     servers.run("write orders", &orders.join("\n")).await?;
     let sql = format!(
         "CREATE TABLE input (amount BIGINT, ts TIMESTAMP(3) METADATA FROM 'timestamp', WATERMARK FOR ts AS ts)
-           WITH ({KAFKA}, 'topic' = 'orders', 'format' = 'json', 'scan.startup.mode' = 'earliest-offset');
+           WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'orders', 'format' = 'json', 'scan.startup.mode' = 'earliest-offset');
          CREATE TABLE out (total BIGINT) WITH ('connector' = 'print');
          INSERT INTO out SELECT sum(amount) FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
            GROUP BY window_start, window_end;"

@@ -32,14 +32,14 @@ async fn plugin(space: &Space, arguments: &[&str], input: Option<String>) -> Res
 }
 
 /// Checks the plugin's exit code and returns its output.
-async fn printed(space: &Space, arguments: &[&str], input: Option<String>, code: i32) -> Result<String> {
+pub(super) async fn printed(space: &Space, arguments: &[&str], input: Option<String>, code: i32) -> Result<String> {
     let output = plugin(space, arguments, input).await?;
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.code() == Some(code), "kubectl tiderace {arguments:?} ended with {}: {text}", output.status);
     Ok(text)
 }
 
-fn has(text: &str, words: &[&str]) -> Result<()> {
+pub(super) fn has(text: &str, words: &[&str]) -> Result<()> {
     for word in words {
         ensure!(text.contains(word), "{word:?} is not in:\n{text}");
     }

@@ -1,0 +1,304 @@
+//! Jobs with three workers: failures under load, and lost volumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+use tiderace_crds::admin::HEALTH_PORT;
+
+use super::chaos::{node_of, operators_off, until_schedulable};
+use super::plugin::{has, printed};
+use super::servers::{KAFKA_BROKERS, Servers};
+use crate::job::{Job, condition, endless, http_get, manifest, with};
+use crate::space::Space;
+use crate::wait::{secs, until};
+
+/// How long a start or a recovery may take, with unoptimized programs on a busy machine.
+const RECOVERY: Duration = secs(150);
+const CUSTOMERS: u64 = 50;
+/// The load: this many orders, then a pause.
+const BURST: (u64, Duration) = (20, Duration::from_millis(50));
+
+const CHECKPOINTS: &str = "SET 'checkpoint.directory' = 'checkpoints'; SET 'checkpoint.interval' = '1 s';";
+
+/// By customer, the number of orders and the sum of their ids. A lost order and a repeated one do not cancel out.
+type Totals = BTreeMap<u64, (u64, u64)>;
+
+fn job_of(name: &str, replicas: u32, sql: &str) -> Value {
+    let job = with(manifest(name, &format!("{CHECKPOINTS}\n{sql}")), "/replicas", json!(replicas));
+    with(with(job, "/resources/memory", json!("512Mi")), "/storage", json!({"size": "1Gi", "retention": "Delete"}))
+}
+
+/// Kafka → keyed aggregate → Kafka on three workers.
+async fn start_totals(space: &Space) -> Result<Job> {
+    let sql = format!(
+        "CREATE TABLE orders (id BIGINT, customer BIGINT) WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'orders',
+           'format' = 'json', 'scan.startup.mode' = 'earliest-offset');
+         CREATE TABLE totals (customer BIGINT, n BIGINT, ids BIGINT, PRIMARY KEY (customer) NOT ENFORCED)
+           WITH ('connector' = 'upsert-kafka', {KAFKA_BROKERS}, 'topic' = 'totals', 'key.format' = 'json', 'value.format' = 'json',
+           'sink.delivery-guarantee' = 'exactly-once');
+         INSERT INTO totals SELECT customer, count(*), sum(id) FROM orders GROUP BY customer;"
+    );
+    let job = Job::apply(space, &job_of("totals", 3, &sql)).await?;
+    job.ready_within("Running", RECOVERY).await?;
+    Ok(job)
+}
+
+/// Writes orders with Kafka's own producer until it is finished or dropped.
+struct Load {
+    is_over: Arc<AtomicBool>,
+    task: tokio::task::JoinHandle<Result<Totals>>,
+}
+
+impl Load {
+    fn start() -> Result<Self> {
+        let mut producer = Servers::command("write-keyed orders").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        let is_over = Arc::new(AtomicBool::new(false));
+        let seen = Arc::clone(&is_over);
+        let task = tokio::task::spawn_blocking(move || {
+            let (mut input, mut totals) = (producer.stdin.take().context("no stdin")?, Totals::new());
+            for id in (1..).take_while(|_| !seen.load(Ordering::Relaxed)) {
+                let customer = id % CUSTOMERS;
+                // Keyed by id, so that every customer's orders are in all partitions and cross between workers.
+                writeln!(input, "{id}\t{}", json!({"id": id, "customer": customer}))?;
+                let total = totals.entry(customer).or_default();
+                *total = (total.0 + 1, total.1 + id);
+                if id % BURST.0 == 0 {
+                    std::thread::sleep(BURST.1);
+                }
+            }
+            drop(input);
+            ensure!(producer.wait()?.success(), "the producer failed");
+            Ok(totals)
+        });
+        Ok(Self { is_over, task })
+    }
+
+    /// Ends the load, and compares the topic `totals`, as Kafka's own `read_committed` consumer sees it, with what was written.
+    async fn check(mut self, servers: &Servers) -> Result<()> {
+        self.is_over.store(true, Ordering::Relaxed);
+        let expected = (&mut self.task).await??;
+        let orders = |totals: &Totals| totals.values().map(|total| total.0).sum::<u64>();
+        let found = until("the totals include the last order", RECOVERY, async || {
+            let found = totals_of(&servers.run("dump totals", "").await?);
+            if let Ok(found) = &found {
+                ensure!(orders(found) >= orders(&expected), "they count {} of {} orders", orders(found), orders(&expected));
+            }
+            Ok(found)
+        })
+        .await??;
+        ensure!(found == expected, "the totals are {found:?}, expected {expected:?}");
+        Ok(())
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The last totals in the topic. A count that does not grow shows that output was repeated.
+fn totals_of(records: &str) -> Result<Totals> {
+    let mut totals = Totals::new();
+    for record in records.lines().filter(|line| line.starts_with('{')) {
+        let value: Value = serde_json::from_str(record)?;
+        let field = |name: &str| value[name].as_u64().with_context(|| format!("{record} has no {name}"));
+        let total = (field("n")?, field("ids")?);
+        if let Some(before) = totals.insert(field("customer")?, total) {
+            ensure!(before.0 < total.0, "{record} follows {before:?}");
+        }
+    }
+    Ok(totals)
+}
+
+/// A metric of a worker, summed over its labels.
+async fn metric(pod: &Pod, name: &str) -> Result<f64> {
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).context("the pod has no address")?;
+    let page = http_get(address, HEALTH_PORT, "/metrics").await?;
+    let samples = page.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
+    let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value).with_context(|| format!("{} has no {name}", pod.name_any()))
+}
+
+/// The Raft leader among the job's pods other than `except`, and its term.
+async fn leader(job: &Job, except: &str) -> Result<(Pod, f64)> {
+    until("a worker leads", RECOVERY, async || {
+        for pod in job.pods().await?.into_iter().filter(|pod| pod.name_any() != except) {
+            if metric(&pod, "tiderace_raft_is_leader").await? == 1.0 {
+                let term = metric(&pod, "tiderace_raft_term").await?;
+                return Ok((pod, term));
+            }
+        }
+        anyhow::bail!("none does")
+    })
+    .await
+}
+
+/// Waits until all three workers read and write rows in a run after `run`, and complete further checkpoints; returns that run.
+async fn works_after(job: &Job, run: f64) -> Result<f64> {
+    let (run, version) = until("all workers have rows in a new run", RECOVERY, async || {
+        let pods = job.pods().await?;
+        ensure!(pods.len() == 3, "there are {} pods", pods.len());
+        for pod in &pods {
+            for (name, least) in [("tiderace_run", run), ("tiderace_rows_in_total", 0.0), ("tiderace_rows_out_total", 0.0)] {
+                let value = metric(pod, name).await?;
+                ensure!(value > least, "{name} of {} is {value}", pod.name_any());
+            }
+        }
+        Ok((metric(&pods[0], "tiderace_run").await?, metric(&pods[0], "tiderace_checkpoint_version").await?))
+    })
+    .await?;
+    until("two more checkpoints are complete", RECOVERY, async || {
+        let now = metric(job.pods().await?.first().context("no pod")?, "tiderace_checkpoint_version").await?;
+        ensure!(now >= version + 2.0, "the last is {now}");
+        Ok(())
+    })
+    .await?;
+    job.ready_within("Running", RECOVERY).await?;
+    Ok(run)
+}
+
+async fn pod_uids(job: &Job) -> Result<BTreeSet<String>> {
+    Ok(job.pods().await?.iter().filter_map(ResourceExt::uid).collect())
+}
+
+/// Under load the leader's process is killed, and then the leader's pod is deleted. Every order is counted once.
+pub async fn three_workers(space: Space) -> Result<()> {
+    let (cluster, servers) = (space.cluster(), Servers::start(&space).await?);
+    let load = Load::start()?;
+    let job = start_totals(&space).await?;
+    let run = works_after(&job, 0.0).await?;
+    let pods = pod_uids(&job).await?;
+    has(&cluster.kubectl(&["-n", space.name(), "get", "sj"]).await?, &["WORKERS", "3/3"])?;
+    has(&printed(&space, &["top", "totals"], None, 0).await?, &["totals-2", "leader", "follower"])?;
+
+    let (first, term) = leader(&job, "").await?;
+    cluster.kill_in_pod(&first.uid().context("no uid")?, "tiderace")?;
+    let run = works_after(&job, run).await?;
+    let (second, later_term) = leader(&job, "").await?;
+    ensure!(later_term > term, "there was no election: the term is {later_term}");
+
+    space.delete_object("v1", "Pod", &second.name_any()).await?;
+    works_after(&job, run).await?;
+
+    let scale = async |to: &str| cluster.kubectl(&["-n", space.name(), "scale", "sj", "totals", "--replicas", to]).await;
+    scale("2").await?;
+    job.stalled(&["ReplicasImmutable"], "back to 3").await?;
+    scale("3").await?;
+    let status = job.ready_within("Running", RECOVERY).await?["status"].clone();
+    ensure!(status["epoch"] == 1 && pod_uids(&job).await?.intersection(&pods).count() == 2, "other pods were replaced: {status}");
+    load.check(&servers).await
+}
+
+/// The leader's node is cut off. The others elect a leader and wait, and no order is lost or repeated.
+pub async fn worker_cut_off(space: Space) -> Result<()> {
+    let (cluster, servers) = (space.cluster(), Servers::start(&space).await?);
+    let load = Load::start()?;
+    let job = start_totals(&space).await?;
+    let run = works_after(&job, 0.0).await?;
+    let nodes: BTreeSet<String> = job.pods().await?.iter().map(node_of).collect::<Result<_>>()?;
+    ensure!(nodes.len() == 3, "the workers are on {nodes:?}");
+    let (pod, _) = leader(&job, "").await?;
+    let (name, node) = (pod.name_any(), node_of(&pod)?);
+    operators_off(cluster, &node).await?;
+    cluster.run(&["node", "partition", &node]).await?;
+    let outcome = async {
+        job.until("names the missing worker", RECOVERY, |job| {
+            let missing = condition(job, "WorkerMissing").context("no condition WorkerMissing")?;
+            ensure!(missing.message.contains(&format!("(pod {name}) has been missing since 2")), "{missing:?}");
+            ensure!(condition(job, "Ready").is_some_and(|ready| ready.status == "False"), "it is Ready");
+            Ok(())
+        })
+        .await?;
+        let (other, _) = leader(&job, &name).await?;
+        until("the run has ended", RECOVERY, async || {
+            ensure!(metric(&other, "tiderace_runs_interrupted_total").await? > 0.0, "it goes on");
+            Ok(())
+        })
+        .await
+    }
+    .await;
+    cluster.run(&["node", "heal", &node]).await?;
+    until_schedulable(cluster, &node).await?;
+    outcome?;
+    works_after(&job, run).await?;
+    load.check(&servers).await
+}
+
+async fn until_checkpointed(job: &Job) -> Result<()> {
+    job.ready_within("Running", RECOVERY).await?;
+    job.until("has a checkpoint", RECOVERY, |job| job.pointer("/status/workers/checkpointed").map(drop).context("not yet")).await
+}
+
+/// Waits for `StateLost`, and until the workers are gone for good.
+async fn until_lost(job: &Job, text: &str) -> Result<()> {
+    job.stalled(&["StateLost"], text).await?;
+    job.until("has stopped", RECOVERY, |job| {
+        ensure!(job["status"]["operation"].is_null() && job["status"]["phase"] == "Failed", "not yet");
+        Ok(())
+    })
+    .await?;
+    ensure!(job.pods().await?.is_empty(), "{} still has pods", job.name());
+    Ok(())
+}
+
+/// A deleted claim, a fresh start, and then an emptied volume, which only the workers can notice.
+async fn loses_state(space: &Space, name: &str, replicas: u32) -> Result<()> {
+    let cluster = space.cluster();
+    let job = Job::apply(space, &job_of(name, replicas, &endless(1))).await?;
+    let pod = format!("{name}-{}", replicas - 1);
+    let claim = format!("work-{pod}");
+    until_checkpointed(&job).await?;
+    space.delete_object("v1", "PersistentVolumeClaim", &claim).await?;
+    space.delete_object("v1", "Pod", &pod).await?;
+    until_lost(&job, &format!("claim {claim} was")).await?;
+
+    has(&printed(space, &["restart", name, "--fresh"], None, 0).await?, &["output repeats"])?;
+    until_checkpointed(&job).await?;
+
+    let node = node_of(job.pods().await?.last().context("no pod")?)?;
+    job.patch(json!({"state": "Suspended"})).await?;
+    job.ready_within("Suspended", RECOVERY).await?;
+    let found = space.get("v1", "PersistentVolumeClaim", &claim).await?;
+    let volume = found["spec"]["volumeName"].as_str().context("the claim is not bound")?;
+    let folder = cluster.kubectl(&["get", "pv", volume, "-o", "jsonpath={.spec.local.path}"]).await?;
+    ensure!(folder.starts_with("/var/lib/volumes/") && folder.contains(volume), "the volume is at {folder:?}");
+    let aside = format!("{folder}-aside");
+    cluster.on_node(&node, &["cp", "-a", &folder, &aside]).await?;
+    cluster.on_node(&node, &["find", &folder, "-mindepth", "1", "-delete"]).await?;
+    job.patch(json!({"state": "Running"})).await?;
+    until_lost(&job, "TR-5003").await?;
+
+    cluster.on_node(&node, &["find", &folder, "-mindepth", "1", "-delete"]).await?;
+    cluster.on_node(&node, &["cp", "-aT", &aside, &folder]).await?;
+    printed(space, &["restart", name], None, 0).await?;
+    job.ready_within("Running", RECOVERY).await.map(drop)
+}
+
+/// A job whose checkpoint is gone stays down until its volume is restored or a fresh start is requested.
+pub async fn state_lost(space: Space) -> Result<()> {
+    futures::try_join!(loses_state(&space, "one", 1), loses_state(&space, "three", 3)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn repeated_output_is_noticed() {
+        let records =
+            |counts: &[u64]| counts.iter().map(|n| json!({"customer": 7, "n": n, "ids": 9}).to_string() + "\n").collect();
+        let (growing, repeated): (String, String) = (records(&[1, 3]), records(&[1, 3, 3, 4]));
+        assert_eq!(totals_of(&growing).unwrap(), Totals::from([(7, (3, 9))]));
+        assert!(totals_of(&repeated).is_err());
+    }
+}
