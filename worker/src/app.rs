@@ -3,23 +3,27 @@
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
 
-use crate::command::{CheckArgs, CheckFormat, Cli, Command, ExplainArgs, JobArgs, LogFormat, PlanFormat};
+use crate::command::{CheckArgs, CheckFormat, Cli, Command, ExplainArgs, JobArgs, LogFormat, PlanFormat, RunFlags, ServeFlags};
 use crate::exit::Exit;
 use crate::job_file::{JobFile, SourceText};
 use crate::planning::{self, Demand, Given};
 use crate::report::{self, Located, Style};
 use crate::{
     error_pages, inspect, job_test, listing, machine, plan_check, plan_picture, query, run, serve, slots, termination, top,
+    workers,
 };
 
 /// Runs the command that the process's arguments name.
 #[must_use]
 pub fn main_with_arguments() -> Exit {
+    if std::env::args_os().nth(1).is_some_and(|command| command == workers::child::COMMAND) {
+        return workers::child::main();
+    }
     let is_terminal = || io::stdin().is_terminal() && io::stdout().is_terminal();
     if std::env::args_os().len() == 1 && is_terminal() {
         return query::shell(&Console::new(LogFormat::Text));
@@ -35,7 +39,8 @@ pub fn main_with_arguments() -> Exit {
             let console = Console::new(own.get_one::<LogFormat>("log").copied().unwrap_or(LogFormat::Text));
             JobArgs::from_arg_matches(own).map(|job| slots::run(&console, &job).err().unwrap_or(Exit::Success))
         }
-        None => Cli::from_arg_matches(&matches).map(|cli| Console::new(cli.log).run(cli.command)),
+        None => Cli::from_arg_matches(&matches)
+            .and_then(|cli| Console::new(cli.log).run(cli.command, matches.subcommand().map_or(&matches, |(_, own)| own))),
     });
     match ran {
         Ok(exit) => exit,
@@ -63,16 +68,17 @@ impl Console {
         Self { style, is_stdout_terminal: io::stdout().is_terminal() }
     }
 
-    fn run(&self, command: Command) -> Exit {
-        match command {
-            Command::Run(arguments) => run::run(self, &arguments),
+    /// `own` has the flags that are not in the command's struct.
+    fn run(&self, command: Command, own: &ArgMatches) -> Result<Exit, clap::Error> {
+        Ok(match command {
+            Command::Run(arguments) => run::run(self, &arguments, &RunFlags::from_arg_matches(own)?),
             Command::Top(arguments) => top::run(self, &arguments),
             Command::Query(arguments) => query::run(self, &arguments),
             Command::Schema(arguments) => query::schema(self, &arguments),
             Command::Check(arguments) => self.check(&arguments),
             Command::Explain(arguments) => self.explain(&arguments),
             Command::Test(arguments) => job_test::run(self, &arguments),
-            Command::Serve(arguments) => serve::run(self, arguments),
+            Command::Serve(arguments) => serve::run(self, arguments, &ServeFlags::from_arg_matches(own)?),
             Command::Functions(arguments) => self.rows(&listing::functions_text(arguments.format)),
             Command::Connectors(arguments) => match listing::connectors_text(arguments.name.as_deref(), arguments.list.format) {
                 Ok(text) => self.rows(&text),
@@ -97,7 +103,7 @@ impl Console {
                 self.rows(&String::from_utf8_lossy(&script))
             }
             Command::Man(arguments) => self.man(&arguments.folder),
-        }
+        })
     }
 
     fn man(&self, folder: &Path) -> Exit {
@@ -164,10 +170,14 @@ impl Console {
 
     fn plan(&self, arguments: &JobArgs) -> Result<(JobFile, JobPlan), Exit> {
         let file = self.read(arguments)?;
-        let demand =
-            Demand::decide(&file, arguments.cores, machine::cores_available()).map_err(|error| self.refuse_alone(error))?;
+        let cores = if file.replicas > 1 {
+            // The plan is for the cluster, whatever this machine has.
+            arguments.cores.map_or_else(|| plan_check::planned_cores(&file), usize::from)
+        } else {
+            Demand::decide(&file, arguments.cores, machine::cores_available()).map_err(|error| self.refuse_alone(error))?.cores
+        };
         let given = Given::to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
-        match planning::plan(&file, &given, demand.cores, false) {
+        match planning::plan_for_workers(&file, &given, file.replicas, cores) {
             Ok(plan) => Ok((file, plan)),
             Err(errors) => Err(self.refuse(&Located::in_sql(&errors, &file), &errors)),
         }

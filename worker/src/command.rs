@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::styling::{AnsiColor, Styles};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use tiderace_crds::{MemorySize, admin};
 use tiderace_engine::error::{Code, Diagnostic};
@@ -57,7 +57,7 @@ pub enum LogFormat {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a job: bounded input to its end, unbounded input until Ctrl-C
-    #[command(after_help = RUN_HELP)]
+    #[command(after_help = RUN_HELP, args = flags_of::<RunFlags>())]
     Run(RunArgs),
 
     /// Show the jobs that run on this machine, live: rates, state, and what limits them
@@ -85,7 +85,7 @@ pub enum Command {
     Test(TestArgs),
 
     /// Be a worker's pod: run a job from mounted files, answer the operator, probes and Prometheus
-    #[command(after_help = SERVE_HELP)]
+    #[command(after_help = SERVE_HELP, args = flags_of::<ServeFlags>())]
     Serve(ServeArgs),
 
     /// List the functions that SQL may use
@@ -136,6 +136,7 @@ Examples:
   tiderace run job.sql
   tiderace run job.yaml -D input=/data/bids --cores 4 --memory 8Gi
   tiderace run job.sql --query 'SELECT * FROM totals ORDER BY n DESC LIMIT 10'
+  tiderace run job.sql --workers 3 --cores 2 --checkpoint-dir checkpoints
   tiderace run job.sql --log json 2>log.jsonl >rows.txt
 
 Rows of `print` sinks and of a bare SELECT go to stdout, all else to stderr.
@@ -160,7 +161,7 @@ A test file, JOB.test.yaml, stands beside its job:
         totals:
           - {region: north, total: 12.50}
 
-No source or sink of the job is opened, and secrets are not needed. docs/guide/testing.md has all keys.
+Only lookup tables are opened, no other source or sink. docs/guide/testing.md has all keys.
 Exit codes: 0 all cases passed, 1 a case failed or a job or test file is wrong, 2 the command line is wrong or names no case.";
 
 const QUERY_HELP: &str = "\
@@ -190,6 +191,7 @@ Examples:
   tiderace serve                                the process of a pod: everything is where the operator mounts it
   tiderace serve --planner                      plan only: answers /v1/plan:check and runs no job
   tiderace serve --job-directory job --tls-directory tls --work-directory work --secrets-directory secrets
+  tiderace serve --workers 3 --ordinal 0 --peers 'orders-{ordinal}.orders:8444'
 
 SIGTERM stops the sources and drains inside --drain-seconds, then exit 0. A job that ends by itself leaves the process up, so that its
 end can be read. A job that fails leaves its cause in the termination log: exit 3.";
@@ -272,6 +274,74 @@ pub struct RunArgs {
     /// Print each change of a bare SELECT as it comes, and not the final rows as a table when the input has ended
     #[arg(long)]
     pub changes: bool,
+}
+
+/// The arguments of `T`, to be added to a command whose own struct is public and so cannot gain fields.
+fn flags_of<T: Args>() -> Vec<Arg> {
+    /// They come after the command's own in its help.
+    const DISPLAY_ORDER: usize = 100;
+    let command = T::augment_args(clap::Command::new("flags"));
+    command.get_arguments().zip(DISPLAY_ORDER..).map(|(flag, order)| flag.clone().display_order(order)).collect()
+}
+
+/// More arguments of `run`.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct RunFlags {
+    /// Run on N worker processes, as on Kubernetes; --cores and --memory then apply to each [default: in this process]
+    #[arg(long, value_name = "N", value_parser = worker_count())]
+    pub workers: Option<u16>,
+
+    #[command(flatten)]
+    pub pinning: Pinning,
+}
+
+/// Whether cores are pinned to CPUs.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Pinning {
+    /// Never pin cores to CPUs [default: pin them if the process may use exactly as many CPUs as it has cores]
+    #[arg(long, env = "TIDERACE_NO_PIN", hide_env = true, value_parser = clap::builder::FalseyValueParser::new())]
+    pub no_pin: bool,
+}
+
+/// More arguments of `serve`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ServeFlags {
+    /// How many workers run the job
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = worker_count())]
+    pub workers: u16,
+
+    /// The addresses of all workers: HOST:PORT with {ordinal} in it, or a list separated by commas
+    #[arg(long, value_name = "ADDRESSES")]
+    pub peers: Option<String>,
+
+    /// Which worker this is, from 0 [default: the number at the end of --pod-name]
+    #[arg(long, value_name = "N")]
+    pub ordinal: Option<u16>,
+
+    /// The name of the pod
+    #[arg(long, value_name = "NAME", env = admin::POD_NAME_VARIABLE, hide_env = true)]
+    pub pod_name: Option<String>,
+
+    /// The address of the pod. It is sent to the other workers, so that they need not wait for DNS
+    #[arg(long, value_name = "ADDRESS", env = admin::POD_IP_VARIABLE, hide_env = true)]
+    pub pod_ip: Option<IpAddr>,
+
+    /// The port for Raft and rows between workers, mTLS [default: that of this worker's address in --peers]
+    #[arg(long, value_name = "PORT")]
+    pub peer_port: Option<u16>,
+
+    /// How long another worker may be silent before the run is aborted
+    #[arg(long, value_name = "TIME", default_value = "5 s", env = LINK_TIMEOUT_VARIABLE, hide_env = true, value_parser = duration)]
+    pub link_timeout: Duration,
+
+    #[command(flatten)]
+    pub pinning: Pinning,
+}
+
+const LINK_TIMEOUT_VARIABLE: &str = "TIDERACE_LINK_TIMEOUT";
+
+fn worker_count() -> clap::builder::RangedI64ValueParser<u16> {
+    clap::value_parser!(u16).range(1..=i64::from(admin::WORKERS_MAX))
 }
 
 /// Arguments of `query`.

@@ -46,6 +46,8 @@ pub struct JobFile {
     pub memory: Option<MemorySize>,
     /// The number of state partitions.
     pub max_parallelism: u32,
+    /// The manifest's number of workers; 1 for bare SQL.
+    pub(crate) replicas: usize,
     /// The pod's folders, if the job has a manifest.
     pub(crate) folders: Option<PodFolders>,
 }
@@ -87,19 +89,25 @@ impl JobFile {
             return Self::from_manifest(source);
         }
         let stem = path.file_stem().and_then(|s| s.to_str()).filter(|_| !is_stdin).unwrap_or("job");
-        Ok(Self {
-            name: stem.to_owned(),
-            sql: source.text.clone(),
-            source,
+        Ok(Self { source: source.clone(), ..Self::of_sql(stem, &source.text, MAX_PARALLELISM_DEFAULT) })
+    }
+
+    /// A job of bare SQL.
+    pub(crate) fn of_sql(name: &str, sql: &str, max_parallelism: u32) -> Self {
+        Self {
+            name: name.to_owned(),
+            sql: sql.to_owned(),
+            source: SourceText { name: name.to_owned(), text: sql.to_owned() },
             statements: None,
             secret_names: Vec::new(),
             lines: SqlLines::Whole,
             config: BTreeMap::new(),
             cores: None,
             memory: None,
-            max_parallelism: MAX_PARALLELISM_DEFAULT,
+            max_parallelism,
+            replicas: 1,
             folders: None,
-        })
+        }
     }
 
     /// Reads a manifest from its text.
@@ -148,6 +156,7 @@ impl JobFile {
             cores: resources.cpu,
             memory: resources.memory,
             max_parallelism: spec.max_parallelism,
+            replicas: (spec.replicas as usize).max(1),
         })
     }
 

@@ -13,9 +13,11 @@ mod app;
 pub mod book;
 pub mod command;
 mod connectors;
+mod counters;
 mod device_probe;
 pub mod error_pages;
 pub mod exit;
+mod group;
 mod inspect;
 pub mod job_file;
 mod job_test;
@@ -38,5 +40,6 @@ pub mod summary;
 mod termination;
 pub mod text_table;
 mod top;
+mod workers;
 
 pub use app::main_with_arguments;

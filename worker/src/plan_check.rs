@@ -41,7 +41,8 @@ pub(crate) fn check_request(request: &PlanCheckRequest) -> PlanCheckReply {
 }
 
 fn check_file(file: &JobFile, given: &Given) -> Result<PlanCheckReply, Vec<Problem>> {
-    let plan = planning::plan(file, given, planned_cores(file), false).map_err(|errors| problems_in(&errors, file))?;
+    let plan = planning::plan_for_workers(file, given, file.replicas, planned_cores(file))
+        .map_err(|errors| problems_in(&errors, file))?;
     let warnings: Vec<_> = plan.notes.iter().cloned().chain(of_folders(&plan, file, given)).collect();
     let reply = PlanCheckReply {
         valid: true,
@@ -63,7 +64,7 @@ fn of_folders(plan: &JobPlan, file: &JobFile, given: &Given) -> Vec<Diagnostic> 
     plan.graph.nodes.iter().filter_map(warning).map(|one| given.secrets.redact_diagnostic(one)).collect()
 }
 
-/// The cores that a plan is hashed for: the manifest's, so that every process that plans the same manifest computes the same
+/// The cores of each worker that a plan is hashed for: the manifest's, so that every process that plans the same manifest computes the same
 /// hash.
 pub(crate) fn planned_cores(file: &JobFile) -> usize {
     file.cores.map_or(1, tiderace_crds::Cores::count).min(file.max_parallelism as usize).max(1)

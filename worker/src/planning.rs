@@ -7,6 +7,7 @@ use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{self, Edition, JobPlan, PlanOptions};
 use tiderace_engine::runtime::JobOptions;
 use tiderace_engine::runtime::graph::{Graph, Role};
+use tiderace_protocol::WORKERS_MAX;
 
 use crate::command::JobArgs;
 use crate::job_file::JobFile;
@@ -37,6 +38,18 @@ impl Demand {
             .filter(|wanted| *wanted > most)
             .map(|wanted| format!("the manifest asks for {wanted} cores, and there are {most}: the job runs on {most}"));
         Ok(Self { cores: wanted.unwrap_or(most).min(most), note })
+    }
+
+    /// The cores of one of several pods. They are never lowered: all workers must have the same number, and checkpoints depend on it.
+    pub fn of_each_worker(file: &JobFile, available: usize) -> Result<usize, Diagnostic> {
+        let wanted = file.cores.map_or(1, tiderace_crds::Cores::count);
+        if wanted > available {
+            let message = format!("each worker needs {wanted} cores, but this one has {available}");
+            return Err(
+                Diagnostic::new(Code::NotEnoughCores, message).hint("run it on a node with enough CPUs, or raise its CPU limit")
+            );
+        }
+        Ok(wanted)
     }
 }
 
@@ -74,7 +87,50 @@ pub(crate) fn plan(file: &JobFile, given: &Given, cores: usize, collect_results:
     plan_in(Edition::default(), file, given, cores, collect_results)
 }
 
-fn plan_in(edition: Edition, file: &JobFile, given: &Given, cores: usize, collect_results: bool) -> Result<JobPlan, Diagnostics> {
+/// Plans the job for `workers` workers of `cores` cores each, and checks that it can run on them.
+pub(crate) fn plan_for_workers(file: &JobFile, given: &Given, workers: usize, cores: usize) -> Result<JobPlan, Diagnostics> {
+    if workers == 1 {
+        return plan(file, given, cores, false);
+    }
+    check_size(file, workers, cores)?;
+    let plan = plan(file, given, workers * cores, false)?;
+    check_workers(&plan).map_err(|error| given.secrets.redact_diagnostic(error))?;
+    Ok(plan)
+}
+
+/// Checks the limits on the number of workers and of their cores.
+pub(crate) fn check_size(file: &JobFile, workers: usize, cores: usize) -> Result<(), Diagnostic> {
+    let all = workers.saturating_mul(cores);
+    let problem = if workers > WORKERS_MAX {
+        format!("a job can have at most {WORKERS_MAX} workers")
+    } else if all > JobOptions::CORES_MAX {
+        format!("a job can have at most {} cores", JobOptions::CORES_MAX)
+    } else if all > file.max_parallelism as usize {
+        format!("each core needs a vnode, and maxParallelism is {}", file.max_parallelism)
+    } else {
+        return Ok(());
+    };
+    let message = format!("cannot run on {workers} workers × {cores} cores: {problem}");
+    Err(Diagnostic::new(Code::InvalidConfig, message).hint("use fewer workers or cores"))
+}
+
+/// Refuses what cannot run on several workers.
+pub(crate) fn check_workers(plan: &JobPlan) -> Result<(), Diagnostic> {
+    if plan.settings.state_directory.is_some() {
+        let message = "a job with 'state.directory' cannot run on several workers, because it cannot take checkpoints";
+        return Err(Diagnostic::new(Code::NeedsOneWorker, message).hint("remove the setting, or run the job on one worker"));
+    }
+    plan.graph.check_workers()
+}
+
+/// Plans the job with the types of an edition.
+pub(crate) fn plan_in(
+    edition: Edition,
+    file: &JobFile,
+    given: &Given,
+    cores: usize,
+    collect_results: bool,
+) -> Result<JobPlan, Diagnostics> {
     let config = config(file, given);
     let (variables, secrets) = (given.variables.clone(), given.secrets.clone());
     plan::plan_with(
@@ -85,7 +141,8 @@ fn plan_in(edition: Edition, file: &JobFile, given: &Given, cores: usize, collec
     )
 }
 
-fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> {
+/// The settings of the manifest and of the command line.
+pub(crate) fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> {
     let mut config = file.config.clone();
     config.extend(given.settings.iter().map(|(key, value)| (key.clone(), value.clone())));
     config
@@ -160,6 +217,16 @@ mod tests {
         let less = Demand::decide(&file, None, 2).unwrap();
         assert!(less.cores == 2 && less.note.unwrap().contains("asks for 4 cores, and there are 2"));
         assert_eq!(Demand::decide(&file, Some(9), 8).unwrap_err().code, Code::NotEnoughCores);
+    }
+
+    #[test]
+    fn several_workers_get_all_their_cores_or_do_not_run() {
+        let file = manifest(4, 12);
+        assert_eq!(Demand::of_each_worker(&file, 8), Ok(4));
+        assert_eq!(Demand::of_each_worker(&file, 3).unwrap_err().code, Code::NotEnoughCores);
+        assert_eq!(check_size(&file, 3, 4), Ok(()));
+        assert!(check_size(&file, 4, 4).unwrap_err().message.contains("maxParallelism is 12"));
+        assert!(check_size(&manifest(9, 512), 32, 9).unwrap_err().message.contains("at most 256 cores"));
     }
 
     #[test]

@@ -1,17 +1,19 @@
 //! `tiderace run`: starts a planned job, shows its progress, stops it on a signal, reports how it ended.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tiderace_engine::Pipeline;
+use tiderace_engine::connect::Slot;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
 use tiderace_engine::plan::{ExplainFormat, JobPlan, ViewQuery};
 use tiderace_engine::runtime::graph::{Graph, Role};
-use tiderace_engine::runtime::{CheckpointOptions, JobOptions, JobProgress, find_checkpoint};
+use tiderace_engine::runtime::{CheckpointOptions, Found, JobOptions, JobProgress, find_checkpoint};
 
 use crate::app::Console;
-use crate::command::{LogFormat, RunArgs};
+use crate::command::{LogFormat, RunArgs, RunFlags};
 use crate::connectors::{self, ConnectorReport, Waits};
 use crate::exit::Exit;
 use crate::job_file::JobFile;
@@ -25,6 +27,7 @@ use crate::result_table::ResultTable;
 use crate::slots::Slots;
 use crate::summary::{Ending, Summary};
 use crate::top::{self, Sample, Socket};
+use crate::workers;
 
 /// How often the progress is updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,11 +39,19 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const ABORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs the job of `arguments` to its end.
-pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
+pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> Exit {
     let file = match console.read(&arguments.job) {
         Ok(file) => file,
         Err(exit) => return exit,
     };
+    if let Some(count) = flags.workers {
+        return workers::run(console, &file, arguments, usize::from(count), !flags.pinning.no_pin);
+    }
+    if file.replicas > 1 {
+        let count = file.replicas;
+        console
+            .info(&format!("the manifest has {count} replicas, but the job runs in one process; --workers {count} starts them"));
+    }
     let demand = match Demand::decide(&file, arguments.job.cores, machine::cores_available()) {
         Ok(demand) => demand,
         Err(error) => return console.refuse_alone(error),
@@ -93,6 +104,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         Ok(queries) => queries,
         Err(error) => return console.refuse_alone(Diagnostic { span: None, ..error }),
     };
+    let options = JobOptions { pin: !flags.pinning.no_pin, ..job_options(&file, arguments, &demand, &plan) };
     for text in &plan.texts {
         let exit = console.rows(&format!("{}\n", text.trim_end()));
         if exit != Exit::Success {
@@ -100,7 +112,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         }
     }
     for analysis in &plan.analyses {
-        let exit = match analysis.run(job_options(&file, arguments, &demand, &plan)) {
+        let exit = match analysis.run(options.clone()) {
             Ok(text) => console.rows(&format!("{}\n", text.trim_end())),
             Err(error) => {
                 console.refuse_alone(error);
@@ -115,26 +127,17 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         return Exit::Success;
     }
     if let Some(checkpoints) = &checkpoints {
-        match find_checkpoint(checkpoints, demand.cores, file.max_parallelism) {
+        let found = workers::check_one_process(&checkpoints.directory)
+            .and_then(|()| find_checkpoint(checkpoints, demand.cores, file.max_parallelism));
+        match found {
             Ok(None) => {}
-            Ok(Some(found)) if found.finished => {
-                let directory = checkpoints.directory.display();
-                let what = if queries.is_empty() { "there is nothing to do" } else { "its views are asked, nothing is read" };
-                console.info(&format!(
-                    "the job had come to its end before, by the checkpoint in {directory}: {what} (remove the directory to run it anew)"
-                ));
-            }
-            Ok(Some(found)) => {
-                let age = Duration::from_micros(u64::try_from(now_us().saturating_sub(found.time_us)).unwrap_or(0));
-                console.info(&format!("going on from checkpoint {}, {} s old", found.version, age.as_secs()));
-            }
+            Ok(Some(found)) => console.info(&resume_note(&found, &checkpoints.directory, !queries.is_empty())),
             Err(error) => return console.refuse_alone(error),
         }
     }
-    let (summary, left_out, outcome) = drive(console, &file, arguments, &demand, &plan, checkpoints);
+    let (summary, left_out, outcome) = drive(console, &file, &demand, &plan, JobOptions { checkpoints, ..options });
     for (_, slot) in Slots::of(&plan.graph).taken() {
-        let name = given.secrets.redact(&slot.name);
-        console.info(&format!("{name} stays, and WAL piles up until the job goes on; if it never will: tiderace drop-slots"));
+        console.info(&slot_note(&slot, &given));
     }
     let exit = match outcome {
         Outcome::Drained => show_results(console, &plan, &queries),
@@ -145,6 +148,31 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
             Exit::Failed
         }
     };
+    show_summary(console, &summary, left_out);
+    exit
+}
+
+/// Tells from which checkpoint a job resumes.
+pub(crate) fn resume_note(found: &Found, directory: &Path, has_queries: bool) -> String {
+    if found.finished {
+        let directory = directory.display();
+        let what = if has_queries { "its views are asked, nothing is read" } else { "there is nothing to do" };
+        format!(
+            "the job had come to its end before, by the checkpoint in {directory}: {what} (remove the directory to run it anew)"
+        )
+    } else {
+        let age = Duration::from_micros(u64::try_from(now_us().saturating_sub(found.time_us)).unwrap_or(0));
+        format!("going on from checkpoint {}, {} s old", found.version, age.as_secs())
+    }
+}
+
+/// Warns of a replication slot that outlasts the job's process.
+pub(crate) fn slot_note(slot: &Slot, given: &Given) -> String {
+    let name = given.secrets.redact(&slot.name);
+    format!("{name} stays, and WAL piles up until the job goes on; if it never will: tiderace drop-slots")
+}
+
+pub(crate) fn show_summary(console: &Console, summary: &Summary, left_out: Option<LeftOut>) {
     let format = console.style.format;
     let warning = left_out.map(|left_out| left_out.render(format)).unwrap_or_default();
     // People look at the last lines, machines parse the last one.
@@ -152,7 +180,6 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
         LogFormat::Text => summary.render(format) + &warning,
         LogFormat::Json => warning + &summary.render(format),
     });
-    exit
 }
 
 /// How a job ended.
@@ -164,7 +191,7 @@ enum Outcome {
     Failed(Diagnostic),
 }
 
-fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQuery]) -> Exit {
+pub(crate) fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQuery]) -> Exit {
     let render = |table: ResultTable| table.render(console.is_stdout_terminal);
     let mut tables: Vec<_> = plan.results.iter().map(|result| ResultTable::of_sink(result).and_then(render)).collect();
     tables.extend(queries.iter().map(|query| ResultTable::of_query(query).and_then(render)));
@@ -187,7 +214,7 @@ fn job_options(file: &JobFile, arguments: &RunArgs, demand: &Demand, plan: &JobP
     JobOptions {
         name: file.name.clone(),
         cores: demand.cores,
-        memory_bytes: memory_bytes(arguments, plan, file),
+        memory_bytes: memory_bytes(arguments, plan, file, 1),
         state_directory: arguments.state_dir.clone().or_else(|| plan.settings.state_directory.clone()),
         io_uring: plan.settings.io_uring,
         interval_ms: plan.settings.tick.as_millis() as u64,
@@ -200,12 +227,10 @@ fn job_options(file: &JobFile, arguments: &RunArgs, demand: &Demand, plan: &JobP
 fn drive(
     console: &Console,
     file: &JobFile,
-    arguments: &RunArgs,
     demand: &Demand,
     plan: &Arc<JobPlan>,
-    checkpoints: Option<CheckpointOptions>,
+    options: JobOptions,
 ) -> (Summary, Option<LeftOut>, Outcome) {
-    let options = JobOptions { checkpoints, ..job_options(file, arguments, demand, plan) };
     let totals = Totals::of(&plan.graph);
     let signals = listen();
     let pipeline = Pipeline::run(plan.clone(), options);
@@ -222,7 +247,7 @@ fn drive(
         }
         if sampled.0.elapsed() >= top::INTERVAL {
             let now = Sample::of(&file.name, job);
-            screen.limit = format!("  limited by {}", now.bottleneck(&sampled.1));
+            screen.set_bottleneck(&now, &sampled.1);
             sampled = (Instant::now(), now);
         }
         match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(POLL_INTERVAL)) {
@@ -242,7 +267,7 @@ fn drive(
                 let end = job.progress();
                 connectors::at_end(&job.connectors()).iter().for_each(|text| console.info(text));
                 pipeline.abandon();
-                return (summary(file, demand, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
+                return (summary(file, demand.cores, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
@@ -270,13 +295,13 @@ fn drive(
     match job.wait() {
         Ok(report) => {
             let ending = if is_stopping { Ending::Stopped } else { Ending::Finished };
-            (summary(file, demand, &report.progress, ending), LeftOut::of(&report.progress), Outcome::Drained)
+            (summary(file, demand.cores, &report.progress, ending), LeftOut::of(&report.progress), Outcome::Drained)
         }
         Err(error) => {
             let end = job.progress();
             // In a local run, the error may quote the refused record.
             let error = job.refused_record().map_or(error.clone(), |record| record.told_with(error));
-            (summary(file, demand, &end, Ending::Failed), LeftOut::of(&end), Outcome::Failed(error))
+            (summary(file, demand.cores, &end, Ending::Failed), LeftOut::of(&end), Outcome::Failed(error))
         }
     }
 }
@@ -293,19 +318,20 @@ fn checkpoints(arguments: &RunArgs, plan: &JobPlan, file: &JobFile, given: &Give
     })
 }
 
-/// Precedence: the command line, then SET and `config`, then the manifest's resources, then half of the available memory.
-fn memory_bytes(arguments: &RunArgs, plan: &JobPlan, file: &JobFile) -> usize {
+/// Precedence: the command line, then SET and `config`, then the manifest's resources, then half of the available memory,
+/// divided among the job's `processes`.
+pub(crate) fn memory_bytes(arguments: &RunArgs, plan: &JobPlan, file: &JobFile, processes: usize) -> usize {
     let to_usize = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     let asked = arguments.memory.as_ref().map(|m| to_usize(m.bytes()));
     asked
         .or(plan.settings.memory_bytes)
         .or_else(|| file.memory.as_ref().map(|m| to_usize(m.bytes())))
-        .or_else(|| machine::memory_available_bytes().map(|bytes| to_usize(bytes / 2)))
+        .or_else(|| machine::memory_available_bytes().map(|bytes| to_usize(bytes / 2) / processes))
         .unwrap_or(JobOptions::default().memory_bytes)
 }
 
 /// How much each source has to read, if it knows.
-struct Totals(Vec<SourceTotal>);
+pub(crate) struct Totals(Vec<SourceTotal>);
 
 struct SourceTotal {
     name: String,
@@ -314,7 +340,7 @@ struct SourceTotal {
 }
 
 impl Totals {
-    fn of(graph: &Graph) -> Self {
+    pub fn of(graph: &Graph) -> Self {
         let sources = graph.nodes.iter().filter_map(|node| match &node.role {
             Role::Source(spec) => {
                 let rows = spec.source.rows_hint();
@@ -327,7 +353,7 @@ impl Totals {
         Self(sources.collect())
     }
 
-    fn observe(&self, now: &JobProgress, told: &[ConnectorReport]) -> Observation {
+    pub fn observe(&self, now: &JobProgress, told: &[ConnectorReport]) -> Observation {
         let total = |name: &str| self.0.iter().find(|total| total.name == name);
         let sources = now.sources().map(|node| SourceObservation {
             name: node.name.clone(),
@@ -350,12 +376,12 @@ impl Totals {
     }
 }
 
-fn summary(file: &JobFile, demand: &Demand, end: &JobProgress, ending: Ending) -> Summary {
+pub(crate) fn summary(file: &JobFile, cores: usize, end: &JobProgress, ending: Ending) -> Summary {
     let rejected = end.nodes.iter().flat_map(|node| node.rejected.iter().map(|(code, n)| (node.name.clone(), *code, *n)));
     Summary {
         job: file.name.clone(),
         elapsed: end.elapsed,
-        cores: demand.cores,
+        cores,
         rows_in: end.sources().map(|node| (node.name.clone(), node.rows_in)).collect(),
         rows_out: end.sinks().map(|node| (node.name.clone(), node.rows_out)).collect(),
         late: end.nodes.iter().filter(|node| node.late_rows > 0).map(|node| (node.name.clone(), node.late_rows)).collect(),
@@ -366,7 +392,7 @@ fn summary(file: &JobFile, demand: &Demand, end: &JobProgress, ending: Ending) -
 }
 
 /// Shows progress in the form that suits the console.
-struct Screen {
+pub(crate) struct Screen {
     live: Option<Live>,
     meter: Meter,
     interval: Option<Duration>,
@@ -377,7 +403,7 @@ struct Screen {
 }
 
 impl Screen {
-    fn new(console: &Console, graph: &Graph, first: &Observation) -> Self {
+    pub fn new(console: &Console, graph: &Graph, first: &Observation) -> Self {
         let is_json = console.style.format == LogFormat::Json;
         // Rows on the same terminal would garble the lines that are redrawn.
         let prints = console.is_stdout_terminal
@@ -387,7 +413,11 @@ impl Screen {
         Self { live, meter: Meter::default(), interval, shown: Instant::now(), is_json, limit: String::new() }
     }
 
-    fn show(&mut self, console: &Console, now: &Observation) {
+    pub fn set_bottleneck(&mut self, now: &Sample, before: &Sample) {
+        self.limit = format!("  limited by {}", now.bottleneck(before));
+    }
+
+    pub fn show(&mut self, console: &Console, now: &Observation) {
         if let Some(live) = &self.live {
             live.show_with(now, &self.meter.rates(now), now_us(), &self.limit);
         } else if self.interval.is_some_and(|interval| self.shown.elapsed() >= interval) {
@@ -404,7 +434,7 @@ impl Screen {
         }
     }
 
-    fn say(&self, console: &Console, text: &str) {
+    pub fn say(&self, console: &Console, text: &str) {
         match &self.live {
             Some(live) => live.print(&format!("{text}\n")),
             None => console.info(text),

@@ -60,16 +60,23 @@ async fn livez(State(health): State<Health>) -> Response {
     verdict(true, "ok")
 }
 
-/// Whether rows flow, or the job ended normally.
+/// Whether rows flow, or the job ended normally. One of several workers is ready once it is in the Raft group: otherwise the loss of
+/// one pod would make all unready, and so free to be evicted.
 async fn readyz(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let state = host.state();
-    let is_ready = matches!(state, WorkerState::Running | WorkerState::Finished | WorkerState::Stopped);
+    let is_ready = match state {
+        WorkerState::Running | WorkerState::Finished | WorkerState::Stopped => true,
+        WorkerState::Starting | WorkerState::Draining => {
+            host.group().is_some_and(|group| group.workers > 1 && group.status().in_group)
+        }
+        WorkerState::Failed => false,
+    };
     ([(NOTICES_HEADER, host.notices_version().to_string())], verdict(is_ready, &format!("{state:?}"))).into_response()
 }
 
 /// Whether planning is over. Loading much state may take longer than the kubelet waits for a start; from then on `/livez` checks that it
-/// makes progress.
+/// makes progress. Waiting for other workers counts as progress.
 async fn startupz(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let state = host.state();

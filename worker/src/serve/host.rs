@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tiderace_crds::admin::{
     DropSlotsReply, ExceptionsReply, FullStatusReply, Notice, Problem, StatusReply, StopMode, WorkerState,
 };
-use tiderace_engine::connect::{Secrets, Slot};
+use tiderace_engine::connect::{Secrets, Slot, SourceRef};
 use tiderace_engine::error::Code;
 use tiderace_engine::operators::{PORT_LATE, PORT_REJECTED};
 use tiderace_engine::runtime::graph::Graph;
@@ -18,6 +18,9 @@ use tracing::field::Empty;
 use super::exceptions::{Exceptions, Refused};
 use super::fence::{Fence, Stale};
 use super::notices::Notices;
+use super::tally::{Load, Tally};
+use crate::counters::without_state;
+use crate::group::{Group, Refusals, RunEnd};
 use crate::slots::Slots;
 
 /// How often a job is polled.
@@ -40,6 +43,8 @@ pub(crate) struct Planned {
     pub budget_bytes: usize,
     /// Nodes whose late rows go to a sink, and those whose refused rows do.
     pub kept: BTreeSet<(String, Kept)>,
+    /// `None` if the job keeps no checkpoints.
+    pub checkpoint_interval: Option<Duration>,
 }
 
 /// Rows that are kept although they were late or refused.
@@ -73,7 +78,7 @@ impl Planned {
 pub(crate) struct Moment {
     pub state: WorkerState,
     pub planned: Option<Planned>,
-    pub progress: Option<JobProgress>,
+    pub tally: Tally,
     pub silent: Vec<SilentSource>,
     pub connectors: Vec<crate::connectors::ConnectorReport>,
     pub slots: Vec<(String, Slot)>,
@@ -81,7 +86,7 @@ pub(crate) struct Moment {
     pub exceptions_total: u64,
 }
 
-/// Shared by the threads of the process. A job runs in it at most once.
+/// Shared by the threads of the process.
 #[derive(Debug)]
 pub(crate) struct Host {
     job: String,
@@ -91,8 +96,9 @@ pub(crate) struct Host {
     started_ms: i64,
     facts: Mutex<Facts>,
     exceptions: Mutex<Exceptions>,
-    /// The running job; freed when it ends.
-    running: Mutex<Option<Arc<Job>>>,
+    /// The totals of the runs that have ended, and the current run. One lock, so that no run is counted twice or not at all.
+    runs: Mutex<(Tally, Option<Arc<Job>>)>,
+    group: OnceLock<Arc<Group>>,
     state: watch::Sender<WorkerState>,
     /// When the job was last polled.
     looked: Mutex<Instant>,
@@ -108,17 +114,17 @@ pub(crate) struct Host {
 struct Facts {
     planned: Option<Planned>,
     error: Option<Problem>,
-    /// Counts at the end.
-    last: Option<JobProgress>,
+    /// Those of the current run, by name.
+    sources: Vec<(String, SourceRef)>,
+    load: Load,
+    refusals: Refusals,
     /// The status of a job that ended in an earlier process.
     before: Option<StatusReply>,
     operation_id: Option<String>,
     /// How the job was asked to stop, if it was.
     asked: Option<StopMode>,
-    /// When rows started to flow.
+    /// When rows started to flow in the current or last run.
     running_since_ms: Option<i64>,
-    /// How many checkpoints were completed, and the time of the last one; none where the job keeps none.
-    checkpoints: Option<(u64, Option<i64>)>,
     notices: Notices,
     /// By sink; it outlasts the job.
     unsent_rows: BTreeMap<String, u64>,
@@ -148,7 +154,8 @@ impl Host {
             started_ms: now_ms(),
             facts: Mutex::default(),
             exceptions: Mutex::new(Exceptions::new(epoch)),
-            running: Mutex::default(),
+            runs: Mutex::default(),
+            group: OnceLock::new(),
             state: watch::Sender::new(WorkerState::Starting),
             looked: Mutex::new(Instant::now()),
             opening: Mutex::default(),
@@ -203,9 +210,34 @@ impl Host {
         self.epoch
     }
 
+    /// When the process started, Unix milliseconds.
+    pub fn started_ms(&self) -> i64 {
+        self.started_ms
+    }
+
+    /// Records the plan.
+    pub fn set_planned(&self, planned: Planned) {
+        lock(&self.facts).planned = Some(planned);
+    }
+
+    /// Records this worker's Raft node.
+    pub fn set_group(&self, group: Arc<Group>) {
+        self.group.get_or_init(|| group);
+    }
+
+    /// This worker's Raft node, once it has started.
+    pub fn group(&self) -> Option<&Arc<Group>> {
+        self.group.get()
+    }
+
     /// The job's current state.
     pub fn state(&self) -> WorkerState {
         *self.state.borrow()
+    }
+
+    /// Whether the job has stopped, finished or failed.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.state(), WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed)
     }
 
     /// Subscribes to changes of the job's state.
@@ -224,12 +256,18 @@ impl Host {
     }
 
     fn set_state(&self, state: WorkerState) {
-        if state == WorkerState::Running {
+        if self.state.send_replace(state) != state {
+            tracing::info!(job = %self.job, epoch = self.epoch, state = ?state, "state");
+        }
+    }
+
+    /// Sets the state if it is one of `from`. Atomic, as orders arrive on other threads.
+    fn change_state(&self, from: &[WorkerState], to: WorkerState) {
+        if to == WorkerState::Running {
             lock(&self.facts).running_since_ms.get_or_insert_with(now_ms);
         }
-        let changed = self.state.send_replace(state) != state;
-        if changed {
-            tracing::info!(job = %self.job, epoch = self.epoch, state = ?state, "state");
+        if self.state.send_if_modified(|state| from.contains(state) && std::mem::replace(state, to) != to) {
+            tracing::info!(job = %self.job, epoch = self.epoch, state = ?to, "state");
         }
     }
 
@@ -286,6 +324,16 @@ impl Host {
         false
     }
 
+    /// Whether a signal or an order has asked this worker to stop.
+    pub fn is_asked_to_stop(&self) -> bool {
+        lock(&self.facts).asked.is_some()
+    }
+
+    /// Records the order that has stopped the job, which another worker may have received.
+    pub fn set_operation_id(&self, id: String) {
+        lock(&self.facts).operation_id.get_or_insert(id);
+    }
+
     /// Sets the slots of a checkpointed job, and whether its checkpoints may outlive the working directory.
     pub fn set_slots(&self, slots: Slots, are_kept: bool) {
         let mut facts = lock(&self.facts);
@@ -333,40 +381,30 @@ impl Host {
     }
 
     fn running(&self) -> Option<Arc<Job>> {
-        lock(&self.running).clone()
+        lock(&self.runs).1.clone()
     }
 
     /// Performs the order, if there is a job.
     fn execute_order(&self) {
-        let asked = lock(&self.facts).asked;
-        let (Some(asked), Some(job)) = (asked, self.running()) else { return };
-        match asked {
-            StopMode::Drain => job.stop(),
-            StopMode::Cancel => job.abort(),
+        let order = {
+            let facts = lock(&self.facts);
+            facts.asked.map(|mode| (mode, facts.operation_id.clone()))
+        };
+        let (Some(order), Some(job)) = (order, self.running()) else { return };
+        match order {
+            (StopMode::Drain, Some(id)) => job.stop_by_order(&id),
+            (StopMode::Drain, None) => job.stop(),
+            (StopMode::Cancel, _) => job.abort(),
         }
-        if matches!(self.state(), WorkerState::Starting | WorkerState::Running) {
-            self.set_state(WorkerState::Draining);
-        }
+        self.change_state(&[WorkerState::Starting, WorkerState::Running], WorkerState::Draining);
     }
 
-    /// Runs a job to its end; blocks. `start` isn't called if a stop was already requested. `ended` gets the last status of a job
-    /// that finished or stopped, before that status is published.
-    pub fn run(&self, planned: Planned, start: impl FnOnce() -> Job, ended: impl FnOnce(&StatusReply)) {
-        let end = |state| {
-            ended(&StatusReply { state, ..self.status() });
-            self.set_state(state);
-        };
-        {
-            let mut facts = lock(&self.facts);
-            facts.planned = Some(planned);
-            if facts.asked.is_some() {
-                drop(facts);
-                return end(WorkerState::Stopped);
-            }
-        }
-        let job = Arc::new(start());
-        *lock(&self.running) = Some(job.clone());
-        // Apply an order that arrived before the job existed.
+    /// Watches one run to its end; blocks. Also returns how long rows flowed. A failure is recorded.
+    pub fn watch(&self, group: &Group, graph: &Graph, job: Job) -> (RunEnd, Duration) {
+        let job = Arc::new(job);
+        lock(&self.runs).1 = Some(job.clone());
+        lock(&self.facts).sources = graph.sources().map(|(name, source)| (name.to_owned(), source.clone())).collect();
+        // Apply an order that arrived before the run existed.
         self.execute_order();
         let span = tracing::info_span!(
             "run",
@@ -378,81 +416,136 @@ impl Host {
             outcome = Empty,
         )
         .entered();
-        let mut opening = Some(tracing::info_span!("open", job = %self.job, epoch = self.epoch));
-        let mut opened: Option<Instant> = None;
         let mut logged: Vec<(Refused, Instant)> = Vec::new();
-        let mut waits = crate::connectors::Waits::default();
-        let warn = |texts: Vec<String>| texts.iter().for_each(|text| tracing::warn!(job = %self.job, "{}", self.redact(text)));
-        while !job.is_settled() {
-            warn(waits.news(&job.connectors()));
-            let progress = job.progress();
-            self.note_connectors(&job, progress.elapsed);
-            if self.state() == WorkerState::Starting {
-                self.note_opening(job.opening_steps());
-                let open_for = job.is_open().then(|| opened.get_or_insert_with(Instant::now).elapsed());
-                if open_for.is_some_and(|time| progress.epoch.0 >= 1 || time > FIRST_EPOCH_WAIT) {
-                    drop(opening.take());
-                    self.set_state(WorkerState::Running);
-                }
-            }
-            lock(&self.facts).checkpoints = job.completed_checkpoints();
-            self.observe(&progress, &mut logged);
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        warn(crate::connectors::at_end(&job.connectors()));
-        self.note_connectors(&job, job.progress().elapsed);
-        let outcome = job.wait();
-        let progress = job.progress();
-        self.observe(&progress, &mut logged);
+        let opened = self.poll(group, &job, &mut logged);
+        self.warn(&crate::connectors::at_end(&job.connectors()));
+        let end = group.end_of(&job, || self.is_asked_to_stop());
+        self.observe(&job, &mut logged);
         self.write_exceptions(true);
-        drop(opening);
-        let (asked, operation_id) = {
-            let mut facts = lock(&self.facts);
-            facts.last = Some(without_state(progress.clone()));
-            facts.checkpoints = job.completed_checkpoints();
-            (facts.asked, facts.operation_id.clone())
-        };
-        let refused = job.refused_record();
-        // The process may stay up for a long time, so the plan and the content of views are freed.
-        *lock(&self.running) = None;
+        let (progress, refused) = (job.progress(), job.refused_record());
+        {
+            // The process may stay up for a long time, so the plan and the content of views are freed.
+            let mut runs = lock(&self.runs);
+            let mut tally = runs.0.clone().plus(&job);
+            tally.progress = tally.progress.map(without_state);
+            tally.interrupted_runs += u64::from(matches!(end, RunEnd::Interrupted(_)));
+            *runs = (tally, None);
+        }
         drop(job);
+        {
+            let mut facts = lock(&self.facts);
+            (facts.load, facts.sources) = Default::default();
+        }
         let rows_in = progress.sources().map(|node| node.rows_in).sum::<u64>();
         let rows_out = progress.sinks().map(|node| node.rows_out).sum::<u64>();
         let elapsed_ms = progress.elapsed.as_millis() as u64;
-        tracing::info!(job = %self.job, rows_in, rows_out, elapsed_ms, "the job has ended");
+        let what = if matches!(end, RunEnd::Interrupted(_)) { "run" } else { "job" };
+        tracing::info!(job = %self.job, rows_in, rows_out, elapsed_ms, "the {what} has ended");
         span.record("rows_in", rows_in);
         span.record("rows_out", rows_out);
-        if let Some(operation_id) = &operation_id {
+        if let Some(operation_id) = &lock(&self.facts).operation_id {
             span.record("operation_id", operation_id);
         }
-        let state = match (outcome, asked) {
-            (Err(error), _) => {
-                span.record("outcome", "Failed");
-                let told = refused.map_or_else(|| error.clone(), |record| record.told_with(error.clone()));
-                let [problem, told] = [error, told].map(|error| match self.hidden.get() {
-                    Some(secrets) => crate::plan_check::problem(&secrets.redact_diagnostic(error), None),
-                    None => crate::plan_check::problem(&error, None),
-                });
-                return self.fail_with_details(problem, told);
-            }
-            (Ok(_), Some(_)) => WorkerState::Stopped,
-            (Ok(_), None) => WorkerState::Finished,
+        let outcome = match &end {
+            RunEnd::Finished => "Finished",
+            RunEnd::Ordered(_) | RunEnd::Stopped { .. } => "Stopped",
+            RunEnd::Interrupted(_) => "Interrupted",
+            RunEnd::Failed(_) => "Failed",
         };
-        span.record("outcome", tracing::field::debug(state));
+        span.record("outcome", outcome);
         // Close the span before publishing the job's end, after which the process may exit.
         drop(span);
-        end(state);
+        if let RunEnd::Failed(error) = &end {
+            let told = refused.map_or_else(|| error.clone(), |record| record.told_with(error.clone()));
+            let [problem, told] = [error.clone(), told].map(|error| match self.hidden.get() {
+                Some(secrets) => crate::plan_check::problem(&secrets.redact_diagnostic(error), None),
+                None => crate::plan_check::problem(&error, None),
+            });
+            self.fail_with_details(problem, told);
+        }
+        (end, opened.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 
-    fn note_opening(&self, steps: u64) {
+    /// Polls a run until it has ended. Returns when it opened.
+    fn poll(&self, group: &Group, job: &Job, logged: &mut Vec<(Refused, Instant)>) -> Option<Instant> {
+        let mut opening = Some(tracing::info_span!("open", job = %self.job, epoch = self.epoch));
+        let mut opened: Option<Instant> = None;
+        let mut waits = crate::connectors::Waits::default();
+        let mut awaited = None;
+        while !job.is_settled() {
+            self.warn(&waits.news(&job.connectors()));
+            if group.has_failed() {
+                job.abort();
+            }
+            if self.state() == WorkerState::Starting {
+                self.note_opening(job.opening_steps(), group.waits_for_peers());
+                self.attend_to_peers(group, &mut awaited);
+                let open_for = job.is_open().then(|| opened.get_or_insert_with(Instant::now).elapsed());
+                if open_for.is_some_and(|time| job.progress().epoch.0 >= 1 || time > FIRST_EPOCH_WAIT) {
+                    drop(opening.take());
+                    self.change_state(&[WorkerState::Starting], WorkerState::Running);
+                }
+            }
+            self.observe(job, logged);
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        opened
+    }
+
+    /// Before rows flow: logs whom this worker waits for, and follows an order that it has missed.
+    fn attend_to_peers(&self, group: &Group, awaited: &mut Option<String>) {
+        if group.workers == 1 {
+            return;
+        }
+        let refused = lock(&self.facts).refusals.news(&group.status());
+        for problem in refused.iter().map(|error| crate::plan_check::problem(error, None)) {
+            tracing::warn!(code = problem.code, hint = problem.hint, "{}", problem.message);
+            lock(&self.exceptions).add(String::new(), problem, 1, now_ms());
+        }
+        if let Some(now) = group.waiting_for().filter(|now| awaited.as_ref() != Some(now)) {
+            tracing::info!(job = %self.job, "waiting for {now}");
+            *awaited = Some(now);
+        }
+        // As with end marks, an order to a job without a uid holds only for the processes that received it.
+        if let Some(id) = group.agreed_order().filter(|_| self.uid.is_some()) {
+            self.stop(Some(&id), StopMode::Drain);
+        }
+    }
+
+    /// Waits between two runs; returns early if this worker is asked to stop.
+    pub fn pause(&self, pause: Duration) {
+        lock(&self.facts).running_since_ms = None;
+        self.note_opening(0, true);
+        self.change_state(&[WorkerState::Running], WorkerState::Starting);
+        let began = Instant::now();
+        while began.elapsed() < pause && !self.is_asked_to_stop() {
+            *lock(&self.looked) = Instant::now();
+            std::thread::sleep(POLL_INTERVAL.min(pause));
+        }
+    }
+
+    /// Publishes that the job has finished or stopped. `ended` gets the last status before.
+    pub fn end(&self, state: WorkerState, ended: impl FnOnce(&StatusReply)) {
+        ended(&StatusReply { state, ..self.status() });
+        self.set_state(state);
+    }
+
+    fn warn(&self, texts: &[String]) {
+        texts.iter().for_each(|text| tracing::warn!(job = %self.job, "{}", self.redact(text)));
+    }
+
+    fn note_opening(&self, steps: u64, waits_for_peers: bool) {
         let mut opening = lock(&self.opening);
-        if opening.is_none_or(|(before, _)| before != steps) {
+        if waits_for_peers || opening.is_none_or(|(before, _)| before != steps) {
             *opening = Some((steps, Instant::now()));
         }
     }
 
-    fn observe(&self, progress: &JobProgress, logged: &mut Vec<(Refused, Instant)>) {
+    fn observe(&self, job: &Job, logged: &mut Vec<(Refused, Instant)>) {
         *lock(&self.looked) = Instant::now();
+        let Some(progress) = &self.tally().progress else { return };
+        self.note_connectors(job, progress.elapsed);
+        lock(&self.facts).load.observe(progress);
         let news = lock(&self.exceptions).observe(progress, now_ms());
         logged.retain(|(_, at)| at.elapsed() < REFUSED_LOG_INTERVAL);
         for one in news {
@@ -477,18 +570,33 @@ impl Host {
         self.hidden.get().map_or_else(|| text.to_owned(), |secrets| secrets.redact(text))
     }
 
+    /// By source, the partitions that this worker reads.
+    pub fn partitions(&self) -> BTreeMap<String, Vec<String>> {
+        let sources = lock(&self.facts).sources.clone();
+        let named = |source: &SourceRef| source.assigned_splits().iter().map(|split| self.redact(split)).collect();
+        sources.iter().map(|(name, source)| (name.clone(), named(source))).collect()
+    }
+
+    /// The totals of all runs, including the current one.
+    fn tally(&self) -> Tally {
+        let (ended, running) = lock(&self.runs).clone();
+        match running {
+            Some(job) => ended.plus(&job),
+            None => ended,
+        }
+    }
+
     /// The job's current progress.
     pub fn moment(&self) -> Moment {
-        let (planned, last, slots) = {
+        let (planned, slots) = {
             let facts = lock(&self.facts);
-            (facts.planned.clone(), facts.last.clone(), facts.slots.taken())
+            (facts.planned.clone(), facts.slots.taken())
         };
         let running = self.running();
-        let progress = last.or_else(|| running.as_ref().map(|job| job.progress()));
         Moment {
             state: self.state(),
             planned,
-            progress,
+            tally: self.tally(),
             silent: running.as_ref().map(|job| job.silent_sources()).unwrap_or_default(),
             connectors: running.as_ref().map(|job| job.connectors()).unwrap_or_default(),
             slots,
@@ -504,7 +612,7 @@ impl Host {
         if let Some(before) = &facts.before {
             return StatusReply { operation_id: facts.operation_id.clone(), started_ms: self.started_ms, ..before.clone() };
         }
-        let progress = moment.progress.as_ref();
+        let progress = moment.tally.progress.as_ref();
         let sum = |count: fn(&JobProgress) -> u64| progress.map_or(0, count);
         StatusReply {
             job: self.job.clone(),
@@ -529,14 +637,23 @@ impl Host {
     pub fn full_status(&self) -> FullStatusReply {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
         let mut reply = FullStatusReply::new(self.status(), silent.iter().map(crate::progress::silent_reply).collect());
+        let (checkpoints, mut partitions) = (self.tally().checkpoints, self.partitions());
+        partitions.retain(|_, splits| !splits.is_empty());
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };
         reply.notices = facts.notices.told.iter().map(redacted).collect();
         reply.notices_version = facts.notices.version;
         reply.unsent_rows.clone_from(&facts.unsent_rows);
         reply.running_since_ms = facts.running_since_ms;
-        reply.checkpoints_completed = facts.checkpoints.map(|(count, _)| count);
-        reply.last_checkpoint_ms = facts.checkpoints.and_then(|(_, time_us)| time_us).map(|us| us / 1000);
+        reply.checkpoints_completed = checkpoints.map(|checkpoints| checkpoints.completed);
+        reply.last_checkpoint_ms = checkpoints.and_then(|checkpoints| checkpoints.last).map(|last| last.time_us / 1000);
+        reply.cluster = self.group().map(|group| {
+            let mut cluster = super::peers::cluster_status(group, facts.planned.as_ref().map_or(1, |planned| planned.cores));
+            cluster.waiting_for = group.waiting_for().filter(|_| !self.has_ended());
+            cluster.partitions = partitions;
+            cluster.busy = facts.load.busy_share();
+            cluster
+        });
         reply
     }
 
@@ -544,15 +661,6 @@ impl Host {
     pub fn exceptions(&self, since_ms: i64) -> ExceptionsReply {
         lock(&self.exceptions).reply(since_ms, |text| self.redact(text))
     }
-}
-
-/// The last counts of a job whose state is freed.
-fn without_state(mut progress: JobProgress) -> JobProgress {
-    progress.cores.iter_mut().for_each(|core| core.state_bytes = 0);
-    for node in &mut progress.nodes {
-        (node.state_bytes, node.queued_bytes, node.outbound_bytes) = (0, 0, 0);
-    }
-    progress
 }
 
 /// A meaningful watermark: neither before the first row nor at the end of the input.

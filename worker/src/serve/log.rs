@@ -18,8 +18,10 @@ pub(crate) type Hidden = Arc<OnceLock<Secrets>>;
 /// invalid filter. Has no effect if logging is already set up.
 pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Exporter>, String> {
     let filter = &arguments.log_filter;
-    let filter =
-        EnvFilter::try_new(with_engine_crates(filter)).map_err(|error| format!("'{filter}' is no log filter: {error}"))?;
+    // openraft logs every missed heartbeat as an error. The cluster crate logs what matters.
+    let raft = if filter.contains("openraft") { "" } else { "openraft=off," };
+    let filter = EnvFilter::try_new(format!("{raft}{}", with_engine_crates(filter)))
+        .map_err(|error| format!("'{filter}' is no log filter: {error}"))?;
     let lines = tracing_subscriber::fmt::layer()
         .json()
         .flatten_event(true)

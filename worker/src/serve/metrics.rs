@@ -5,15 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use prometheus::{CounterVec, Encoder, GaugeVec, Opts, Registry, TextEncoder};
 use tiderace_crds::admin::WorkerState;
 use tiderace_engine::error::Code;
 use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
 
-use super::host::{Host, Kept, Moment, Planned, watermark_us};
+use super::host::{Host, Kept, Moment, Planned, now_ms, watermark_us};
+use super::tally::Tally;
 use super::tls::CertificateCounts;
 use crate::connectors::ConnectorReport;
+use crate::group::Group;
 use crate::machine;
 
 /// Whether a value only grows.
@@ -62,6 +65,7 @@ metrics! {
     ROWS_KEPT_ASIDE = Counter "tiderace_rows_kept_aside_total" ["node", "cause"] "Rows that took no further part and went to `LATE DATA TO` or to a dead-letter table, by node and cause.";
     SPLITS_OPENED = Counter "tiderace_source_splits_opened_total" ["source"] "Splits (files, partitions) that a source opened.";
     SPLITS_FINISHED = Counter "tiderace_source_splits_finished_total" ["source"] "Splits that a source read to their end.";
+    PARTITIONS = Gauge "tiderace_source_partitions" ["source"] "Partitions of a source that this worker reads now; 0 for a source that has none.";
     SOURCE_ENDED = Gauge "tiderace_source_ended" ["source"] "1 when a source has ended, by itself or because the job was stopped.";
     WATERMARK = Gauge "tiderace_watermark_timestamp_seconds" ["node", "kind"] "Watermark of a node as Unix time: no row before it is expected. Absent where there is none, and at the end of the input.";
     LAG = Gauge "tiderace_lag_seconds" ["node", "kind"] "How far a node's watermark is behind the wall clock; 0 for a source that has read all there is, and behind such sources alone how far it is behind theirs. Absent without a watermark.";
@@ -78,7 +82,7 @@ metrics! {
     NODE_QUEUED = Gauge "tiderace_node_queued_bytes" ["node", "kind"] "What waits in front of a node.";
     NODE_OUTBOUND = Gauge "tiderace_node_outbound_bytes" ["node", "kind"] "What waits behind a node to cross to other cores.";
     EPOCHS = Counter "tiderace_epochs_total" [] "Epochs that every node has completed on every core.";
-    CORES = Gauge "tiderace_cores" [] "Pinned cores of the job.";
+    CORES = Gauge "tiderace_cores" [] "Cores of this worker.";
     CORE_BUSY = Counter "tiderace_core_busy_seconds_total" ["core"] "Time that a core worked.";
     CORE_IDLE = Counter "tiderace_core_idle_seconds_total" ["core"] "Time that a core had nothing to do.";
     CORE_TURN = Gauge "tiderace_core_longest_turn_seconds" ["core"] "The longest time since the start that a core worked without looking at its queues and clock.";
@@ -92,6 +96,30 @@ metrics! {
     STATE_PAGES_WRITTEN = Counter "tiderace_state_pages_written_total" ["core"] "Pages that a core wrote to its `state.directory`.";
     STATE_PAGES_READ = Counter "tiderace_state_pages_read_total" ["core"] "Pages that a core read back from its `state.directory`.";
     STATE_PAGES_AWAITED = Counter "tiderace_state_pages_waited_for_total" ["core"] "Those of them for which the core stood and waited.";
+    CHECKPOINTS_COMPLETED = Counter "tiderace_checkpoints_completed_total" [] "Checkpoints that all workers have completed. Absent, like the other checkpoint metrics, if the job keeps none.";
+    CHECKPOINTS_FAILED = Counter "tiderace_checkpoints_failed_total" [] "Checkpoints that began and were not completed.";
+    CHECKPOINT_INTERVAL = Gauge "tiderace_checkpoint_interval_seconds" [] "The setting `checkpoint.interval`.";
+    CHECKPOINT_AGE = Gauge "tiderace_checkpoint_age_seconds" [] "Time since the last checkpoint, or since the start of the process if it has completed none. Absent once the job has ended.";
+    CHECKPOINT_TIME = Gauge "tiderace_checkpoint_timestamp_seconds" [] "Unix time of the last checkpoint. Absent, like the next three, until the process has completed one.";
+    CHECKPOINT_VERSION = Gauge "tiderace_checkpoint_version" [] "The number of the last checkpoint.";
+    CHECKPOINT_DURATION = Gauge "tiderace_checkpoint_duration_seconds" [] "How long the last checkpoint took.";
+    CHECKPOINT_SIZE = Gauge "tiderace_checkpoint_size_bytes" [] "The size of this worker's part of the last checkpoint.";
+    WORKERS = Gauge "tiderace_workers" [] "The number of workers of the job.";
+    WORKERS_MISSING = Gauge "tiderace_workers_missing" [] "Other workers that this one cannot reach or refuses.";
+    VNODES = Gauge "tiderace_worker_vnodes" [] "Vnodes that this worker's cores own.";
+    RUN = Gauge "tiderace_run" [] "The number of the current or last run. It grows each time the workers start or resume.";
+    RUNS_INTERRUPTED = Counter "tiderace_runs_interrupted_total" [] "Runs that ended because another worker failed, shut down or was unreachable.";
+    RAFT_IS_LEADER = Gauge "tiderace_raft_is_leader" [] "1 if this worker is the Raft leader.";
+    RAFT_HAS_LEADER = Gauge "tiderace_raft_has_leader" [] "1 if this worker knows a Raft leader. Without one, no run starts and no checkpoint completes.";
+    RAFT_TERM = Gauge "tiderace_raft_term" [] "The Raft term.";
+    RAFT_COMMIT_INDEX = Gauge "tiderace_raft_commit_index" [] "The index of the last Raft log entry that this worker knows as committed.";
+    RAFT_PENDING = Gauge "tiderace_raft_pending_proposals" [] "Proposals of this worker that are not committed yet.";
+    RAFT_LEADER_CHANGES = Counter "tiderace_raft_leader_changes_total" [] "Leaders that this worker has seen after the first.";
+    SENT_BYTES = Counter "tiderace_network_sent_bytes_total" [] "Bytes of rows and marks sent to other workers.";
+    RECEIVED_BYTES = Counter "tiderace_network_received_bytes_total" [] "Bytes of rows and marks received from other workers.";
+    SENT_ROWS = Counter "tiderace_network_sent_rows_total" [] "Rows sent to other workers.";
+    RECEIVED_ROWS = Counter "tiderace_network_received_rows_total" [] "Rows received from other workers.";
+    REJECTED_CONNECTIONS = Counter "tiderace_network_rejected_connections_total" [] "Connections to the peer port that were refused for their certificate, job, deploy epoch or build, or because there were too many.";
     MEMORY_PEAK = Gauge "tiderace_memory_peak_bytes" [] "The most memory that the process held.";
     MEMORY_LIMIT = Gauge "tiderace_memory_limit_bytes" [] "Memory that cgroup and machine leave to the process.";
     EXCEPTIONS = Counter "tiderace_exceptions_total" [] "Errors and refused rows, as `/v1/exceptions` counts them.";
@@ -154,6 +182,11 @@ impl Page {
         Ok(())
     }
 
+    /// Sets metrics without labels.
+    fn set_all(&self, values: &[(&'static str, u64)]) -> prometheus::Result<()> {
+        values.iter().try_for_each(|(name, value)| self.set(name, &[], *value as f64))
+    }
+
     fn text(&self) -> prometheus::Result<String> {
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
@@ -205,9 +238,6 @@ fn connectors(page: &Page, silent: &[SilentSource], told: &[ConnectorReport]) ->
         if let Some(behind) = status.behind {
             page.set(BEHIND, &labels, behind as f64)?;
         }
-        for (cause, count) in &status.counts {
-            page.set(PASSED_OVER, &[name, cause], *count as f64)?;
-        }
     }
     Ok(())
 }
@@ -223,7 +253,17 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
     if let Some(planned) = &moment.planned {
         page.set(CORES, &[], planned.cores as f64)?;
     }
-    if let Some(progress) = &moment.progress {
+    for (source, splits) in host.partitions() {
+        page.set(PARTITIONS, &[&source], splits.len() as f64)?;
+    }
+    tally(page, &moment.tally)?;
+    if let Some(interval) = moment.planned.as_ref().and_then(|planned| planned.checkpoint_interval) {
+        checkpoints(page, host, interval, &moment.tally)?;
+    }
+    if let Some(group) = host.group() {
+        raft(page, group, moment.planned.as_ref().map_or(1, |planned| planned.cores))?;
+    }
+    if let Some(progress) = &moment.tally.progress {
         nodes(page, progress, moment.planned.as_ref())?;
         cores(page, progress)?;
         for source in progress.sources() {
@@ -240,6 +280,51 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
         page.set(QUEUE_BUDGET, &[&core.to_string()], queue.budget_bytes as f64)?;
     }
     Ok(())
+}
+
+fn tally(page: &Page, tally: &Tally) -> prometheus::Result<()> {
+    for ((node, cause), count) in &tally.passed_over {
+        page.set(PASSED_OVER, &[node, cause], *count as f64)?;
+    }
+    page.set_all(&[
+        (RUNS_INTERRUPTED, tally.interrupted_runs),
+        (SENT_BYTES, tally.sent_bytes),
+        (RECEIVED_BYTES, tally.received_bytes),
+        (SENT_ROWS, tally.sent_rows),
+        (RECEIVED_ROWS, tally.received_rows),
+    ])
+}
+
+fn checkpoints(page: &Page, host: &Host, interval: Duration, tally: &Tally) -> prometheus::Result<()> {
+    let checkpoints = tally.checkpoints.unwrap_or_default();
+    page.set(CHECKPOINT_INTERVAL, &[], interval.as_secs_f64())?;
+    if !host.has_ended() {
+        let since_ms = checkpoints.last.map_or(host.started_ms(), |last| last.time_us / 1000);
+        page.set(CHECKPOINT_AGE, &[], (now_ms() - since_ms).max(0) as f64 / 1e3)?;
+    }
+    if let Some(last) = checkpoints.last {
+        page.set(CHECKPOINT_TIME, &[], last.time_us as f64 / 1e6)?;
+        page.set(CHECKPOINT_DURATION, &[], last.duration.as_secs_f64())?;
+        page.set_all(&[(CHECKPOINT_VERSION, last.version), (CHECKPOINT_SIZE, last.bytes)])?;
+    }
+    page.set_all(&[(CHECKPOINTS_COMPLETED, checkpoints.completed), (CHECKPOINTS_FAILED, checkpoints.failed)])
+}
+
+fn raft(page: &Page, group: &Group, cores: usize) -> prometheus::Result<()> {
+    let (status, state) = (group.status(), group.state());
+    page.set_all(&[
+        (WORKERS, group.workers as u64),
+        (WORKERS_MISSING, status.peers.iter().filter(|peer| !peer.reachable).count() as u64),
+        (VNODES, super::peers::vnodes(&state, group.ordinal, cores).into()),
+        (RUN, state.run),
+        (RAFT_IS_LEADER, (status.leader == Some(group.ordinal)).into()),
+        (RAFT_HAS_LEADER, status.leader.is_some().into()),
+        (RAFT_TERM, status.term),
+        (RAFT_COMMIT_INDEX, status.commit_index),
+        (RAFT_PENDING, status.pending_proposals as u64),
+        (RAFT_LEADER_CHANGES, status.leader_changes),
+        (REJECTED_CONNECTIONS, status.rejected_connections),
+    ])
 }
 
 fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prometheus::Result<()> {
@@ -356,11 +441,13 @@ mod tests {
         use tiderace_engine::connect::ConnectorStatus;
         let (core, time) = (tiderace_engine::ids::CoreId(0), std::time::Duration::from_secs(12));
         let silent = SilentSource::new("t", Some("orders/7".to_owned()), core, time, tiderace_engine::operators::Watermark::MIN);
-        let source = ConnectorStatus { behind: Some(41), waits_for: None, counts: vec![("tombstone", 3)] };
+        let source = ConnectorStatus { behind: Some(41), waits_for: None, counts: Vec::new() };
         let sink = ConnectorStatus { waits_for: Some("a broker".to_owned()), ..ConnectorStatus::default() };
         let page = Page::new().unwrap();
         connectors(&page, &[silent], &[(NodeKind::Source, "t".to_owned(), source), (NodeKind::Sink, "o".to_owned(), sink)])
             .unwrap();
+        let passed_over = BTreeMap::from([(("t".to_owned(), "tombstone"), 3)]);
+        tally(&page, &Tally { passed_over, ..Tally::default() }).unwrap();
         let wanted = [
             r#"tiderace_connector_behind_records{kind="source",node="t"} 41"#,
             r#"tiderace_connector_passed_over_total{cause="tombstone",node="t"} 3"#,
@@ -368,7 +455,8 @@ mod tests {
             r#"tiderace_connector_waiting{kind="source",node="t"} 0"#,
             r#"tiderace_watermark_held_seconds{source="t",split="orders/7"} 12"#,
         ];
-        assert_eq!(page.text().unwrap().lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>(), wanted);
+        let text = page.text().unwrap();
+        assert_eq!(text.lines().filter(|line| !line.starts_with('#') && line.contains('{')).collect::<Vec<_>>(), wanted);
     }
 
     #[test]

@@ -7,8 +7,9 @@
 //!   operator ── mTLS ── admin ───────────┤
 //!   kubelet, Prometheus ── health, metrics
 //! ```
-//! The process runs its job once. If the job ends normally, the process stays up, so that the final status can be read and
-//! nothing restarts the job. If the job fails, the process exits and the kubelet restarts it.
+//! The process joins the job's Raft group, also as its only worker, and takes part in one run after another. If the job ends normally,
+//! the process stays up, so that the final status can be read and nothing restarts the job. If this worker fails, the process exits
+//! and the kubelet restarts it.
 
 mod admin;
 mod answer;
@@ -23,7 +24,10 @@ mod metrics;
 mod notices;
 mod openapi;
 mod owner;
+mod peers;
+mod runs;
 mod start;
+mod tally;
 mod tls;
 mod work_directory;
 
@@ -32,35 +36,30 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tiderace_crds::admin::{Problem, StatusReply, StopMode, WorkerState};
+use tiderace_crds::admin::{Problem, StopMode, WorkerState};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic};
-use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoint, remove_finished};
-use tiderace_storage::{PressureOptions, PressureWorker};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 pub use metrics::{METRICS, MetricKind, MetricSpec, metrics_markdown};
 pub use openapi::{document_text as openapi_text, markdown as openapi_markdown};
+pub(crate) use work_directory::replace_file;
 
 use crate::app::Console;
-use crate::command::ServeArgs;
+use crate::command::{ServeArgs, ServeFlags};
 use crate::exit::Exit;
 use crate::job_file::JobFile;
-use crate::planning::{self, Demand, Given};
-use crate::slots::Slots;
-use crate::{machine, plan_check, secret_files, termination};
+use crate::{plan_check, termination};
 
 use self::health::Health;
-use self::host::{Host, Planned};
+use self::host::Host;
 use self::listener::Limits;
-use self::start::Start;
+use self::peers::Membership;
 use self::tls::Certificates;
-use self::work_directory::{WorkDirectory, remove_file};
 
 /// How long a failed process stays up, so that the cause can be read from its status.
 const FAILED_LINGER: Duration = Duration::from_secs(2);
@@ -71,8 +70,6 @@ const SPAN_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The allocator returns freed memory to the OS when it next handles a block of this size, once the delay has passed.
 const PURGE_TRIGGER_BYTES: usize = 1 << 20;
 const PURGE_DELAY: Duration = Duration::from_secs(2);
-/// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
-const STATE_MEMORY_PERCENT: u64 = 60;
 /// Threads for the admin API and probes.
 const SERVICE_THREADS: usize = 2;
 /// Plans of deeply nested SQL need a large stack.
@@ -93,7 +90,7 @@ impl Requests {
 }
 
 /// Serves until a signal arrives or the job fails.
-pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
+pub(crate) fn run(console: &Console, arguments: ServeArgs, flags: &ServeFlags) -> Exit {
     let hidden = log::Hidden::default();
     let exporter = match log::start(&arguments, hidden.clone()) {
         Ok(exporter) => exporter,
@@ -121,7 +118,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
                 let _over = ended.await;
             }))
         });
-        let exit = serve(Arc::new(arguments), hidden).await;
+        let exit = serve(Arc::new(arguments), flags, hidden).await;
         drop(end);
         if let Some(spans) = spans {
             // Flush the remaining spans; an unreachable collector must not block shutdown.
@@ -134,7 +131,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
     exit
 }
 
-async fn serve(arguments: Arc<ServeArgs>, hidden: log::Hidden) -> Exit {
+async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidden) -> Exit {
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
         Err(error) => return refuse(&arguments, &Diagnostic::new(Code::Internal, format!("no signal can be heard: {error}"))),
@@ -152,9 +149,10 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: log::Hidden) -> Exit {
             Some(_) => Some(listener::bind(address, arguments.admin_port).await?),
             None => None,
         };
-        Ok::<_, Diagnostic>((health, admin))
+        let membership = Membership::open(flags, address, certificates.as_ref()).await?;
+        Ok::<_, Diagnostic>((health, admin, membership))
     };
-    let (health_listener, admin_listener) = match bound.await {
+    let (health_listener, admin_listener, membership) = match bound.await {
         Ok(listeners) => listeners,
         Err(error) => return refuse(&arguments, &error),
     };
@@ -201,10 +199,16 @@ async fn serve(arguments: Arc<ServeArgs>, hidden: log::Hidden) -> Exit {
                         return fail_all(&thread_host, &plan_check::problems_of(&unusable.diagnostics), &thread_arguments);
                     }
                 };
-                host_job(&thread_host, &file, &thread_arguments, &hidden);
+                host_job(&thread_host, &file, &thread_arguments, membership, &hidden);
             });
             match thread {
-                Ok(_) => wait(&host, &mut signals, &arguments).await,
+                Ok(_) => {
+                    let exit = wait(&host, &mut signals, &arguments).await;
+                    if let Some(group) = host.group().cloned() {
+                        let _panicked = tokio::task::spawn_blocking(move || group.leave()).await;
+                    }
+                    exit
+                }
                 Err(error) => refuse(&arguments, &Diagnostic::new(Code::Internal, format!("no thread can be started: {error}"))),
             }
         }
@@ -299,8 +303,8 @@ fn fail_all(host: &Host, problems: &[Problem], arguments: &ServeArgs) {
 }
 
 /// Plans the job and runs it to its end, unless it has ended before.
-fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &OnceLock<Secrets>) {
-    if let Err(problems) = plan_and_run(host, file, arguments, hidden) {
+fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, membership: Membership, hidden: &OnceLock<Secrets>) {
+    if let Err(problems) = runs::run_job(host, file, arguments, membership, hidden) {
         fail_all(host, &problems, arguments);
     } else if let Some(problem) = host.error() {
         termination::write_problems(&arguments.termination_log, &[problem]);
@@ -308,147 +312,4 @@ fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &OnceLoc
     // Return memory to the OS: the process may stay up for a long time, and it shares the node.
     std::thread::sleep(PURGE_DELAY);
     drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_TRIGGER_BYTES)));
-}
-
-fn plan_and_run(host: &Host, file: &JobFile, arguments: &ServeArgs, hidden: &OnceLock<Secrets>) -> Result<(), Vec<Problem>> {
-    let one = |error: Diagnostic| vec![plan_check::problem(&error, None)];
-    let start = Start::of(file, arguments);
-    let work = WorkDirectory::open(&arguments.work_directory).map_err(one)?;
-    if let Some(uid) = &start.uid {
-        let forget = || [fence::FILE, exceptions::FILE].iter().try_for_each(|name| remove_file(work.path(), name));
-        if let Err(error) = owner::take_over(work.path(), owner::WORK_OWNER_FILE, uid, forget) {
-            tracing::warn!(%error, "the working directory doesn't keep whose it is");
-        }
-    }
-    if let Err(error) = host.keep_token_in(work.path()) {
-        tracing::warn!(%error, "the working directory doesn't keep the operator's token");
-    }
-    host.keep_exceptions_in(work.path());
-    if let Some(status) = end_mark::find(work.path(), &start) {
-        tracing::info!(state = ?status.state, "the job has ended in this deploy epoch before: it is not run again");
-        host.set_ended_before(status);
-        return Ok(());
-    }
-    if let Err(error) = end_mark::remove(work.path()) {
-        tracing::warn!(%error, "the mark of an earlier end can't be removed from the working directory");
-    }
-    let secrets = secret_files::read_if_any(&arguments.secrets_directory).map_err(one)?;
-    // Set once: this is the only place.
-    let _set: Result<(), Secrets> = hidden.set(secrets.clone());
-    host.hide(secrets.clone());
-    let given = Given { secrets, ..Given::default() };
-    let demand = Demand::decide(file, None, machine::cores_available()).map_err(one)?;
-    if let Some(note) = &demand.note {
-        tracing::warn!("{note}");
-    }
-    let errors = |errors| plan_check::problems_in(&errors, file);
-    let span = tracing::info_span!("plan", job = file.name, epoch = arguments.deploy_epoch, cores = demand.cores).entered();
-    let plan = planning::plan(file, &given, demand.cores, false).map_err(errors)?;
-    let plan_hash = if demand.cores == plan_check::planned_cores(file) {
-        plan_check::plan_hash(&plan, file)
-    } else {
-        let wished = planning::plan(file, &given, plan_check::planned_cores(file), false).map_err(errors)?;
-        plan_check::plan_hash(&wished, file)
-    };
-    let budget_bytes = plan.settings.memory_bytes.unwrap_or_else(|| state_budget_bytes(file));
-    let planned = Planned { plan_hash, cores: demand.cores, budget_bytes, kept: Planned::kept(&plan.graph) };
-    tracing::info!(job = file.name, plan_hash = planned.plan_hash, cores = demand.cores, budget_bytes, "planned");
-    drop(span);
-    let checkpoints = plan.settings.checkpoint_directory.as_ref().map(|directory| {
-        let interval_ms = u64::try_from(plan.settings.checkpoint_interval.as_millis()).unwrap_or(u64::MAX);
-        let directory = arguments.work_directory.join(directory);
-        CheckpointOptions { directory, interval_ms, definition: planning::definition(file, &given), reopens_finished: false }
-    });
-    if let (Some(options), Some(uid)) = (&checkpoints, &start.uid) {
-        take_over_checkpoints(&options.directory, uid).map_err(one)?;
-    }
-    let earlier = checkpoints.as_ref().map(|options| {
-        let has = |definition: &str| {
-            let options = CheckpointOptions { definition: definition.to_owned(), ..options.clone() };
-            options.has_revision(demand.cores, file.max_parallelism)
-        };
-        planning::earlier(&plan, file, &given, demand.cores, has)
-    });
-    let (definition, plan) = match earlier.transpose().map_err(errors)?.flatten() {
-        Some(earlier) => (Some(earlier.definition), earlier.plan.unwrap_or(plan)),
-        None => (None, plan),
-    };
-    let checkpoints = checkpoints.map(|options| {
-        let options = CheckpointOptions { definition: definition.unwrap_or(options.definition), ..options };
-        // A changed job starts without state; a reverted job resumes from its old checkpoints.
-        options.for_revision(demand.cores, file.max_parallelism).map_err(|e| {
-            one(Diagnostic::new(Code::CheckpointFailed, format!("checkpoints below {}: {e}", arguments.work_directory.display())))
-        })
-    });
-    let checkpoints = checkpoints.transpose()?;
-    if let Some(checkpoints) = &checkpoints {
-        log_resume_point(checkpoints, demand.cores, file.max_parallelism);
-    }
-    let mut options = JobOptions {
-        checkpoints,
-        name: file.name.clone(),
-        cores: demand.cores,
-        memory_bytes: budget_bytes,
-        state_directory: plan.settings.state_directory.as_ref().map(|directory| arguments.work_directory.join(directory)),
-        io_uring: plan.settings.io_uring,
-        interval_ms: u64::try_from(plan.settings.tick.as_millis()).unwrap_or(u64::MAX),
-        max_parallelism: file.max_parallelism,
-        ..JobOptions::default()
-    };
-    // Lives as long as the job; only state with a directory can give memory back.
-    let pressure = options.state_directory.is_some().then(|| PressureWorker::start(PressureOptions::default()));
-    if let Some(pressure) = &pressure {
-        options.pressure = pressure.gauge();
-    }
-    for view in plan.views.values() {
-        view.start(demand.cores);
-    }
-    let write_end = |status: &StatusReply| {
-        // A signal ends the pod, not the job: the next pod runs it.
-        let is_end = status.state == WorkerState::Finished || status.operation_id.is_some();
-        if is_end && let Err(error) = end_mark::set(work.path(), &start, status) {
-            let folder = arguments.work_directory.display();
-            tracing::error!("the job's end can't be written to {folder}: {error}; a restart would run it again");
-        }
-    };
-    if let Some(directory) = &plan.settings.checkpoint_directory {
-        host.set_slots(Slots::of(&plan.graph), file.folders.as_ref().is_none_or(|folders| folders.may_outlive_job(directory)));
-    }
-    host.run(planned, || Job::start(plan.graph.clone(), options), write_end);
-    // The lock is held as long as the process lives: the next one must not start while sinks of this one may still write.
-    std::mem::forget(work);
-    Ok(())
-}
-
-/// A job that was deleted and recreated resumes its predecessor's unfinished work, and reruns work that had finished.
-fn take_over_checkpoints(folder: &Path, uid: &str) -> Result<(), Diagnostic> {
-    owner::take_over(folder, owner::CHECKPOINT_OWNER_FILE, uid, || remove_finished(folder)).map_err(|error| {
-        Diagnostic::new(Code::CheckpointFailed, format!("checkpoints of an earlier job in {}: {error}", folder.display()))
-            .hint("look at the disk of the volume (space, rights), then start the job again")
-    })
-}
-
-/// Logs where the job resumes. Unreadable checkpoints are reported when the job starts.
-fn log_resume_point(checkpoints: &CheckpointOptions, cores: usize, max_parallelism: u32) {
-    let Ok(Some(found)) = find_checkpoint(checkpoints, cores, max_parallelism) else { return };
-    if found.finished {
-        tracing::info!(
-            checkpoint = found.version,
-            "the job had come to its end before: there is nothing to do (another 'checkpoint.directory' runs it anew)"
-        );
-    } else {
-        let age_seconds = (host::now_ms() - found.time_us / 1000).max(0) / 1000;
-        tracing::info!(checkpoint = found.version, age_seconds, "going on from a checkpoint");
-    }
-}
-
-/// The default state budget: a fraction of the container's memory.
-fn state_budget_bytes(file: &JobFile) -> usize {
-    let wished = file.memory.as_ref().map(tiderace_crds::MemorySize::bytes);
-    let available = machine::memory_available_bytes();
-    let least = match (wished, available) {
-        (Some(wished), Some(available)) => wished.min(available),
-        (one, other) => one.or(other).unwrap_or(JobOptions::default().memory_bytes as u64),
-    };
-    usize::try_from(least / 100 * STATE_MEMORY_PERCENT).unwrap_or(usize::MAX)
 }

@@ -24,6 +24,7 @@ use super::host::{Host, Planned};
 use super::listener::{self, Limits};
 use super::tls::Certificates;
 use super::{Requests, admin, answer};
+use crate::group::{self, Group, RunEnd};
 use crate::job_file::{JobFile, SourceText};
 use crate::planning::{self, Given};
 
@@ -158,11 +159,21 @@ impl Worker {
         let file = JobFile::from_manifest(SourceText { name: "job.yaml".to_owned(), text }).unwrap();
         let plan = planning::plan(&file, &Given::default(), 1, false).unwrap();
         let kept = Planned::kept(&plan.graph);
-        let planned = Planned { plan_hash: "sha256:x".to_owned(), cores: 1, budget_bytes: 1 << 24, kept };
-        let host = self.host.clone();
+        let planned =
+            Planned { plan_hash: "sha256:x".to_owned(), cores: 1, budget_bytes: 1 << 24, kept, checkpoint_interval: None };
+        let config = tiderace_cluster::Config::new("uid", 3, group::build(), self.folder.path().join("raft"));
+        let (host, group) = (self.host.clone(), Arc::new(Group::start(config).unwrap()));
+        host.set_planned(planned);
+        host.set_group(group.clone());
         std::thread::spawn(move || {
             let options = JobOptions { memory_bytes: 1 << 24, pin: false, interval_ms: 20, ..JobOptions::default() };
-            host.run(planned, || Job::start(plan.graph.clone(), options), |_| {});
+            match host.watch(&group, &plan.graph, Job::start_as(&group.worker("sha256:x", false), plan.graph.clone(), options)).0
+            {
+                RunEnd::Finished => host.end(WorkerState::Finished, |_| {}),
+                RunEnd::Ordered(_) | RunEnd::Stopped { .. } => host.end(WorkerState::Stopped, |_| {}),
+                RunEnd::Interrupted(reason) => panic!("{reason}"),
+                RunEnd::Failed(_) => {}
+            }
         })
     }
 

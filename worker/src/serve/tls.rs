@@ -1,7 +1,7 @@
-//! Certificates of the admin API, reloaded when their files change.
+//! Certificates of the admin API and the peer port, reloaded when their files change.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use rustls::client::verify_server_name;
@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
+use tiderace_cluster::{TlsConfigs, TlsProvider};
 use tiderace_engine::error::{Code, Diagnostic};
 
 /// How often the files are checked. The kubelet takes about a minute to update them.
@@ -33,6 +34,18 @@ pub(crate) struct Certificates {
     folder: PathBuf,
     current: RwLock<(Files, Arc<ServerConfig>)>,
     counts: RwLock<CertificateCounts>,
+    /// Set if the job has several workers.
+    peers: OnceLock<Arc<PeerTls>>,
+}
+
+/// The certificates that new connections between workers get.
+#[derive(Debug)]
+struct PeerTls(RwLock<TlsConfigs>);
+
+impl TlsProvider for PeerTls {
+    fn current(&self) -> TlsConfigs {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
 }
 
 /// For the metrics.
@@ -67,7 +80,14 @@ impl Certificates {
             folder: folder.to_owned(),
             current: RwLock::new((files, config)),
             counts: RwLock::new(CertificateCounts { loaded_ms: super::host::now_ms(), failures: 0 }),
+            peers: OnceLock::new(),
         }))
+    }
+
+    /// The same certificates for connections between workers. From now on, certificates that aren't a worker's are refused.
+    pub fn for_peers(&self) -> Result<Arc<dyn TlsProvider>, Diagnostic> {
+        let configs = self.current.read().unwrap_or_else(PoisonError::into_inner).0.peer_configs(&self.folder)?;
+        Ok(self.peers.get_or_init(|| Arc::new(PeerTls(RwLock::new(configs)))).clone())
     }
 
     /// The TLS configuration for a new connection.
@@ -87,6 +107,10 @@ impl Certificates {
             return Ok(false);
         }
         let config = files.server_config().map_err(|reason| unusable(&self.folder, &reason))?;
+        if let Some(peers) = self.peers.get() {
+            let configs = files.peer_configs(&self.folder)?;
+            *peers.0.write().unwrap_or_else(PoisonError::into_inner) = configs;
+        }
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = (files, config);
         self.counts.write().unwrap_or_else(PoisonError::into_inner).loaded_ms = super::host::now_ms();
         Ok(true)
@@ -136,6 +160,13 @@ impl Files {
             }
         };
         Ok(Self { ca: read("ca.crt")?, certificate: read("tls.crt")?, key: read("tls.key")? })
+    }
+
+    fn peer_configs(&self, folder: &Path) -> Result<TlsConfigs, Diagnostic> {
+        TlsConfigs::from_pem(&self.ca, &self.certificate, &self.key).map_err(|error| {
+            unusable(folder, &error.to_string())
+                .hint("with several workers, tls.crt needs the DNS name tiderace-worker, and server and client authentication")
+        })
     }
 
     /// The handshake refuses clients without a certificate of this CA.

@@ -1,7 +1,7 @@
 //! A running job at one moment, as `tiderace run` sends it to `tiderace top`. It has names and counts, no rows.
 
 use serde::{Deserialize, Serialize};
-use tiderace_engine::runtime::{Job, NodeKind};
+use tiderace_engine::runtime::{Job, JobProgress, NodeKind};
 
 use crate::progress::silence_text;
 
@@ -53,7 +53,11 @@ pub(crate) struct NodeSample {
 
 impl Sample {
     pub fn of(name: &str, job: &Job) -> Self {
-        let now = job.progress();
+        let silences = job.silent_sources().iter().map(silence_text).collect();
+        Self::new(name, &job.progress(), job.completed_checkpoints().map(|(count, _)| count), silences)
+    }
+
+    pub fn new(name: &str, now: &JobProgress, checkpoints: Option<u64>, silences: Vec<String>) -> Self {
         let cores = now.cores.iter().map(|core| CoreSample {
             busy_ms: core.busy.as_millis() as u64,
             idle_ms: core.idle.as_millis() as u64,
@@ -75,10 +79,10 @@ impl Sample {
             job: name.to_owned(),
             process: std::process::id(),
             elapsed_ms: now.elapsed.as_millis() as u64,
-            checkpoints: job.completed_checkpoints().map(|(count, _)| count),
+            checkpoints,
             cores: cores.collect(),
             nodes: nodes.collect(),
-            silences: job.silent_sources().iter().map(silence_text).collect(),
+            silences,
         }
     }
 

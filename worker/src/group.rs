@@ -1,0 +1,222 @@
+//! A worker's membership in its job's Raft group, and what it does when a run ends. Used by `serve` and `run --workers`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tiderace_cluster::{Config, Node, Status};
+use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_engine::runtime::{Job, Worker};
+use tiderace_protocol::{Outcome, Phase, State, StopReason};
+
+/// How long an exiting worker keeps Raft up, so that its peers have a quorum until they have seen the end of the run.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A run in which rows flowed for this long resets the back-off.
+const STABLE_RUN: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// Identifies this program. All workers of a job must run the same one.
+pub(crate) fn build() -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = option_env!("TIDERACE_COMMIT").filter(|commit| !commit.is_empty());
+    commit.map_or_else(|| version.to_owned(), |commit| format!("{version}+{commit}"))
+}
+
+/// This worker's Raft node.
+#[derive(Debug)]
+pub(crate) struct Group {
+    node: Node,
+    pub ordinal: usize,
+    pub workers: usize,
+}
+
+/// How a run has ended for this worker.
+#[derive(Debug)]
+pub(crate) enum RunEnd {
+    /// All workers have read all their input and published all output.
+    Finished,
+    /// All workers have stopped at a last checkpoint, by the order with this ID.
+    Ordered(String),
+    /// This worker was asked to stop, and has. `interruption` says why there was no last checkpoint.
+    Stopped { interruption: Option<String> },
+    /// The job goes on with another run.
+    Interrupted(String),
+    /// This process must exit.
+    Failed(Diagnostic),
+}
+
+impl Group {
+    /// Starts the node, without waiting for its peers.
+    pub fn start(config: Config) -> Result<Self, Diagnostic> {
+        let (ordinal, workers) = config.peers.as_ref().map_or((0, 1), |peers| (peers.ordinal, peers.addresses.len()));
+        Ok(Self { node: Node::start(config).map_err(|error| diagnostic(&error))?, ordinal, workers })
+    }
+
+    /// The identity with which this process joins runs.
+    pub fn worker(&self, plan_hash: &str, expects_checkpoint: bool) -> Worker {
+        Worker::new(self.ordinal, self.workers, self.node.incarnation(), self.node.log(), self.node.network())
+            .with_plan(&build(), plan_hash)
+            .expecting_checkpoint(expects_checkpoint)
+    }
+
+    pub fn status(&self) -> Status {
+        self.node.status()
+    }
+
+    pub fn state(&self) -> Arc<State> {
+        self.node.log().state()
+    }
+
+    /// Whether the node has stopped for good. The run must then be aborted; [`Self::end_of`] has the error.
+    pub fn has_failed(&self) -> bool {
+        self.node.failure().is_some()
+    }
+
+    /// The ID of the order that has stopped the last run on all workers.
+    pub fn agreed_order(&self) -> Option<String> {
+        let state = self.state();
+        match (&state.phase, &state.last_outcome) {
+            (Phase::Join, Some(Outcome::Stopped(StopReason::Order(id)))) => Some(id.clone()),
+            _ => None,
+        }
+    }
+
+    /// Whether this worker can only wait for others, so that a lack of progress is not its fault.
+    pub fn waits_for_peers(&self) -> bool {
+        let (status, state) = (self.status(), self.state());
+        let has_reported = state.members.get(self.ordinal).is_some_and(|member| member.has_reported);
+        self.workers > 1 && (has_reported || status.leader.is_none() || status.peers.iter().any(|peer| !peer.reachable))
+    }
+
+    /// What the job is waiting for, such as `worker 2 to join`.
+    pub fn waiting_for(&self) -> Option<String> {
+        let (status, state) = (self.status(), self.state());
+        if let Some((peer, refusal)) = status.peers.iter().find_map(|peer| Some((peer.ordinal, peer.refusal.as_ref()?))) {
+            return Some(format!("worker {peer}, which is refused ({}: {refusal})", diagnostic(refusal).code));
+        }
+        let missing: Vec<usize> = status.peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.ordinal).collect();
+        if !missing.is_empty() {
+            return Some(format!("{} to become reachable", workers_text(&missing)));
+        }
+        if !status.in_group {
+            return Some("the Raft group to form".to_owned());
+        }
+        if status.leader.is_none() {
+            return Some("the election of a Raft leader".to_owned());
+        }
+        let task = match state.phase {
+            Phase::Join => "join",
+            Phase::Store => "store the checkpoint",
+            Phase::Publish => "publish the checkpoint's output",
+            Phase::Restore => "restore state",
+            // Between checkpoints, nobody has reported and nobody waits.
+            Phase::Run if state.members.iter().all(|member| !member.has_reported) => return None,
+            Phase::Run => "prepare a checkpoint",
+        };
+        let awaited: Vec<usize> = state.awaited().collect();
+        (!awaited.is_empty()).then(|| format!("{} to {task}", workers_text(&awaited)))
+    }
+
+    /// Waits for the threads of a run. `is_asked` tells whether this process was asked to stop.
+    pub fn end_of(&self, job: &Job, is_asked: impl FnOnce() -> bool) -> RunEnd {
+        let waited = job.wait();
+        let interruption = match (waited, job.outcome(), self.node.failure()) {
+            (Err(error), ..) if error.code != Code::RunInterrupted => return RunEnd::Failed(error),
+            (Ok(_), Some(Outcome::Finished), _) => return RunEnd::Finished,
+            (Ok(_), Some(Outcome::Stopped(StopReason::Order(id))), _) => return RunEnd::Ordered(id),
+            (.., Some(failure)) => return RunEnd::Failed(diagnostic(&failure)),
+            (Err(error), ..) => Some(error.message),
+            (Ok(_), ..) => None,
+        };
+        if is_asked() {
+            return RunEnd::Stopped { interruption };
+        }
+        let reason = interruption.unwrap_or_else(|| "another worker is shutting down".to_owned());
+        if job.has_stuck_threads() {
+            // The thread could still write, so the next run needs a new process.
+            let message = format!("{reason}, and a source or sink of worker {} does not stop", self.ordinal);
+            let hint = "the job resumes from its last checkpoint when this worker is restarted";
+            return RunEnd::Failed(Diagnostic::new(Code::RunInterrupted, message).hint(hint));
+        }
+        RunEnd::Interrupted(reason)
+    }
+
+    /// Stops the node once all workers have seen the end of the last run, or after [`LEAVE_TIMEOUT`].
+    pub fn leave(&self) {
+        let (log, deadline) = (self.node.log(), Instant::now() + LEAVE_TIMEOUT);
+        let mut state = log.state();
+        while !state.is_end_known() && !self.has_failed() && Instant::now() < deadline {
+            state = log.wait(state.applied, deadline.saturating_duration_since(Instant::now()));
+        }
+        self.node.shutdown();
+    }
+}
+
+/// `worker 1`, or `workers 1, 2`.
+fn workers_text(ordinals: &[usize]) -> String {
+    let list: Vec<String> = ordinals.iter().map(ToString::to_string).collect();
+    format!("{} {}", if list.len() == 1 { "worker" } else { "workers" }, list.join(", "))
+}
+
+/// Gives an error of the cluster its code and hint.
+pub(crate) fn diagnostic(error: &tiderace_cluster::Error) -> Diagnostic {
+    use tiderace_cluster::Error;
+    let (code, hint) = match error {
+        Error::PeerMismatch(_) => (Code::PeerMismatch, "start all workers with the same image, job, deploy epoch and --peers"),
+        Error::BadFrame(_) => (Code::BadFrame, "check the network between the workers; the job resumes from its last checkpoint"),
+        Error::StateLost(_) => {
+            (Code::StateLost, "give this worker its latest volume back; `tiderace error TR-5003` lists the options")
+        }
+        Error::InvalidConfig(_) => (Code::InvalidConfig, "check --workers, --peers, --ordinal and the worker's certificate"),
+        _ => (Code::RaftFailed, "check the volume's free space and permissions, then restart the worker"),
+    };
+    Diagnostic::new(code, error.to_string()).hint(hint)
+}
+
+/// Reports each refused peer once.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(BTreeMap<usize, tiderace_cluster::Error>);
+
+impl Refusals {
+    pub fn news(&mut self, status: &Status) -> Vec<Diagnostic> {
+        let refused = status.peers.iter().filter_map(|peer| Some((peer.ordinal, peer.refusal.as_ref()?)));
+        let news = refused.filter(|(ordinal, error)| self.0.insert(*ordinal, (*error).clone()).as_ref() != Some(error));
+        news.map(|(_, error)| diagnostic(error)).collect()
+    }
+}
+
+/// The pause before the next run, which grows while runs keep ending early.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff(Duration);
+
+impl Backoff {
+    /// The pause after a run in which rows flowed for `flowed`. The first one is zero.
+    pub fn after(&mut self, flowed: Duration) -> Duration {
+        let pause = if flowed >= STABLE_RUN { Duration::ZERO } else { self.0 };
+        self.0 = (pause * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tiderace_cluster::Error;
+
+    use super::*;
+
+    #[test]
+    fn the_pause_grows_until_a_run_is_stable() {
+        let mut backoff = Backoff::default();
+        let pauses = [0, 0, 1, 0, 0, 0, 0, 0, 0, 10, 0].map(|seconds| backoff.after(Duration::from_secs(seconds)).as_millis());
+        assert_eq!(pauses, [0, 100, 200, 400, 800, 1600, 3200, 5000, 5000, 0, 100]);
+    }
+
+    #[test]
+    fn cluster_errors_have_a_code_and_a_hint() {
+        let errors = [Error::PeerMismatch, Error::BadFrame, Error::StateLost, Error::RaftFailed];
+        let errors = errors.map(|error| diagnostic(&error("worker 1".to_owned())));
+        assert!(errors.iter().all(|error| error.message == "worker 1" && error.hint.is_some()));
+        assert_eq!(errors.map(|error| error.code.to_string()), ["TR-5001", "TR-5002", "TR-5003", "TR-5006"]);
+    }
+}

@@ -1,0 +1,282 @@
+//! A worker process of `run --workers`. It does what a pod does, but reports to its parent instead of the operator.
+
+use std::io::{self, BufReader};
+use std::net::TcpListener;
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tiderace_cluster::{Config, Peers};
+use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
+use tiderace_engine::plan::JobPlan;
+use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoint};
+
+use super::directory::WorkerDirectory;
+use super::messages::{self, Assignment, Counts, End, Order, Report};
+use super::results;
+use crate::connectors::{self, Waits};
+use crate::exit::Exit;
+use crate::group::{self, Backoff, Group, RunEnd};
+use crate::job_file::JobFile;
+use crate::planning::{self, Given};
+use crate::progress::Silences;
+use crate::slots::Slots;
+use crate::{run, secret_files};
+
+/// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
+pub(crate) const COMMAND: &str = "run-worker";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// After this long without rows flowing, the user is told what the job waits for.
+const WAIT_NOTICE: Duration = Duration::from_secs(10);
+/// A pause of this length means that runs keep failing, which the user is told.
+const PAUSE_NOTICE: Duration = Duration::from_secs(1);
+const STOP_ORDER: &str = "stop";
+/// Jobs on one machine are told apart by their certificates.
+const JOB_UID: &str = "local";
+
+/// What the parent has asked for.
+#[derive(Default)]
+struct Orders {
+    stop: AtomicBool,
+    exit: AtomicBool,
+}
+
+struct Child {
+    socket: UnixStream,
+    assignment: Assignment,
+    orders: Arc<Orders>,
+    signals: Option<Receiver<u8>>,
+    /// It has received SIGTERM, and ends as a pod does: the others wait for its successor.
+    is_terminating: bool,
+}
+
+/// Runs one worker until its parent closes the socket.
+pub(crate) fn main() -> Exit {
+    // Also ends a worker that is paused or stuck. If the parent is gone already, the socket is closed.
+    let _socket_remains = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+    // It was started as /proc/self/exe, and would be listed as `exe`.
+    let _cosmetic = rustix::thread::set_name(c"tiderace");
+    let mut child = match Child::connect() {
+        Ok(child) => child,
+        Err(error) => {
+            eprintln!("error: `tiderace {COMMAND}` is started by `tiderace run --workers`, and got no job from it: {error}");
+            return Exit::Usage;
+        }
+    };
+    match child.run() {
+        Ok(()) => Exit::Success,
+        // Only a new process can go on; the parent starts one.
+        Err(error) if error.code == Code::RunInterrupted => Exit::Failed,
+        Err(error) => {
+            child.report(&Report::Failed(error.into()));
+            Exit::Failed
+        }
+    }
+}
+
+/// Plans the job as every worker and the parent do.
+pub(super) fn plan(
+    file: &JobFile,
+    given: &Given,
+    cores: usize,
+    collects: bool,
+    own: &WorkerDirectory,
+) -> Result<JobPlan, Diagnostics> {
+    let mut plan = planning::plan(file, given, cores, collects)?;
+    results::redirect(&mut plan, own);
+    Ok(plan)
+}
+
+pub(super) fn checkpoint_options(file: &JobFile, given: &Given, plan: &JobPlan, own: &WorkerDirectory) -> CheckpointOptions {
+    CheckpointOptions {
+        directory: own.checkpoints(),
+        interval_ms: u64::try_from(plan.settings.checkpoint_interval.as_millis()).unwrap_or(u64::MAX),
+        definition: planning::definition(file, given),
+        reopens_finished: false,
+    }
+}
+
+impl Child {
+    fn connect() -> io::Result<Self> {
+        // First, so that Ctrl-C, which the terminal sends to all processes, reaches only the parent.
+        let signals = run::listen();
+        let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        let mut reader = BufReader::new(socket.try_clone()?);
+        let assignment = messages::receive(&mut reader)?;
+        let orders = Arc::<Orders>::default();
+        let received = orders.clone();
+        std::thread::Builder::new().name("orders".to_owned()).spawn(move || {
+            while let Ok(Order::Stop) = messages::receive(&mut reader) {
+                received.stop.store(true, Ordering::Relaxed);
+            }
+            received.exit.store(true, Ordering::Relaxed);
+        })?;
+        Ok(Self { socket, assignment, orders, signals, is_terminating: false })
+    }
+
+    fn report(&self, report: &Report) {
+        if messages::send(&self.socket, report).is_err() {
+            self.orders.exit.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn must_exit(&self) -> bool {
+        self.orders.exit.load(Ordering::Relaxed)
+    }
+
+    fn is_ordered_to_stop(&self) -> bool {
+        self.orders.stop.load(Ordering::Relaxed)
+    }
+
+    fn is_asked_to_end(&mut self) -> bool {
+        let mut signals = self.signals.iter().flat_map(Receiver::try_iter);
+        self.is_terminating |= signals.any(|signal| i32::from(signal) == Signal::TERM.as_raw());
+        self.is_terminating || self.is_ordered_to_stop() || self.must_exit()
+    }
+
+    fn run(&mut self) -> Result<()> {
+        let job = self.assignment.clone();
+        let own = WorkerDirectory::of(&job.directory, job.ordinal);
+        let file = JobFile::of_sql(&job.name, &job.sql, job.max_parallelism);
+        let secrets = job.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default();
+        let given = Given { variables: job.variables.clone(), settings: job.settings.clone(), secrets };
+        let all_cores = job.addresses.len() * job.cores;
+        let new_plan = || {
+            let first = |errors: Diagnostics| errors.0.into_iter().next();
+            let planned = plan(&file, &given, all_cores, job.collects_results, &own);
+            planned.map_err(|errors| first(errors).unwrap_or_else(|| Diagnostic::new(Code::Internal, "cannot plan the job")))
+        };
+        let mut plan = new_plan()?;
+        let checkpoints =
+            CheckpointOptions { reopens_finished: job.exports_views, ..checkpoint_options(&file, &given, &plan, &own) };
+        let found = find_checkpoint(&checkpoints, all_cores, job.max_parallelism)?;
+        let group = self.join(&own, found.map_or(0, |found| found.version))?;
+        let worker = group.worker(&crate::plan_check::plan_hash(&plan, &file), job.expects_checkpoint);
+        let options = JobOptions {
+            name: job.name.clone(),
+            cores: job.cores,
+            memory_bytes: job.memory_bytes,
+            pin: job.pin,
+            checkpoints: Some(checkpoints),
+            interval_ms: u64::try_from(plan.settings.tick.as_millis()).unwrap_or(u64::MAX),
+            max_parallelism: job.max_parallelism,
+            ..JobOptions::default()
+        };
+        let mut backoff = Backoff::default();
+        let (end, notes) = loop {
+            if self.is_asked_to_end() {
+                break (End::Idle, Vec::new());
+            }
+            let run = Job::start_as(&worker, plan.graph.clone(), options.clone());
+            let (flowed, mut notes) = self.watch(&group, &plan, &run);
+            let end = group.end_of(&run, || self.is_asked_to_end());
+            self.report_progress(&group, &plan, &run);
+            notes.extend(connectors::at_end(&run.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)));
+            notes.extend(Slots::of(&plan.graph).taken().iter().map(|(_, slot)| run::slot_note(slot, &given)));
+            match end {
+                RunEnd::Finished => break (End::Finished, notes),
+                RunEnd::Ordered(_) => break (End::Stopped, notes),
+                RunEnd::Stopped { interruption: None } => break (End::Idle, notes),
+                RunEnd::Stopped { interruption: Some(_) } => break (End::Interrupted, notes),
+                // In a local run, the error may quote the refused record.
+                RunEnd::Failed(error) => {
+                    return Err(run.refused_record().map_or(error.clone(), |record| record.told_with(error)));
+                }
+                RunEnd::Interrupted(reason) => {
+                    self.report(&Report::NextRun);
+                    self.pause(backoff.after(flowed), &reason);
+                }
+            }
+            drop(run);
+            plan = new_plan()?;
+        };
+        if end >= End::Stopped || self.is_ordered_to_stop() {
+            let has_views = job.exports_views && end >= End::Stopped && results::export_views(&plan, &own)?;
+            self.report(&Report::Ended { end, has_views, notes });
+            while !self.must_exit() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        } else if !self.must_exit() {
+            group.leave();
+        }
+        // The group ends with the parent, so there is nothing for its node to finish.
+        std::mem::forget((group, worker));
+        Ok(())
+    }
+
+    fn join(&self, own: &WorkerDirectory, checkpoint: u64) -> Result<Group> {
+        let job = &self.assignment;
+        let mut config = Config::new(JOB_UID, job.epoch, group::build(), own.raft());
+        config.checkpoint = checkpoint;
+        if job.addresses.len() > 1 {
+            let address = &job.addresses[job.ordinal];
+            let listener = TcpListener::bind(address).map_err(|error| {
+                Diagnostic::new(Code::PortUnavailable, format!("worker {} cannot listen on {address}: {error}", job.ordinal))
+                    .hint("another process has taken the port; resume the job, which chooses new ones")
+            })?;
+            let tls = job.tls.configs().map_err(|error| group::diagnostic(&error))?;
+            config.peers = Some(Peers::new(job.ordinal, job.addresses.clone(), listener, Arc::new(tls)));
+        }
+        Group::start(config)
+    }
+
+    /// Polls a run until it has ended. Returns how long rows flowed, and what to tell the user if the job ends here.
+    fn watch(&mut self, group: &Group, plan: &JobPlan, job: &Job) -> (Duration, Vec<String>) {
+        let (began, mut opened, mut reported) = (Instant::now(), None, Instant::now());
+        let (mut waits, mut silences, mut awaited) = (Waits::default(), Silences::default(), None);
+        let (mut has_stopped, mut has_ordered) = (false, false);
+        while !job.is_settled() {
+            let is_ending = self.is_asked_to_end();
+            if self.must_exit() || group.has_failed() {
+                job.abort();
+            } else if self.is_ordered_to_stop() && !std::mem::replace(&mut has_ordered, true) {
+                job.stop_by_order(STOP_ORDER);
+            } else if self.is_terminating && !std::mem::replace(&mut has_stopped, true) {
+                job.stop();
+            }
+            if reported.elapsed() >= REPORT_INTERVAL {
+                reported = Instant::now();
+                self.report_progress(group, plan, job);
+                let mut notes = waits.news(&job.connectors());
+                if !is_ending {
+                    notes.extend(silences.news(&job.silent_sources()));
+                }
+                if job.is_open() {
+                    opened.get_or_insert(reported);
+                } else if let Some(now) = group.waiting_for().filter(|_| began.elapsed() > WAIT_NOTICE)
+                    && awaited.replace(now.clone()).as_ref() != Some(&now)
+                {
+                    notes.push(format!("waiting for {now}"));
+                }
+                notes.into_iter().for_each(|note| self.report(&Report::Note(note)));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        (opened.map_or(Duration::ZERO, |since| since.elapsed()), if has_ordered { silences.at_end() } else { Vec::new() })
+    }
+
+    fn report_progress(&self, group: &Group, plan: &JobPlan, job: &Job) {
+        let progress = job.progress();
+        let mut counts = Counts::of(job, &progress);
+        counts.checkpoint = group.state().complete;
+        counts.is_complete = plan.has_reached_limits(&progress);
+        counts.is_abandoned = plan.graph.is_abandoned();
+        self.report(&Report::Progress(counts));
+    }
+
+    fn pause(&mut self, pause: Duration, reason: &str) {
+        if pause >= PAUSE_NOTICE {
+            self.report(&Report::Note(format!("the job keeps being interrupted: {reason}")));
+        }
+        let began = Instant::now();
+        while began.elapsed() < pause && !self.is_asked_to_end() {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}

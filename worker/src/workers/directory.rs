@@ -1,0 +1,188 @@
+//! The checkpoint directory of `run --workers`.
+//!
+//! ```text
+//! DIRECTORY/.lock            held by the parent
+//!           workers.json     how the job was started
+//!           worker-0/        what a pod has on its volume: checkpoints/, raft/; also results/ and views/
+//! ```
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use tiderace_engine::error::{Code, Diagnostic};
+use tiderace_storage::create_directory;
+
+use crate::serve::replace_file;
+
+const RECORD_FILE: &str = "workers.json";
+/// The same name as in the directory of a job in one process, so that the two exclude each other.
+const LOCK_FILE: &str = ".lock";
+/// Marks the directory of a job in one process.
+const ONE_PROCESS_FILE: &str = "job.json";
+const RECORD_BYTES_MAX: u64 = 4096;
+const FORMAT: u32 = 1;
+
+/// What must stay the same when a job resumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Shape {
+    pub workers: usize,
+    /// Of each worker.
+    pub cores: usize,
+    /// Bare queries are collected for a table; one that was printed in part would be incomplete.
+    pub collects_results: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Record {
+    format: u32,
+    pub shape: Shape,
+    /// Counts the starts. Each has a Raft group of its own.
+    pub epoch: u64,
+    /// The job must not start empty.
+    pub has_checkpoint: bool,
+}
+
+/// The directory, locked until this is dropped.
+#[derive(Debug)]
+pub(super) struct Directory {
+    pub path: PathBuf,
+    pub record: Record,
+    _lock: File,
+}
+
+/// One worker's part of the directory.
+pub(super) struct WorkerDirectory(PathBuf);
+
+impl WorkerDirectory {
+    pub fn of(directory: &Path, ordinal: usize) -> Self {
+        Self(directory.join(format!("worker-{ordinal}")))
+    }
+
+    pub fn checkpoints(&self) -> PathBuf {
+        self.0.join("checkpoints")
+    }
+
+    pub fn raft(&self) -> PathBuf {
+        self.0.join("raft")
+    }
+
+    /// The rows of the bare query with this index.
+    pub fn result(&self, index: usize) -> PathBuf {
+        self.0.join(format!("results/{index}"))
+    }
+
+    pub fn views(&self) -> PathBuf {
+        self.0.join("views")
+    }
+}
+
+fn unusable(path: &Path, error: &io::Error) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointFailed, format!("cannot use the checkpoint directory {}: {error}", path.display()))
+        .hint("check its permissions and free space, or name another with --checkpoint-dir")
+}
+
+fn mismatch(path: &Path, written: &str, resume: &str) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointMismatch, format!("the checkpoints in {} were written {written}", path.display()))
+        .hint(format!("resume {resume}, or start from the beginning with another --checkpoint-dir"))
+}
+
+impl Shape {
+    fn flags(&self) -> String {
+        format!("--workers {} --cores {}", self.workers, self.cores)
+    }
+
+    /// Refuses to resume the job in `path` with another shape.
+    fn check(&self, new: &Self, path: &Path) -> Result<(), Diagnostic> {
+        if (self.workers, self.cores) != (new.workers, new.cores) {
+            return Err(mismatch(
+                path,
+                &format!("with {}, not {}", self.flags(), new.flags()),
+                &format!("with {}", self.flags()),
+            ));
+        }
+        match (self.collects_results, new.collects_results) {
+            (true, false) => {
+                Err(mismatch(path, "by a job that collects its result for a table", "the same job without --changes"))
+            }
+            (false, true) => Err(mismatch(path, "by a job that collects no result for a table", "the same job with --changes")),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Record {
+    /// `None` if no job with workers has used the directory.
+    pub fn read(path: &Path) -> Result<Option<Self>, Diagnostic> {
+        let damaged = |reason: String| {
+            Diagnostic::new(Code::CheckpointDamaged, format!("cannot read {}: {reason}", path.join(RECORD_FILE).display()))
+                .hint("restore the file from a copy, or start from the beginning with another --checkpoint-dir")
+        };
+        let mut text = Vec::new();
+        match File::open(path.join(RECORD_FILE)).and_then(|file| file.take(RECORD_BYTES_MAX).read_to_end(&mut text)) {
+            Ok(_) => {}
+            Err(error) if WorkerDirectory::of(path, 0).checkpoints().exists() => return Err(damaged(error.to_string())),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(None),
+            Err(error) => return Err(unusable(path, &error)),
+        }
+        match serde_json::from_slice::<Self>(&text) {
+            Ok(record) if record.format == FORMAT => Ok(Some(record)),
+            Ok(record) => Err(damaged(format!("expected format {FORMAT}, found {}", record.format))),
+            Err(error) => Err(damaged(error.to_string())),
+        }
+    }
+}
+
+/// Refuses to run a job in one process on the directory of one with workers, where it would start empty.
+pub(crate) fn check_one_process(path: &Path) -> Result<(), Diagnostic> {
+    match Record::read(path)? {
+        Some(Record { shape, .. }) => Err(mismatch(path, &format!("with {}", shape.flags()), &format!("with {}", shape.flags()))),
+        None => Ok(()),
+    }
+}
+
+impl Directory {
+    /// Creates or locks the directory, and counts this start.
+    pub fn open(path: PathBuf, shape: Shape) -> Result<Self, Diagnostic> {
+        let failed = |error: io::Error| unusable(&path, &error);
+        create_directory(&path).map_err(failed)?;
+        let lock = File::options().create(true).truncate(false).write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => failed(io::Error::other("another process uses it")).hint("stop the other job first"),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        if path.join(ONE_PROCESS_FILE).exists() {
+            return Err(mismatch(&path, "by a job in one process", "without --workers"));
+        }
+        let mut record = Record::read(&path)?.unwrap_or(Record { format: FORMAT, shape, epoch: 0, has_checkpoint: false });
+        record.shape.check(&shape, &path)?;
+        record.epoch += 1;
+        let directory = Self { path, record, _lock: lock };
+        directory.write()?;
+        Ok(directory)
+    }
+
+    /// Creates a new directory among the temporary files. It stays until [`Self::remove`].
+    pub fn create(shape: Shape) -> Result<Self, Diagnostic> {
+        use std::os::unix::fs::PermissionsExt as _;
+        let created = tempfile::Builder::new().prefix("tiderace-run-").permissions(fs::Permissions::from_mode(0o700)).tempdir();
+        Self::open(created.map_err(|error| unusable(&std::env::temp_dir(), &error))?.keep(), shape)
+    }
+
+    /// Records that the job has a checkpoint, so that emptied worker directories are noticed.
+    pub fn set_has_checkpoint(&mut self) -> Result<(), Diagnostic> {
+        if std::mem::replace(&mut self.record.has_checkpoint, true) { Ok(()) } else { self.write() }
+    }
+
+    fn write(&self) -> Result<(), Diagnostic> {
+        let text = serde_json::to_vec(&self.record).map_err(io::Error::from);
+        text.and_then(|text| replace_file(&self.path, RECORD_FILE, &text)).map_err(|error| unusable(&self.path, &error))
+    }
+
+    pub fn remove(self) -> io::Result<()> {
+        fs::remove_dir_all(&self.path)
+    }
+}

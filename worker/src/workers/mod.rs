@@ -1,0 +1,352 @@
+//! `tiderace run --workers N`: a job on several processes of one machine, through the same Raft and network code as on Kubernetes.
+//!
+//! ```text
+//! parent ── job, stop ──▶ worker 0 ◀── Raft and rows, mTLS on loopback ──▶ worker 1 …
+//!    ▲                       │ │
+//!    └─ progress, printed rows ┘ └─▶ DIRECTORY/worker-0: checkpoints, Raft log, results
+//! ```
+//! The parent does what the operator and the kubelet do for pods, and takes no part in the job itself.
+
+mod certificates;
+pub(crate) mod child;
+mod directory;
+mod messages;
+mod process;
+mod results;
+mod supervisor;
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
+use tiderace_engine::plan::{JobPlan, ViewQuery};
+use tiderace_engine::runtime::{CheckpointOptions, JobOptions, find_checkpoint};
+
+pub(crate) use self::directory::check_one_process;
+
+use self::certificates::Pem;
+use self::directory::{Directory, Record, Shape, WorkerDirectory};
+use self::messages::{Assignment, End};
+use self::supervisor::Supervisor;
+use crate::app::Console;
+use crate::command::{LogFormat, RunArgs};
+use crate::exit::Exit;
+use crate::job_file::JobFile;
+use crate::left_out::LeftOut;
+use crate::planning::{self, Demand, Given};
+use crate::progress::{bytes, grouped};
+use crate::report::Located;
+use crate::run::{self, Screen, Totals};
+use crate::summary::{Ending, Summary};
+use crate::top::{self, Sample, Socket};
+use crate::{machine, plan_check};
+
+/// How often the progress is updated.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long workers may take to exit before they are killed, normally and after a second signal.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+const ABORT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// A checked job, before any process is started.
+struct Launch<'a> {
+    console: &'a Console,
+    file: &'a JobFile,
+    given: Given,
+    plan: JobPlan,
+    queries: Vec<ViewQuery>,
+    shape: Shape,
+    /// The checkpoint directory, if the user has named one.
+    named: Option<PathBuf>,
+}
+
+/// How the job ended, for the parent.
+enum Outcome {
+    Ended(End),
+    /// By a second signal.
+    Aborted(u8),
+    Failed(Diagnostic),
+}
+
+/// Runs the job of `file` on `workers` processes.
+pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, workers: usize, pin: bool) -> Exit {
+    let launched = Launch::check(console, file, arguments, workers).and_then(|launch| launch.run(arguments, pin));
+    launched.unwrap_or_else(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))
+}
+
+impl<'a> Launch<'a> {
+    fn check(console: &'a Console, file: &'a JobFile, arguments: &RunArgs, workers: usize) -> Result<Self, Diagnostics> {
+        let given = Given::by(&arguments.job)?;
+        let needs_one = |what: &str| {
+            Diagnostic::new(Code::NeedsOneWorker, format!("{what} cannot be used with --workers"))
+                .hint("run the job without --workers")
+        };
+        // This plan only tells the settings and whether the input ends.
+        let first = planning::plan_to_run(file, &given, &Demand { cores: 1, note: None }, arguments.changes)?;
+        if arguments.state_dir.is_some() || first.settings.state_directory.is_some() {
+            return Err(needs_one("a state directory, which rules out checkpoints,").into());
+        }
+        if !first.analyses.is_empty() {
+            return Err(needs_one("EXPLAIN ANALYZE").into());
+        }
+        let named = arguments.checkpoint_dir.clone().or_else(|| first.settings.checkpoint_directory.clone());
+        let before = named.as_deref().map(Record::read).transpose()?.flatten();
+        let available = machine::cores_available();
+        let cores = match before {
+            Some(record) if arguments.job.cores.is_none() => record.shape.cores,
+            _ if arguments.job.cores.is_some() => Demand::decide(file, arguments.job.cores, available)?.cores,
+            _ => {
+                let most = JobOptions::CORES_MAX.min(file.max_parallelism as usize);
+                let share = available.min(most) / workers;
+                file.cores.map_or(share, |cores| cores.count().min(share)).max(1)
+            }
+        };
+        planning::check_size(file, workers, cores)?;
+        let shape = Shape { workers, cores, collects_results: !first.results.is_empty() };
+        // The parent's sinks are never opened.
+        let plan = child::plan(file, &given, workers * cores, shape.collects_results, &WorkerDirectory::of(Path::new(""), 0))?;
+        if workers > 1 {
+            planning::check_workers(&plan).map_err(|error| given.secrets.redact_diagnostic(error))?;
+        }
+        let query = |sql: &String| ViewQuery::plan(&plan.views, plan.settings.zone, sql);
+        let queries =
+            arguments.query.iter().map(query).collect::<Result<_, _>>().map_err(|error| Diagnostic { span: None, ..error })?;
+        Ok(Self { console, file, given, plan, queries, shape, named })
+    }
+
+    fn run(&self, arguments: &RunArgs, pin: bool) -> Result<Exit, Diagnostics> {
+        let console = self.console;
+        plan_check::notes(&self.plan, self.file).iter().for_each(|note| console.info(note));
+        let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", text.trim_end())));
+        if let Some(exit) = printed.find(|exit| *exit != Exit::Success) {
+            return Ok(exit);
+        }
+        if self.plan.graph.nodes.is_empty() {
+            return Ok(Exit::Success);
+        }
+        let signals = run::listen();
+        let mut directory = match &self.named {
+            Some(path) => Directory::open(path.clone(), self.shape)?,
+            None => Directory::create(self.shape)?,
+        };
+        let first = WorkerDirectory::of(&directory.path, 0);
+        let checkpoints: CheckpointOptions = child::checkpoint_options(self.file, &self.given, &self.plan, &first);
+        let found = find_checkpoint(&checkpoints, self.shape.workers * self.shape.cores, self.file.max_parallelism)?;
+        if let Some(found) = &found {
+            console.info(&run::resume_note(found, &directory.path, !self.queries.is_empty()));
+        }
+        let mut supervisor = Supervisor::start(self.assignment(arguments, &directory, pin)?, &self.plan.graph)?;
+        self.announce(&supervisor, &directory);
+        let resumed = found.map_or(0, |found| found.version);
+        let mut outcome = self.watch(&mut supervisor, &mut directory, signals.as_ref(), resumed);
+        let progress = supervisor.progress();
+        if let Some(other) = dismiss(&mut supervisor, &outcome, signals.as_ref())
+            && matches!(outcome, Outcome::Ended(_))
+        {
+            outcome = other;
+        }
+        supervisor.last_notes.iter().for_each(|note| console.info(note));
+        let (exit, ending) = self.conclude(outcome, &supervisor, &directory);
+        let has_finished = ending == Ending::Finished || supervisor.counts().any(|counts| counts.is_complete);
+        let path = directory.path.display().to_string();
+        if self.named.is_none() && !(has_finished && exit == Exit::Success) {
+            console.info(&format!("to resume the job, run it with --workers {} --checkpoint-dir {path}", self.shape.workers));
+        } else if self.named.is_none()
+            && let Err(error) = directory.remove()
+        {
+            console.info(&format!("cannot remove {path}: {error}"));
+        }
+        self.note_traffic(&supervisor);
+        let summary = run::summary(self.file, self.shape.workers * self.shape.cores, &progress, ending);
+        let memory_peak_bytes = supervisor.counts().map(|counts| counts.memory_peak_bytes).sum();
+        run::show_summary(console, &Summary { memory_peak_bytes, ..summary }, LeftOut::of(&progress));
+        Ok(exit)
+    }
+
+    fn assignment(&self, arguments: &RunArgs, directory: &Directory, pin: bool) -> Result<Assignment, Diagnostic> {
+        // All stay bound until each has its port, so that they differ.
+        let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+        let listeners: std::io::Result<Vec<_>> = (0..self.shape.workers).map(bind).collect();
+        let addresses = listeners.and_then(|all| all.iter().map(|one| Ok(one.local_addr()?.to_string())).collect());
+        let addresses = addresses.map_err(|error| {
+            Diagnostic::new(Code::PortUnavailable, format!("cannot listen on 127.0.0.1: {error}"))
+                .hint("workers need the loopback interface; without --workers the job needs no network")
+        })?;
+        let tls = Pem::generate()
+            .map_err(|error| Diagnostic::new(Code::Certificates, format!("cannot create certificates: {error}")))?;
+        Ok(Assignment {
+            ordinal: 0,
+            addresses,
+            tls,
+            directory: directory.path.clone(),
+            epoch: directory.record.epoch,
+            expects_checkpoint: directory.record.has_checkpoint,
+            cores: self.shape.cores,
+            memory_bytes: run::memory_bytes(arguments, &self.plan, self.file, self.shape.workers),
+            pin,
+            collects_results: self.shape.collects_results,
+            exports_views: !self.queries.is_empty(),
+            name: self.file.name.clone(),
+            sql: self.file.sql.clone(),
+            max_parallelism: self.file.max_parallelism,
+            settings: planning::config(self.file, &self.given),
+            variables: self.given.variables.clone(),
+            secrets: arguments.job.secrets.clone(),
+        })
+    }
+
+    fn announce(&self, supervisor: &Supervisor, directory: &Directory) {
+        let (Shape { workers, cores, .. }, processes) = (self.shape, supervisor.process_ids());
+        let path = directory.path.display().to_string();
+        let list = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        self.console.note(&match self.console.style.format {
+            LogFormat::Text => {
+                let (workers, cores) = (counted(workers, "worker"), counted(cores, "core"));
+                format!("{workers} of {cores} (PID {list}), checkpoints in {path}\n")
+            }
+            LogFormat::Json => {
+                let line =
+                    json!({"level": "info", "event": "workers", "processes": processes, "cores": cores, "directory": path});
+                format!("{line}\n")
+            }
+        });
+    }
+
+    /// Shows the job's progress until it ends. `resumed` is the checkpoint that it started from.
+    fn watch(
+        &self,
+        workers: &mut Supervisor,
+        directory: &mut Directory,
+        signals: Option<&Receiver<u8>>,
+        resumed: u64,
+    ) -> Outcome {
+        let console = self.console;
+        let totals = Totals::of(&self.plan.graph);
+        let mut screen = Screen::new(console, &self.plan.graph, &totals.observe(&workers.progress(), &[]));
+        let sample = |workers: &Supervisor| {
+            let silences = workers.counts().flat_map(|counts| counts.silences.clone()).collect();
+            Sample::new(&self.file.name, &workers.progress(), Some(workers.checkpoint.saturating_sub(resumed)), silences)
+        };
+        // The job runs even if the socket can't be opened.
+        let socket = Socket::open().ok();
+        let mut sampled = (Instant::now(), sample(workers));
+        loop {
+            let notes = workers.poll(POLL_INTERVAL);
+            match notes
+                .and_then(|notes| if workers.checkpoint > 0 { directory.set_has_checkpoint() } else { Ok(()) }.map(|()| notes))
+            {
+                Ok(notes) => notes.iter().for_each(|note| screen.say(console, note)),
+                Err(error) => return Outcome::Failed(error),
+            }
+            if let Some(end) = workers.end() {
+                return Outcome::Ended(end);
+            }
+            match signals.and_then(|signals| signals.try_recv().ok()) {
+                Some(signal) if workers.is_stopping => return Outcome::Aborted(signal),
+                Some(_) => {
+                    screen.say(console, "stopping at a last checkpoint (again to abort)");
+                    workers.stop();
+                }
+                None if workers.is_stopping => {}
+                None if workers.counts().any(|counts| counts.is_complete) => workers.stop(),
+                None if workers.counts().any(|counts| counts.is_abandoned) => {
+                    screen.say(console, "stopping: nobody reads what the job prints any more");
+                    workers.stop();
+                }
+                None => {}
+            }
+            if let Some(socket) = &socket {
+                socket.answer(|| sample(workers));
+            }
+            if sampled.0.elapsed() >= top::INTERVAL {
+                let now = sample(workers);
+                screen.set_bottleneck(&now, &sampled.1);
+                sampled = (Instant::now(), now);
+            }
+            screen.show(console, &totals.observe(&workers.progress(), &workers.backlogs()));
+        }
+    }
+
+    /// Shows the results or the error.
+    fn conclude(&self, outcome: Outcome, supervisor: &Supervisor, directory: &Directory) -> (Exit, Ending) {
+        let fail = |error| {
+            let errors = Diagnostics::from(self.given.secrets.redact_diagnostic(error));
+            self.console.refuse(&Located::in_sql(&errors, self.file), &errors);
+            Exit::Failed
+        };
+        let show = || match self.import(supervisor, directory) {
+            Ok(()) => run::show_results(self.console, &self.plan, &self.queries),
+            Err(error) => fail(error),
+        };
+        match outcome {
+            Outcome::Ended(End::Finished) => (show(), Ending::Finished),
+            Outcome::Ended(End::Stopped) => (show(), Ending::Stopped),
+            Outcome::Ended(End::Idle) => (Exit::Success, Ending::Stopped),
+            Outcome::Ended(End::Interrupted) => {
+                self.console.info("a worker was lost before the last checkpoint: the job will resume from the previous one");
+                (Exit::Failed, Ending::Aborted)
+            }
+            Outcome::Aborted(signal) => {
+                self.console.info("aborted: the job will resume from its last checkpoint");
+                (Exit::Interrupted(signal), Ending::Aborted)
+            }
+            Outcome::Failed(error) => (fail(error), Ending::Failed),
+        }
+    }
+
+    /// Reads the workers' results and views into the parent's plan.
+    fn import(&self, supervisor: &Supervisor, directory: &Directory) -> Result<(), Diagnostic> {
+        let workers: Vec<_> = (0..self.shape.workers).map(|ordinal| WorkerDirectory::of(&directory.path, ordinal)).collect();
+        results::import_results(&self.plan, &workers)?;
+        if self.queries.is_empty() {
+            return Ok(());
+        }
+        if !supervisor.has_views() {
+            return Err(Diagnostic::new(
+                Code::RunInterrupted,
+                "the job ended before every worker had reported its part of the views",
+            )
+            .hint("run it again with the same --checkpoint-dir: the views are restored from its last checkpoint"));
+        }
+        results::import_views(&self.plan, &workers)
+    }
+
+    fn note_traffic(&self, supervisor: &Supervisor) {
+        let ((sent_rows, sent_bytes), restarts) = (supervisor.sent(), supervisor.restarts);
+        self.console.note(&match self.console.style.format {
+            LogFormat::Text if restarts > 0 => {
+                format!("{}: the counts include rows that were read again\n", counted(restarts as usize, "restart"))
+            }
+            LogFormat::Text => format!("the workers exchanged {} rows, {}\n", grouped(sent_rows), bytes(sent_bytes)),
+            LogFormat::Json => {
+                let startup_ms = supervisor.startup.map(|time| time.as_millis() as u64);
+                let line = json!({
+                    "level": "info", "event": "network", "sent_rows": sent_rows, "sent_bytes": sent_bytes,
+                    "restarts": restarts, "startup_ms": startup_ms,
+                });
+                format!("{line}\n")
+            }
+        });
+    }
+}
+
+/// Ends the workers, and waits until what they have printed is written. Returns what kept it from that.
+fn dismiss(supervisor: &mut Supervisor, outcome: &Outcome, signals: Option<&Receiver<u8>>) -> Option<Outcome> {
+    let is_aborted = matches!(outcome, Outcome::Aborted(_));
+    let mut is_flushed = supervisor.dismiss(if is_aborted { ABORT_TIMEOUT } else { EXIT_TIMEOUT }).map(|()| is_aborted);
+    while is_flushed == Ok(false) {
+        // The reader of stdout, such as a pager, may never read the rest.
+        if let Some(signal) = signals.and_then(|signals| signals.try_recv().ok()) {
+            return Some(Outcome::Aborted(signal));
+        }
+        std::thread::sleep(Duration::from_millis(5));
+        is_flushed = supervisor.is_flushed();
+    }
+    is_flushed.err().map(Outcome::Failed)
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
