@@ -67,7 +67,7 @@ impl Sink for Probed {
 impl SinkWriter for Probed {
     fn write(&mut self, _: Epoch, changes: &Changes) -> Result<()> {
         until("the sink is unblocked", || !self.0.is_blocked.load(Ordering::SeqCst));
-        self.0.batch_bytes.lock().unwrap().push(changes.rows.columns().iter().map(|column| column.get_array_memory_size()).sum());
+        self.0.batch_bytes.lock().unwrap().push(changes.rows.columns().iter().map(Array::get_array_memory_size).sum());
         Ok(())
     }
     fn end_epoch(&mut self, epoch: Epoch) -> Result<()> {

@@ -179,7 +179,7 @@ impl SourceStage {
             held_back: false,
             ending: None,
             is_stopping: false,
-            awaits_position: resume == Resume::Start && spec.source.follows_checkpoints(),
+            awaits_position: resume != Resume::Never && spec.source.follows_checkpoints(),
             closed: false,
             unanswered: (spec.source.ring() == Ring::Core).then(|| control.clone()),
             retry_us: 0,

@@ -28,7 +28,7 @@ pub(in crate::runtime) struct Coordinator {
     pub(super) max_parallelism: u32,
     /// Epochs from one checkpoint to the next.
     pub(in crate::runtime) every: u64,
-    /// The first checkpoint is cut at epoch 1, as a source resolves its start position anew until there is one.
+    /// The run's first checkpoint is cut at epoch 1, as a source resolves its start position anew until one holds it.
     pub(in crate::runtime) cuts_at_once: bool,
     seat: Arc<Seat>,
     control: Arc<Control>,
@@ -122,7 +122,7 @@ impl Coordinator {
         let this = Self {
             max_parallelism: options.max_parallelism,
             every: interval_ms.div_ceil(options.interval_ms).max(1),
-            cuts_at_once: state.checkpoint.is_none() && !followers.is_empty(),
+            cuts_at_once: !followers.is_empty(),
             seat,
             control,
             tables: graph.sinks().into_iter().map(|(name, sink)| (name.to_owned(), sink.clone())).collect(),
