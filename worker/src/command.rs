@@ -243,7 +243,7 @@ pub struct JobArgs {
     #[arg(long, value_name = "FOLDER")]
     pub secrets: Option<PathBuf>,
 
-    /// Cores to run on, each with a pinned thread [default: the manifest's, else all that affinity and cgroup allow]
+    /// Cores to run on, each with a thread [default: the manifest's, else all that affinity and cgroup allow]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub cores: Option<u16>,
 }

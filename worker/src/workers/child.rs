@@ -182,8 +182,9 @@ impl Child {
             match end {
                 RunEnd::Finished => break (End::Finished, notes),
                 RunEnd::Ordered(_) => break (End::Stopped, notes),
-                RunEnd::Stopped { interruption: None } => break (End::Idle, notes),
-                RunEnd::Stopped { interruption: Some(_) } => break (End::Interrupted, notes),
+                RunEnd::Stopped { interruption: Some(_) } if !flowed.is_zero() => break (End::Interrupted, notes),
+                // Before rows flow, the first worker to stop interrupts the others.
+                RunEnd::Stopped { .. } => break (End::Idle, notes),
                 // In a local run, the error may quote the refused record.
                 RunEnd::Failed(error) => {
                     return Err(run.refused_record().map_or(error.clone(), |record| record.told_with(error)));

@@ -236,6 +236,13 @@ const CASES: &[(Code, Reach)] = &[
             "SET 'state.directory' = '${dir}/state'; SET 'checkpoint.directory' = '${dir}/c'; SELECT a FROM (VALUES (1)) AS v (a)",
         ),
     ),
+    (Code::RunInterrupted, Elsewhere("worker/tests/it/workers/local.rs", "a_worker_that_keeps_dying_ends_the_job")),
+    (Code::PeerMismatch, Elsewhere("worker/tests/it/workers/serve.rs", "a_worker_with_another_plan_is_refused")),
+    (Code::BadFrame, Elsewhere("engine/tests/it/workers.rs", "Code::BadFrame")),
+    (Code::StateLost, Elsewhere("worker/tests/it/workers/serve.rs", "an_empty_or_outdated_volume_is_refused")),
+    (Code::NeedsOneWorker, Cli(&["run", "-", "--workers", "2", "--set", "state.directory=state"], "SELECT 1 AS a;")),
+    (Code::InputDiffers, Elsewhere("worker/tests/it/workers/serve.rs", "workers_that_list_different_files_read_none")),
+    (Code::RaftFailed, Elsewhere("worker/tests/it/workers/serve.rs", "a_raft_directory_that_cannot_be_written_ends_the_process")),
     (
         Code::InvalidManifest,
         Cli(&["check", "-"], "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {name: a}\nspec: {sqll: {}}\n"),

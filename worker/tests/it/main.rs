@@ -15,6 +15,7 @@ mod stopping;
 mod text_files;
 mod times;
 mod top;
+mod workers;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,150 @@
+//! Kafka → keyed aggregate → Kafka on three pods, written and read by Kafka's own Java tools.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::Value;
+
+use super::pods::Pods;
+use super::{FAST_CHECKPOINTS, holds, until};
+
+const KEYS: u64 = 30;
+const ORDERS_PER_BATCH: u64 = 600;
+
+struct Broker {
+    home: PathBuf,
+    port: u16,
+    /// Kills the broker when its input closes, however this process ends.
+    guard: Child,
+    tools: Vec<Child>,
+}
+
+/// A script in which `$0` is `kafka.sh`.
+fn shell(home: &Path, port: u16, script: &str) -> Command {
+    let mut command = Command::new("bash");
+    let downloads = "export TIDERACE_E2E_DIST=${TIDERACE_E2E_DIST:-${XDG_CACHE_HOME:-$HOME/.cache}/tiderace-e2e/dist}";
+    command.args(["-c", &format!("{downloads}; {script}")]).arg(crate::root().join("e2e/services/kafka.sh"));
+    command.env("TIDERACE_E2E_HOME", home).env("TIDERACE_E2E_WAIT", "240");
+    let names = ["", "SASL_", "SSL_", "CTRL_"].map(|name| format!("TIDERACE_KAFKA_{name}PORT"));
+    command.envs(names.into_iter().zip((port..).map(|port| port.to_string())));
+    command
+}
+
+impl Broker {
+    fn start() -> Self {
+        // Below the ephemeral ports, and above those of the connector's own tests.
+        let are_free = |first: &u16| (*first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+        let port = (20_000 + 4 * (std::process::id() % 1000) as u16..).step_by(4).find(are_free).unwrap();
+        let home = tempfile::tempdir().unwrap().keep();
+        let script =
+            r#"trap '' INT PIPE; "$0" start >&2 </dev/null && echo ready && cat; "$0" kill; rm -rf "$TIDERACE_E2E_HOME""#;
+        let mut guard = shell(&home, port, script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let is_ready = BufReader::new(guard.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "ready");
+        let broker = Self { home, port, guard, tools: Vec::new() };
+        assert!(is_ready, "the broker doesn't start; `make services` installs what it needs");
+        broker
+    }
+
+    fn create_topics(&self, names: [&str; 2]) {
+        let creating =
+            names.map(|name| shell(&self.home, self.port, &format!("\"$0\" topic {name} 6")).stdout(Stdio::null()).spawn());
+        creating.into_iter().for_each(|tool| assert!(tool.unwrap().wait().unwrap().success()));
+    }
+
+    /// Starts a tool that runs until the broker is dropped.
+    fn tool(&mut self, arguments: &str, stdout: Stdio) -> &mut Child {
+        let script = format!("\"$0\" tool {arguments} --bootstrap-server 127.0.0.1:{}", self.port);
+        let mut command = shell(&self.home, self.port, &script);
+        self.tools.push(command.process_group(0).stdin(Stdio::piped()).stdout(stdout).spawn().unwrap());
+        self.tools.last_mut().unwrap()
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        for tool in &mut self.tools {
+            let _has_exited = kill_process_group(Pid::from_child(tool), Signal::KILL);
+            tool.wait().unwrap();
+        }
+        self.guard.wait().unwrap();
+    }
+}
+
+/// Count and sum by key, from all committed records. A record that was written twice fails the test.
+fn totals(records: &Path) -> BTreeMap<u64, (u64, u64)> {
+    let (text, mut totals) = (std::fs::read_to_string(records).unwrap(), BTreeMap::new());
+    for line in text.split_inclusive('\n').filter(|line| line.starts_with('{') && line.ends_with('\n')) {
+        let row: Value = serde_json::from_str(line).unwrap();
+        let [key, count, sum] = ["k", "n", "total"].map(|name| row[name].as_u64().unwrap());
+        let before = totals.insert(key, (count, sum));
+        assert!(before.is_none_or(|(before, _)| before < count), "{line} after {before:?}");
+    }
+    totals
+}
+
+#[test]
+fn every_order_is_counted_once_when_the_leader_is_killed() {
+    let mut broker = Broker::start();
+    broker.create_topics(["orders", "totals"]);
+    let mut pods = Pods::new(3);
+    let records = pods.root().join("records");
+    let consumer =
+        "consumer.ConsoleConsumer --topic totals --from-beginning --isolation-level read_committed --timeout-ms 600000";
+    broker.tool(consumer, File::create(&records).unwrap().into());
+    let producer = "ConsoleProducer --topic orders --reader-property parse.key=true --command-property linger.ms=5";
+    let mut producer = broker.tool(producer, Stdio::null()).stdin.take().unwrap();
+    let servers = format!("'properties.bootstrap.servers' = '127.0.0.1:{}'", broker.port);
+    pods.set_job(&format!(
+        "{FAST_CHECKPOINTS}
+         CREATE TABLE orders (id BIGINT, k BIGINT) WITH (connector = 'kafka', topic = 'orders', {servers}, format = 'json',
+           'scan.startup.mode' = 'earliest-offset');
+         CREATE TABLE totals (k BIGINT, n BIGINT, total BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH (connector = 'upsert-kafka',
+           topic = 'totals', {servers}, 'key.format' = 'json', 'value.format' = 'json', 'sink.delivery-guarantee' = 'exactly-once');
+         INSERT INTO totals SELECT k, count(*), sum(id) FROM orders GROUP BY k;"
+    ));
+    pods.start_all();
+
+    let mut expected = BTreeMap::<u64, (u64, u64)>::new();
+    let mut ids = 0..;
+    let mut produce = |expected: &mut BTreeMap<u64, (u64, u64)>| {
+        for id in ids.by_ref().take(ORDERS_PER_BATCH as usize) {
+            // Partitioned by ID, so that the rows of a key come from all workers.
+            producer.write_all(format!("{id}\t{{\"id\": {id}, \"k\": {}}}\n", id % KEYS).as_bytes()).unwrap();
+            let (count, sum) = expected.entry(id % KEYS).or_default();
+            (*count, *sum) = (*count + 1, *sum + id);
+        }
+    };
+    let await_totals = |expected: &BTreeMap<_, _>| until("the totals", || holds(totals(&records) == *expected, totals(&records)));
+    for _ in 0..2 {
+        produce(&mut expected);
+        await_totals(&expected);
+        pods.await_state("Running");
+        let partitions = |worker| pods.status(worker)["cluster"]["partitions"]["orders"].as_array().map_or(0, Vec::len);
+        assert_eq!(pods.all().map(partitions).sum::<usize>(), 6);
+
+        // The leader dies with rows that it has read and that may or may not be published.
+        let leader = pods.leader();
+        let rows_in = |pods: &Pods| pods.metric(leader, "tiderace_rows_in_total{source=\"orders\"}");
+        let before = rows_in(&pods);
+        produce(&mut expected);
+        until("rows in flight", || holds(rows_in(&pods) > before, before));
+        produce(&mut expected);
+        pods.kill(leader);
+        produce(&mut expected);
+        pods.await_status((leader + 1) % 3, |status| {
+            status["cluster"]["leader"].as_u64().is_some_and(|new| new != leader as u64)
+        });
+        pods.start(leader);
+    }
+    await_totals(&expected);
+    // A repeated transaction would come before these rows.
+    produce(&mut expected);
+    await_totals(&expected);
+    pods.terminate_all();
+}

@@ -1,0 +1,284 @@
+//! `tiderace run --workers`.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::{FAST_CHECKPOINTS, JoinJob, holds, signal, until};
+use crate::{EVENTS, EXAMPLE, tiderace, tiderace_with};
+
+/// The parent process, in a folder that is also its temporary directory.
+struct Run {
+    child: Child,
+    folder: PathBuf,
+}
+
+impl Run {
+    fn start(folder: &Path, sql: &str, arguments: &[&str]) -> Self {
+        Self::start_with(folder, sql, arguments, File::create(folder.join("stdout")).unwrap().into())
+    }
+
+    fn start_with(folder: &Path, sql: &str, arguments: &[&str], stdout: Stdio) -> Self {
+        std::fs::write(folder.join("job.sql"), sql).unwrap();
+        let child = Command::new(env!("CARGO_BIN_EXE_tiderace"))
+            .args(["run", "job.sql", "--log", "json", "--cores", "1"])
+            .args(arguments)
+            .current_dir(folder)
+            .envs([("TMPDIR", folder), ("XDG_RUNTIME_DIR", folder)])
+            .stdin(Stdio::null())
+            .stdout(stdout)
+            .stderr(File::create(folder.join("stderr")).unwrap())
+            .spawn();
+        Self { child: child.unwrap(), folder: folder.to_owned() }
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder.join(name)).unwrap()
+    }
+
+    #[track_caller]
+    fn event(&self, name: &str) -> Value {
+        until(name, || {
+            let notes = self.read("stderr");
+            let mut events = notes.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            events.find(|event| event["event"] == name).ok_or_else(|| notes.clone())
+        })
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.folder.join(self.event("workers")["directory"].as_str().unwrap())
+    }
+
+    /// The process of a worker, other than `not`.
+    #[track_caller]
+    fn worker(&self, ordinal: usize, not: u32) -> u32 {
+        let parent = format!("\nPPid:\t{}\n", self.child.id());
+        let is_it = |process: &u32| {
+            let read = |name: &str| std::fs::read_to_string(format!("/proc/{process}/{name}")).unwrap_or_default();
+            *process != not && read("status").contains(&parent) && read("cmdline").ends_with(&format!("run-worker\0{ordinal}\0"))
+        };
+        until("a worker", || {
+            let processes =
+                std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+            processes.into_iter().find(is_it).ok_or_else(|| self.read("stderr"))
+        })
+    }
+
+    /// Waits for its exit code and its notes.
+    #[track_caller]
+    fn exit(&mut self) -> (Option<i32>, String) {
+        let status = until("the exit", || self.child.try_wait().unwrap().ok_or_else(|| self.read("stderr")));
+        (status.code(), self.read("stderr"))
+    }
+
+    #[track_caller]
+    fn succeed(&mut self) -> String {
+        let (exit, notes) = self.exit();
+        assert_eq!(exit, Some(0), "{notes}");
+        self.read("stdout")
+    }
+
+    #[track_caller]
+    fn fail(&mut self, code: &str) -> String {
+        let (exit, notes) = self.exit();
+        assert!(matches!(exit, Some(1 | 3)) && notes.matches(&format!("\"code\":\"{code}\"")).count() == 1, "{exit:?}: {notes}");
+        notes
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+    }
+}
+
+/// One without a parent may stay a zombie.
+fn is_running(process: u32) -> bool {
+    std::fs::read_to_string(format!("/proc/{process}/status")).is_ok_and(|status| !status.contains("State:\tZ"))
+}
+
+#[test]
+fn three_workers_print_the_table_of_one_process() {
+    let alone = tiderace(&["run", EXAMPLE, "-D", EVENTS, "--cores", "1"]);
+    let three = tiderace(&["run", EXAMPLE, "-D", EVENTS, "--workers", "3"]);
+    assert_eq!((three.exit, &three.rows), (0, &alone.rows), "{}", three.notes);
+    assert!(three.notes.matches("rows in      20 000").count() == 1, "{}", three.notes);
+    let directory = three.notes.split("checkpoints in ").nth(1).unwrap().lines().next().unwrap();
+    assert!(!Path::new(directory).exists(), "{}", three.notes);
+}
+
+#[test]
+fn a_job_from_stdin_has_its_variables_settings_secrets_and_views() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    for name in ["in", "secrets"] {
+        std::fs::create_dir(path(name)).unwrap();
+    }
+    for file in 0..6 {
+        let rows: String = (0..100).map(|row| format!("{},name number {row}\n", file * 100 + row)).collect();
+        std::fs::write(path(&format!("in/{file}.csv")), rows + "bad,row\n").unwrap();
+    }
+    std::fs::write(path("secrets/where"), path("in")).unwrap();
+    let sql = "CREATE TABLE t (id BIGINT, name STRING) WITH (connector = 'filesystem', path = SECRET 'where', format = 'csv');
+        CREATE TABLE shown (id BIGINT) WITH (connector = 'print');
+        CREATE MATERIALIZED VIEW sums AS SELECT id % ${keys} AS k, sum(id) AS total FROM t GROUP BY id % ${keys};
+        INSERT INTO shown SELECT id FROM t;
+        SELECT name, count(*) AS n FROM t GROUP BY name;
+        SELECT id, name FROM t ORDER BY id DESC LIMIT 5;";
+    let secrets = path("secrets");
+    let common = ["run", "-", "--secrets", &secrets, "-Dkeys=7", "--set=on_error=skip", "--query=SELECT * FROM sums ORDER BY k"];
+    let [alone, several] = [&["--cores=1"][..], &["--cores=1", "--workers=3"]].map(|more| {
+        let out = tiderace_with(&[&common, more].concat(), sql);
+        assert!(out.exit == 0 && out.notes.contains("rejected     6\n"), "{}", out.notes);
+        let (mut printed, tables): (Vec<_>, Vec<_>) =
+            out.rows.lines().map(str::to_owned).partition(|line| line.starts_with("+I["));
+        printed.sort_unstable();
+        (printed, tables)
+    });
+    assert_eq!(alone.0.len(), 600);
+    assert_eq!(several, alone);
+}
+
+#[test]
+fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, mut job) = (folder.path(), JoinJob::new(folder.path()));
+    let mut run = Run::start(folder, &job.sql(), &["--workers=3"]);
+    for ordinal in 0..3 {
+        job.make_progress();
+        signal(run.worker(ordinal, 0), if ordinal == 2 { Signal::TERM } else { Signal::KILL });
+    }
+    job.make_progress();
+    until("three restarts", || holds(run.read("stderr").matches("restarting it").count() == 3, run.read("stderr")));
+    job.make_progress();
+    let top =
+        Command::new(env!("CARGO_BIN_EXE_tiderace")).args(["top", "--once"]).env("XDG_RUNTIME_DIR", folder).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&top.stdout).matches("\ncore ").count(), 3, "{top:?}");
+
+    // A terminal sends Ctrl-C to all of them.
+    let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal, 0));
+    workers.iter().chain([&run.child.id()]).for_each(|process| signal(*process, Signal::INT));
+    run.succeed();
+    assert!(run.event("network")["restarts"] == 3 && run.event("stopped")["cores"] == 3 && !workers.into_iter().any(is_running));
+
+    let directory = format!("--checkpoint-dir={}", run.directory().display());
+    for other in [&["--workers=2"][..], &[]] {
+        let notes = Run::start(folder, &job.sql(), &[other, &[&directory]].concat()).fail("TR-4002");
+        assert!(notes.contains("resume with --workers 3 --cores 1"), "{notes}");
+    }
+
+    let run = Run::start(folder, &job.sql(), &["--workers=3", &directory]);
+    job.make_progress();
+    let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal, 0));
+    signal(workers[0], Signal::STOP);
+    drop(run);
+    until("the workers to end with their parent", || holds(!workers.into_iter().any(is_running), workers));
+
+    let mut run = Run::start(folder, &job.sql(), &["--workers=3", &directory]);
+    job.make_progress();
+    job.await_all_rows();
+    signal(run.child.id(), Signal::TERM);
+    run.succeed();
+    job.assert_output_of_one_process();
+
+    let kept = run.directory();
+    std::fs::rename(kept.join("worker-1"), folder.join("moved")).unwrap();
+    Run::start(folder, &job.sql(), &["--workers=3", &directory]).fail("TR-5003");
+    for worker in folders_in(&kept) {
+        std::fs::remove_dir_all(worker).unwrap();
+    }
+    Run::start(folder, &job.sql(), &["--workers=3", &directory]).fail("TR-5003");
+}
+
+fn folders_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir())
+}
+
+#[test]
+fn a_table_is_complete_after_a_worker_was_killed() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = |rate: u32| {
+        format!(
+            "{FAST_CHECKPOINTS} CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '{rate}',
+               'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '10000');
+             SELECT id FROM t; SELECT id % 7 AS k, count(*) AS n, sum(id) AS total FROM t GROUP BY id % 7;"
+        )
+    };
+    let mut run = Run::start(folder.path(), &sql(1500), &["--workers=2", "--checkpoint-dir=kept"]);
+    let results = run.directory().join("worker-0/results/0");
+    let is_published = |file: std::io::Result<std::fs::DirEntry>| !file.unwrap().file_name().to_string_lossy().starts_with('.');
+    let victim = run.worker(0, 0);
+    until("published rows", || holds(std::fs::read_dir(&results).into_iter().flatten().any(is_published), run.read("stderr")));
+    signal(victim, Signal::KILL);
+    let expected = tiderace_with(&["run", "-", "--cores=1"], &sql(0)).rows;
+    assert!(run.succeed() == expected && expected.contains("(10 000 rows)"), "{}", run.read("stdout"));
+    assert_eq!(run.event("network")["restarts"], 1);
+
+    // The directory was named, so it stays, and has the tables.
+    assert_eq!(Run::start(folder.path(), &sql(1500), &["--workers=2", "--checkpoint-dir=kept"]).succeed(), expected);
+    Run::start(folder.path(), &sql(1500), &["--workers=2", "--checkpoint-dir=kept", "--changes"]).fail("TR-4002");
+}
+
+const ENDLESS: &str = "CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '1000'); SELECT id FROM t";
+
+#[test]
+fn a_limit_or_a_closed_pipe_ends_an_endless_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut run = Run::start(folder.path(), &format!("{ENDLESS} LIMIT 5"), &["--workers=2"]);
+    assert_eq!(run.succeed().lines().count(), 5);
+    assert!(!run.directory().exists());
+
+    let mut run = Run::start_with(folder.path(), ENDLESS, &["--workers=2"], Stdio::piped());
+    let first = BufReader::new(run.child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let (exit, notes) = run.exit();
+    assert!(first.starts_with("+I[") && exit == Some(0) && notes.contains("nobody reads"), "{first} {exit:?} {notes}");
+}
+
+#[test]
+fn a_bad_row_fails_the_job_once() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("in.csv"), "1\nnot a number\n").unwrap();
+    let sql =
+        "CREATE TABLE t (id BIGINT) WITH (connector = 'filesystem', path = 'in.csv', format = 'csv'); SELECT sum(id) FROM t";
+    let mut run = Run::start(folder.path(), sql, &["--workers=3"]);
+    let notes = run.fail("TR-3105");
+    assert!(notes.contains("not a number") && !notes.contains("restarting") && run.directory().exists(), "{notes}");
+}
+
+#[test]
+fn a_worker_that_keeps_dying_ends_the_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut run = Run::start(folder.path(), &format!("SET 'checkpoint.interval' = '1 h'; {ENDLESS}"), &["--workers=1"]);
+    let mut victim = 0;
+    for _ in 0..11 {
+        victim = run.worker(0, victim);
+        signal(victim, Signal::KILL);
+    }
+    assert!(run.fail("TR-5000").contains("10 restarts without a new checkpoint"));
+}
+
+#[test]
+fn what_needs_one_process_is_refused_before_any_is_started() {
+    let folder = tempfile::tempdir().unwrap();
+    let refuse = |sql: &str, argument: &str, code: &str, name: &str| {
+        let notes = Run::start(folder.path(), sql, &["--workers=2", argument]).fail(code);
+        assert!(notes.contains(name) && !notes.contains("\"processes\""), "{notes}");
+    };
+    refuse(ENDLESS, "--state-dir=state", "TR-5004", "state directory");
+    refuse("EXPLAIN ANALYZE SELECT a FROM (VALUES (1)) AS v (a)", "--changes", "TR-5004", "EXPLAIN ANALYZE");
+    let bounded = "SELECT a FROM (VALUES (1)) AS v (a)";
+    Run::start(folder.path(), bounded, &["--checkpoint-dir=alone"]).succeed();
+    refuse(bounded, "--checkpoint-dir=alone", "TR-4002", "resume without --workers");
+}
+
+#[test]
+fn a_manifest_with_replicas_runs_in_one_process_unless_asked() {
+    let job = "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {name: a}\nspec: {replicas: 3, sql: {inline: SELECT 1 AS a}}\n";
+    let out = tiderace_with(&["run", "-"], job);
+    assert!(out.exit == 0 && out.rows.contains("(1 row)") && out.notes.contains("--workers 3"), "{}", out.notes);
+}
