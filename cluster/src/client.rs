@@ -50,22 +50,35 @@ impl RequestError {
     }
 }
 
-struct Connection {
+pub(crate) struct Connection {
     sender: Sender,
     process: Option<Process>,
     _task: JoinSet<()>,
 }
 
+/// Holds an idle connection, and is locked during a request.
+pub(crate) type Slot = Arc<tokio::sync::Mutex<Option<Connection>>>;
+
 /// One connection to a peer, opened when needed, for one request at a time.
+#[derive(Clone)]
 pub(crate) struct Client {
     context: Arc<Context>,
     target: usize,
-    connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
+    connection: Slot,
 }
 
 impl Client {
     pub fn new(context: Arc<Context>, target: usize) -> Self {
         Self { context, target, connection: Arc::default() }
+    }
+
+    /// The connection for greetings and votes. Greetings keep it open, so an election needs no TLS handshake.
+    pub fn control(context: Arc<Context>, target: usize) -> Self {
+        Self { connection: context.peers[target].control.clone(), context, target }
+    }
+
+    pub fn to_control(&self) -> Self {
+        Self::control(self.context.clone(), self.target)
     }
 
     pub fn peer(&self) -> &Peer {
@@ -80,36 +93,47 @@ impl Client {
     pub async fn post(&self, path: &'static str, body: Bytes) -> Result<Bytes, RequestError> {
         let mut slot = self.connection.clone().lock_owned().await;
         let (context, target) = (self.context.clone(), self.target);
-        // openraft cancels a heartbeat after 200 ms. The request goes on in a task of its own: otherwise a slow peer would cost
-        // a new connection each time, and one whose handshake takes that long would never be reached.
+        // openraft cancels a slow request. It goes on in a task of its own, as cancelling it would close the connection.
         let task = tokio::spawn(async move {
             let mut processes = context.peers[target].process.subscribe();
-            let process = *processes.borrow_and_update();
-            let reusable = slot.take().filter(|connection| connection.process == process && !connection.sender.is_closed());
-            let limit = context.timeout + transfer_time(body.len());
-            let exchange = async {
-                let mut connection = match reusable {
-                    Some(connection) => connection,
-                    None => {
-                        let (sender, task) = connect(&context, target).await?;
-                        Connection { sender, process, _task: task }
+            let attempts = async {
+                loop {
+                    let process = *processes.borrow_and_update();
+                    // A request to an earlier process may hang, and every request is safe to repeat.
+                    tokio::select! {
+                        biased;
+                        result = exchange(&context, target, process, &mut slot, path, body.clone()) => return result,
+                        _ = processes.changed() => {}
                     }
-                };
-                let (status, reply) = send(&mut connection.sender, request(&context, target, path), body).await?;
-                // After a refusal the name is resolved again: the address may belong to another pod by now.
-                *slot = (status != StatusCode::FORBIDDEN).then_some(connection);
-                if status == StatusCode::OK { Ok(reply) } else { Err(RequestError::Other(format!("it answered {status}"))) }
-            };
-            tokio::select! {
-                biased;
-                result = timeout(limit, exchange) => {
-                    result.unwrap_or_else(|_| Err(RequestError::Other(format!("no answer within {:?}", context.timeout))))
                 }
-                _ = processes.changed(), if process.is_some() => Err(RequestError::Other("it has restarted".to_owned())),
-            }
+            };
+            let result = timeout(context.timeout + transfer_time(body.len()), attempts).await;
+            result.unwrap_or_else(|_| Err(RequestError::Other(format!("no answer within {:?}", context.timeout))))
         });
         task.await.map_err(|error| RequestError::from_error(&error))?
     }
+}
+
+/// Sends a request on the connection in `slot`, or a new one. The connection is put back only if it is still good.
+async fn exchange(
+    context: &Context,
+    target: usize,
+    process: Option<Process>,
+    slot: &mut Option<Connection>,
+    path: &str,
+    body: Bytes,
+) -> Result<Bytes, RequestError> {
+    let mut connection = match slot.take().filter(|connection| connection.process == process && !connection.sender.is_closed()) {
+        Some(connection) => connection,
+        None => {
+            let (sender, task) = connect(context, target).await?;
+            Connection { sender, process, _task: task }
+        }
+    };
+    let (status, reply) = send(&mut connection.sender, request(context, target, path), body).await?;
+    // After a refusal the name is resolved again: the address may belong to another pod by now.
+    *slot = (status != StatusCode::FORBIDDEN).then_some(connection);
+    if status == StatusCode::OK { Ok(reply) } else { Err(RequestError::Other(format!("it answered {status}"))) }
 }
 
 /// A request that names the group and the worker that it is meant for.

@@ -11,7 +11,7 @@ use crate::error::Failure;
 use crate::greeting::{Identity, Process};
 use crate::log::ReplicatedLog;
 use crate::peer::Peer;
-use crate::raft::{Raft, Store};
+use crate::raft::{Raft, Store, VOTERS_MAX};
 use crate::volume::Group;
 use crate::{Error, Status, TlsProvider, lock};
 
@@ -48,6 +48,12 @@ impl Context {
     /// Another worker, by an ordinal that came over the network.
     pub fn other(&self, ordinal: usize) -> Option<&Peer> {
         self.peers.get(ordinal).filter(|_| ordinal != self.identity.ordinal)
+    }
+
+    /// Whether this worker and these others include a majority of the voters.
+    pub fn is_quorum_with(&self, others: impl Iterator<Item = usize>) -> bool {
+        let voters = self.identity.workers.min(VOTERS_MAX);
+        others.chain([self.identity.ordinal]).filter(|ordinal| *ordinal < voters).count() > voters / 2
     }
 
     /// Counts a refused connection or request.

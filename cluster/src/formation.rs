@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
 use crate::greeting::Answer;
-use crate::raft::{self, Store, VOTERS_MAX};
+use crate::raft::{self, Store};
 use crate::volume::{Group, Volume};
 use crate::{Error, lock};
 
@@ -75,7 +75,6 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
 
 /// Waits until a quorum has answered, and nobody knows of anything that this volume lacks.
 async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
-    let voters = context.identity.workers.min(VOTERS_MAX);
     let mut quorum_since = None;
     loop {
         if context.others().filter(|peer| peer.state().is_in_other_group).count() > context.identity.workers / 2 {
@@ -89,8 +88,7 @@ async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
             return Err(lost(context, &format!("is outdated: worker {peer} knows checkpoint {complete} as complete, but {has}")));
         }
         check_log(context, store)?;
-        let present = answers(context).into_iter().map(|(ordinal, _)| ordinal).chain([context.identity.ordinal]);
-        if present.filter(|ordinal| *ordinal < voters).count() > voters / 2 {
+        if context.is_quorum_with(answers(context).into_iter().map(|(ordinal, _)| ordinal)) {
             let since = *quorum_since.get_or_insert_with(Instant::now);
             if context.others().all(|peer| peer.state().was_greeted) || since.elapsed() >= OBJECTION_TIMEOUT {
                 return Ok(());

@@ -58,6 +58,7 @@ pub(crate) struct Greeting {
     address: Option<SocketAddr>,
     /// What is durable in its log.
     progress: Progress,
+    runs_raft: bool,
     has_lost_state: bool,
 }
 
@@ -100,6 +101,7 @@ fn greeting(context: &Context) -> Greeting {
         group: context.group.get().map(|group| group.id.clone()),
         address: context.advertise,
         progress: context.store.get().map(Store::durable_progress).unwrap_or_default(),
+        runs_raft: context.raft.get().is_some(),
         has_lost_state: matches!(context.failure.get(), Some(Error::StateLost(_))),
     }
 }
@@ -138,7 +140,7 @@ fn check_member(context: &Context, ordinal: usize, greeting: &Greeting) -> Resul
 
 fn record(context: &Context, peer: &Peer, greeting: &Greeting) {
     let mut state = peer.state();
-    state.advertised = greeting.address;
+    (state.advertised, state.runs_raft) = (greeting.address, greeting.runs_raft);
     if context.group.get().is_some_and(|group| Some(&group.id) == greeting.group.as_ref()) {
         state.progress.raise(greeting.progress);
     }
@@ -186,7 +188,7 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
 
 /// Greets a peer for as long as the node runs.
 pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infallible {
-    let client = Client::new(context.clone(), ordinal);
+    let client = Client::control(context.clone(), ordinal);
     let peer = client.peer();
     let mut retry = RETRY_INTERVAL;
     loop {

@@ -95,7 +95,9 @@ impl Node {
         let mut status = lock(&context.status).clone();
         status.peers = context.others().map(Peer::status).collect();
         // Raft remembers a leader until there is a new one, and without a quorum there never is.
-        status.leader.take_if(|leader| context.other(*leader).is_some_and(|peer| peer.status().last_error.is_some()));
+        let present = || status.peers.iter().filter(|peer| peer.last_error.is_none()).map(|peer| peer.ordinal);
+        let is_present = |leader: &usize| *leader == context.identity.ordinal || present().any(|ordinal| ordinal == *leader);
+        status.leader = status.leader.filter(|leader| is_present(leader) && context.is_quorum_with(present()));
         if context.failure.get().is_some() || self.stop.is_cancelled() {
             (status.in_group, status.leader, status.role) = (false, None, Role::Stopped);
         }

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use tokio::sync::{Notify, Semaphore, watch};
 
+use crate::client::Slot;
 use crate::greeting::{Answer, Process};
 use crate::raft::{Progress, Vote};
 use crate::{Error, PeerStatus, lock};
@@ -20,6 +21,7 @@ pub(crate) struct Peer {
     pub greet: Notify,
     /// One DNS lookup at a time: they block a thread, and cannot be cancelled.
     pub lookup: Arc<Semaphore>,
+    pub control: Slot,
     state: Mutex<PeerState>,
 }
 
@@ -31,6 +33,8 @@ pub(crate) struct PeerState {
     /// Its last answer came from another group of this job and epoch.
     pub is_in_other_group: bool,
     pub was_greeted: bool,
+    /// Its last greeting said that it has started Raft.
+    pub runs_raft: bool,
     pub last_seen: SystemTime,
     pub last_error: Option<String>,
     pub refusal: Option<Error>,
@@ -49,6 +53,7 @@ impl Peer {
             answer: None,
             is_in_other_group: false,
             was_greeted: false,
+            runs_raft: false,
             last_seen: SystemTime::now(),
             last_error: None,
             refusal: None,
@@ -57,7 +62,7 @@ impl Peer {
             known_commit: 0,
         };
         let (process, lookup) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
-        Self { ordinal, address, process, greet: Notify::new(), lookup, state: Mutex::new(state) }
+        Self { ordinal, address, process, greet: Notify::new(), lookup, control: Slot::default(), state: Mutex::new(state) }
     }
 
     pub fn state(&self) -> MutexGuard<'_, PeerState> {

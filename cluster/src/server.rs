@@ -39,7 +39,7 @@ pub(crate) const LINK_PROTOCOL: &str = "tiderace-link";
 /// The maximum size of a greeting, and of any reply.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of connections that haven't finished their TLS handshake.
-const HANDSHAKES_MAX: usize = 128;
+pub(crate) const HANDSHAKES_MAX: usize = 128;
 /// The maximum number of HTTP connections of workers. Each needs up to six.
 const CONNECTIONS_MAX: usize = 16 * tiderace_protocol::WORKERS_MAX;
 /// A connection without a request is closed after this time, as its peer may be gone.

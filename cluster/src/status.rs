@@ -10,7 +10,7 @@ use crate::Error;
 pub struct Status {
     /// The group has formed with this worker's volume, and its Raft is running. It stays set without a quorum.
     pub in_group: bool,
-    /// The leader's ordinal; `None` during an election, and while the leader is missing.
+    /// The leader's ordinal; `None` during an election, and while the leader or a quorum is missing.
     pub leader: Option<usize>,
     /// The Raft term.
     pub term: u64,

@@ -27,7 +27,9 @@ use crate::server::{LINK_PATH, LINK_PROTOCOL, RUN_HEADER, SOURCE_HEADER};
 const BUFFER_BYTES: usize = 64 << 10;
 /// An idle link sends a ping this often, or five times per timeout if that is more often.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-const DIAL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause after a failed attempt to connect. It doubles up to the maximum.
+const DIAL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const DIAL_RETRY_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Link {
     pub context: Arc<Context>,
@@ -57,12 +59,14 @@ impl Link {
         if let Some(incoming) = incoming {
             return incoming.await.map_err(|_| closed("a later run has replaced it"))?.await.map_err(closed);
         }
+        let mut pause = DIAL_RETRY_INTERVAL;
         loop {
             // Greetings report why a peer cannot be reached.
             if let Ok(Some(upgraded)) = timeout(self.context.timeout + CLAIM_TIMEOUT, self.dial()).await {
                 return Ok(upgraded);
             }
-            sleep(DIAL_RETRY_INTERVAL).await;
+            sleep(pause).await;
+            pause = DIAL_RETRY_INTERVAL_MAX.min(pause * 2);
         }
     }
 

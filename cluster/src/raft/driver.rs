@@ -11,14 +11,16 @@ use tokio::time::sleep;
 
 use super::machine::Machine;
 use super::message::{Reply, Request};
-use super::rpc::{self, Connection, Connector};
+use super::rpc::{self, Connector};
 use super::{Raft, Store, Types};
+use crate::client::Client;
 use crate::context::Context;
 use crate::{Error, Role, lock};
 
 const HEARTBEAT_MS: u64 = 200;
 const ELECTION_MS: std::ops::Range<u64> = 600..1000;
-/// The pause before a proposal, or a new group's first election, is tried again.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause before a proposal is sent again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// When the entries in the log exceed this size, a snapshot replaces them, however few they are.
 const LOG_BYTES_MAX: usize = 32 << 20;
@@ -62,7 +64,7 @@ pub(crate) async fn drain(context: &Context) {
         if context.log.pending() == 0 && !(metrics.state == ServerState::Leader && context.others().any(is_behind)) {
             return;
         }
-        sleep(Duration::from_millis(5)).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -70,12 +72,17 @@ fn failed(context: &Context, error: impl std::fmt::Display) -> Error {
     Error::RaftFailed(format!("Raft has stopped (its log is in {}): {error}", context.directory.display()))
 }
 
-/// Spares a new group the election timeout.
+/// Spares a new group the election timeout: worker 0 asks for votes as soon as a quorum can give them.
 async fn elect_first_leader(context: &Context, raft: &Raft) -> Infallible {
+    context.others().for_each(|peer| peer.greet.notify_one());
     while context.identity.ordinal == 0 && raft.metrics().borrow_watched().current_term == 0 {
-        // `follow` reports a fatal error.
-        let _ = raft.trigger().elect(context.identity.workers > 1).await;
-        sleep(RETRY_INTERVAL).await;
+        let running = context.others().filter(|peer| peer.state().runs_raft).map(|peer| peer.ordinal);
+        if context.is_quorum_with(running) {
+            // `follow` reports a fatal error.
+            let _ = raft.trigger().elect(context.identity.workers > 1).await;
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
     }
     std::future::pending().await
 }
@@ -133,7 +140,7 @@ fn update_status(context: &Context, metrics: &RaftMetrics<Types>, leader_changed
 
 /// Commits this worker's proposals one at a time, which keeps their order.
 async fn propose(context: &Arc<Context>, raft: &Raft, mut leaders: watch::Receiver<Option<(u64, usize)>>) -> Infallible {
-    let mut connection: Option<(usize, Connection)> = None;
+    let mut connection: Option<(usize, Client)> = None;
     loop {
         let (number, proposal) = context.log.next().await;
         let leader = *leaders.borrow_and_update();
@@ -144,8 +151,8 @@ async fn propose(context: &Arc<Context>, raft: &Raft, mut leaders: watch::Receiv
                 Some((_, leader)) if leader == context.identity.ordinal => rpc::answer(raft, request).await,
                 Some((_, leader)) => {
                     connection.take_if(|(target, _)| *target != leader);
-                    let (_, connection) = connection.get_or_insert_with(|| (leader, Connection::new(context.clone(), leader)));
-                    connection.call(&request).await.ok()
+                    let (_, connection) = connection.get_or_insert_with(|| (leader, Client::new(context.clone(), leader)));
+                    rpc::call(connection, &request).await.ok()
                 }
             };
             match reply {

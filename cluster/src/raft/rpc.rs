@@ -7,6 +7,7 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{EmptyNode, LogIdOptionExt, RaftNetworkFactory, RaftNetworkV2};
+use tokio::task::JoinHandle;
 
 use super::message::{Reply, Request};
 use super::{Encoded, Raft, Snapshot, Types, Vote};
@@ -25,41 +26,72 @@ pub(crate) async fn answer(raft: &Raft, request: Request) -> Option<Reply> {
     })
 }
 
+/// Ignores openraft's deadline, which is the heartbeat interval whatever the size of the request.
+pub(super) async fn call(client: &Client, request: &Request) -> Result<Reply, Unreachable<Types>> {
+    let body = client.post(RAFT_PATH, request.encode()).await.map_err(Unreachable::from_string)?;
+    serde_json::from_slice(&body).map_err(|_| unexpected())
+}
+
+fn unexpected() -> Unreachable<Types> {
+    Unreachable::from_string("unexpected reply")
+}
+
+type Appended = Result<AppendEntriesResponse<Types>, Unreachable<Types>>;
+
+async fn append(client: Client, request: AppendEntriesRequest<Types>) -> Appended {
+    let (peer, vote) = (client.peer(), request.vote);
+    let (start, commit) = (request.prev_log_id.next_index(), request.leader_commit.next_index());
+    let end = start + request.entries.len() as u64;
+    let acknowledged = peer.acknowledged(vote);
+    let Reply::Append(response) = call(&client, &Request::Append(request)).await? else { return Err(unexpected()) };
+    match response {
+        AppendEntriesResponse::Success => peer.acknowledge(vote, end, commit.min(end)),
+        // openraft asserts that this never happens. The peer stops once a greeting tells it what it has lost.
+        AppendEntriesResponse::Conflict if start <= acknowledged => {
+            return Err(Unreachable::from_string("the worker has lost entries that it had acknowledged"));
+        }
+        _ => {}
+    }
+    Ok(response)
+}
+
 pub(super) struct Connector(pub Arc<Context>);
 
 impl RaftNetworkFactory<Types> for Connector {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Connection {
-        Connection::new(self.0.clone(), target as usize)
+        Connection { client: Client::new(self.0.clone(), target as usize), is_for_heartbeats: false, heartbeat: None }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> Connection {
+        Connection { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
-/// A connection to one peer. openraft uses separate ones for heartbeats, entries and snapshots, so large messages delay no
+/// A connection to one peer, for one term. Heartbeats, entries and snapshots each have their own, so large messages delay no
 /// heartbeat.
 pub(super) struct Connection {
     client: Client,
+    is_for_heartbeats: bool,
+    /// The heartbeat in flight.
+    heartbeat: Option<JoinHandle<Appended>>,
 }
 
 impl Connection {
-    pub fn new(context: Arc<Context>, target: usize) -> Self {
-        Self { client: Client::new(context, target) }
-    }
-
-    /// Ignores openraft's deadline, which is the heartbeat interval whatever the size of the request.
-    pub async fn call(&self, request: &Request) -> Result<Reply, Unreachable<Types>> {
-        let body = self.client.post(RAFT_PATH, request.encode()).await.map_err(Unreachable::from_string)?;
-        serde_json::from_slice(&body).map_err(|_| unexpected())
+    /// openraft gives up a heartbeat after one interval, and refuses writes once none was answered for a second. With slower
+    /// followers it would stay the leader and never commit, so a late answer counts for the next heartbeat. That only extends
+    /// the leader's lease, on which no read relies.
+    async fn send_heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> Appended {
+        let answer = self.heartbeat.get_or_insert_with(|| tokio::spawn(append(self.client.clone(), request))).await;
+        self.heartbeat = None;
+        answer.map_err(Unreachable::from_string)?
     }
 
     async fn ask_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let Reply::Vote(response) = self.call(&request).await? else { return Err(unexpected().into()) };
+        let Reply::Vote(response) = call(&self.client.to_control(), &request).await? else { return Err(unexpected().into()) };
         Ok(response)
     }
-}
-
-fn unexpected() -> Unreachable<Types> {
-    Unreachable::from_string("unexpected reply")
 }
 
 impl RaftNetworkV2<Types> for Connection {
@@ -70,20 +102,7 @@ impl RaftNetworkV2<Types> for Connection {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let (peer, vote) = (self.client.peer(), request.vote);
-        let (start, commit) = (request.prev_log_id.next_index(), request.leader_commit.next_index());
-        let end = start + request.entries.len() as u64;
-        let acknowledged = peer.acknowledged(vote);
-        let Reply::Append(response) = self.call(&Request::Append(request)).await? else { return Err(unexpected().into()) };
-        match response {
-            AppendEntriesResponse::Success => peer.acknowledge(vote, end, commit.min(end)),
-            // openraft asserts that this never happens. The peer stops once a greeting tells it what it has lost.
-            AppendEntriesResponse::Conflict if start <= acknowledged => {
-                return Err(Unreachable::from_string("the worker has lost entries that it had acknowledged").into());
-            }
-            _ => {}
-        }
-        Ok(response)
+        Ok(if self.is_for_heartbeats { self.send_heartbeat(request).await } else { append(self.client.clone(), request).await }?)
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -104,7 +123,7 @@ impl RaftNetworkV2<Types> for Connection {
         let end = snapshot.meta.last_log_id.next_index();
         let request = Request::Snapshot(vote, snapshot);
         let reply = tokio::select! {
-            reply = self.call(&request) => reply?,
+            reply = call(&self.client, &request) => reply?,
             closed = cancel => return Err(closed.into()),
         };
         let Reply::Snapshot(theirs) = reply else { return Err(unexpected().into()) };

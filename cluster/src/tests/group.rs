@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use tiderace_protocol::{Command, Phase, Ticket};
+use tiderace_protocol::{Cause, Command, Phase, Ticket};
 
-use super::harness::{Job, block_on, listen, logs, steps, wait_until};
+use super::harness::{Job, Proxy, block_on, listen, logs, steps, wait_until};
 use crate::log::PENDING_MAX;
 use crate::{Config, ENTRY_BYTES_MAX, Error, Node, Role};
 
@@ -16,9 +16,10 @@ fn three_workers_agree_on_checkpoints() {
     assert_eq!(state.checkpoint.as_ref().unwrap().parts.len(), 3);
     job.leader();
     for worker in 0..3 {
+        wait_until("the commit index", || job.node(worker).status().commit_index > state.applied);
         wait_until("all peers", || job.node(worker).status().peers.iter().all(|peer| peer.reachable));
         let status = job.node(worker).status();
-        assert!(status.in_group && status.term > 0 && status.commit_index >= state.applied, "{status:?}");
+        assert!(status.in_group && status.term > 0, "{status:?}");
         assert_eq!((status.peers.len(), status.rejected_connections), (2, 0));
     }
 }
@@ -130,6 +131,7 @@ fn nothing_is_committed_without_a_quorum() {
     wait_until("missing peers", || job.node(leader).status().peers.iter().all(|peer| peer.missing_since.is_some()));
     let state = job.node(leader).log().wait(u64::MAX, Duration::from_millis(500));
     assert_eq!((&state.members, job.node(leader).status().pending_proposals), (&before.members, 1));
+    assert_eq!(job.node(leader).status().leader, None);
     job.start(others[0]);
     job.agree(|state| state.members[leader].ticket == Some(ticket));
 }
@@ -178,18 +180,39 @@ fn host_names_are_resolved() {
 }
 
 #[test]
-fn the_largest_entries_replicate_and_leave_the_log() {
-    let mut job = Job::started(3);
-    for worker in [1, 2, 1] {
-        let ticket = job.join_with_plan(worker, "p".repeat(ENTRY_BYTES_MAX - 1024));
-        wait_until("the entry", || (0..3).all(|at| job.node(at).log().state().members[worker].ticket == Some(ticket)));
-    }
-    for worker in 0..3 {
-        wait_until("a purge", || job.node(worker).context.store.get().unwrap().entry_bytes() <= 2 * ENTRY_BYTES_MAX);
-    }
+fn the_largest_entry_replicates_and_a_larger_one_fails_the_node() {
+    let mut job = Job::started(2);
+    job.commit(0);
+    let follower = 1 - job.leader();
+    let ticket = job.join_with_plan(follower, "p".repeat(ENTRY_BYTES_MAX - 1024));
+    wait_until("the entry", || (0..2).all(|at| job.node(at).log().state().members[follower].ticket == Some(ticket)));
     job.join_with_plan(1, "p".repeat(ENTRY_BYTES_MAX));
     assert!(matches!(job.failure(1), Error::RaftFailed(text) if text.contains("the limit is 16777216")));
-    assert_eq!(job.healthy(), [0, 2]);
+    assert_eq!(job.healthy(), [0]);
+}
+
+#[test]
+fn few_large_entries_are_purged_too() {
+    let mut job = Job::started(1);
+    for _ in 0..3 {
+        job.join_with_plan(0, "p".repeat(12 << 20));
+    }
+    job.commit(0);
+    wait_until("a purge", || job.node(0).context.store.get().unwrap().entry_bytes() <= 24 << 20);
+}
+
+#[test]
+fn followers_that_answer_after_the_heartbeat_interval_still_commit() {
+    let mut job = Job::new(2);
+    let proxies = [0, 1].map(|worker| Proxy::new(job.listeners[worker].local_addr().unwrap(), Duration::from_millis(110)));
+    for worker in 0..2 {
+        job.start_with(worker, |config| config.peers.as_mut().unwrap().addresses = proxies.iter().map(Proxy::address).collect());
+    }
+    job.commit(0);
+    // Outlasts the lease that the replies to those entries gave the leader.
+    std::thread::sleep(Duration::from_millis(1500));
+    job.commit(1);
+    job.stop_all();
 }
 
 #[test]
@@ -224,4 +247,21 @@ fn invalid_settings_are_refused() {
         change(&mut config);
         assert!(matches!(Node::start(config), Err(Error::InvalidConfig(_))));
     }
+}
+
+#[test]
+fn no_proposal_is_lost_while_workers_restart() {
+    let mut job = Job::new(3);
+    job.snapshot_entries = 8;
+    job.start_all();
+    job.commit(0);
+    for (restarted, proposer) in [(0, 1), (1, 2), (2, 1), (0, 2)] {
+        // An `Abort` counts only after its `Join`.
+        let ticket = job.join(proposer);
+        job.stop(restarted);
+        job.propose(proposer, ticket, Command::Abort(Cause::Left));
+        job.start(restarted);
+        job.agree(|state| state.members[proposer].ticket == Some(ticket) && state.members[proposer].outcome.is_some());
+    }
+    assert_eq!(job.healthy().len(), 3);
 }

@@ -1,6 +1,7 @@
 //! Starts and stops the nodes of a job.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -24,7 +25,7 @@ pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(start.elapsed() < PATIENCE, "timeout while waiting for {what}");
-        std::thread::sleep(Duration::from_millis(2));
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 
@@ -73,21 +74,22 @@ impl TlsProvider for Reloadable {
     }
 }
 
-/// Closes every connection to the port of a stopped worker. The port stays bound, so that nothing else can get it.
-struct Closer {
+/// Hands every connection of a port to a function.
+struct Acceptor {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Closer {
-    fn new(listener: TcpListener) -> Self {
+impl Acceptor {
+    fn new(listener: TcpListener, handle: impl Fn(TcpStream) + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         listener.set_nonblocking(true).unwrap();
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
-                if listener.accept().is_err() {
-                    std::thread::sleep(Duration::from_millis(10));
+                match listener.accept() {
+                    Ok((socket, _)) => handle(socket),
+                    Err(_) => std::thread::sleep(Duration::from_millis(10)),
                 }
             }
         });
@@ -95,10 +97,43 @@ impl Closer {
     }
 }
 
-impl Drop for Closer {
+impl Drop for Acceptor {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap();
+    }
+}
+
+/// Forwards connections with a delay in each direction.
+pub struct Proxy {
+    address: SocketAddr,
+    _acceptor: Acceptor,
+}
+
+impl Proxy {
+    pub fn new(target: SocketAddr, delay: Duration) -> Self {
+        let forward = move |mut from: TcpStream, mut to: TcpStream| {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(bytes @ 1..) = from.read(&mut buffer) {
+                std::thread::sleep(delay);
+                let _ = to.write_all(&buffer[..bytes]);
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        };
+        let listener = listen();
+        let address = listener.local_addr().unwrap();
+        let acceptor = Acceptor::new(listener, move |client| {
+            let server = TcpStream::connect(target).unwrap();
+            for (from, to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+                to.set_nodelay(true).unwrap();
+                std::thread::spawn(move || forward(from, to));
+            }
+        });
+        Self { address, _acceptor: acceptor }
+    }
+
+    pub fn address(&self) -> String {
+        self.address.to_string()
     }
 }
 
@@ -108,7 +143,8 @@ pub fn listen() -> TcpListener {
 
 pub struct Job {
     nodes: Vec<Option<Node>>,
-    closers: Vec<Option<Closer>>,
+    /// The port of a stopped worker stays bound, so that nothing else can get it.
+    closers: Vec<Option<Acceptor>>,
     pub listeners: Vec<TcpListener>,
     pub authority: Authority,
     pub epoch: u64,
@@ -171,7 +207,7 @@ impl Job {
     /// Stops a worker. Its port closes new connections.
     pub fn stop(&mut self, worker: usize) {
         self.vanish(worker);
-        self.closers[worker] = Some(Closer::new(self.listeners[worker].try_clone().unwrap()));
+        self.closers[worker] = Some(Acceptor::new(self.listeners[worker].try_clone().unwrap(), drop));
     }
 
     /// Stops a worker. Its port takes new connections and never answers.

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tiderace_protocol::{FRAME_BYTES_MAX, LinkError, Links, Receiver};
 
@@ -80,7 +80,7 @@ fn frames_arrive_in_order_between_all_workers() {
     let payload =
         |from: usize, to: usize, number: usize| vec![(from + 3 * to + number) as u8; [0, 1, 700, 70_000][number % 4] + number];
     let job = Job::started(3);
-    // The links are opened before the group has formed, and in both orders.
+    // The links are opened before the group has formed.
     std::thread::scope(|scope| {
         for worker in [1, 0, 2] {
             let end = End::new(&job, worker, 1);
@@ -104,8 +104,6 @@ fn frames_arrive_in_order_between_all_workers() {
                         Event::Lost(from, error) => assert_eq!(counts[from], Some(FRAMES), "{error}"),
                     }
                 }
-                // Dropping the links too early would end one that isn't connected yet.
-                end.links
             });
         }
     });
@@ -123,14 +121,13 @@ fn frames_arrive_in_order_between_all_workers() {
 fn a_sleeping_link_wakes_for_every_frame() {
     let job = Job::started(2);
     let (first, second) = pair(&job, 1);
-    // A frame that waited for the next ping would make this exceed the test's patience.
-    let mut round = 0_u32;
-    wait_until("all round trips", || {
-        round += 1;
-        first.links.send(1, round.to_le_bytes().into());
-        assert_eq!(second.next(), Event::Frame(0, round.to_le_bytes().into()));
-        round == 200
-    });
+    // If each frame waited for the next ping, this would exceed the test's patience.
+    let start = Instant::now();
+    for round in 0..200_u8 {
+        first.links.send(1, vec![round]);
+        assert_eq!(second.next(), Event::Frame(0, vec![round]));
+        assert!(start.elapsed() < PATIENCE);
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::harness::{Authority, Job, PATIENCE, Reloadable, wait_until};
+use crate::server::HANDSHAKES_MAX;
 use crate::tls::worker_name;
 use crate::{Config, Error, TlsConfigs, WORKER_NAME};
 
@@ -132,4 +133,16 @@ fn invalid_requests_are_refused() {
     }
     job.commit(1);
     assert_eq!(job.healthy().len(), 2);
+}
+
+#[test]
+fn unfinished_handshakes_are_limited() {
+    let mut job = Job::new(2);
+    job.start(0);
+    let address = job.listeners[0].local_addr().unwrap();
+    let idle: Vec<_> = (0..=HANDSHAKES_MAX).map(|_| TcpStream::connect(address).unwrap()).collect();
+    wait_until("a rejection", || job.node(0).status().rejected_connections == 1);
+    drop(idle);
+    job.start(1);
+    job.commit(1);
 }

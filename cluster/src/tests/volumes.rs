@@ -117,7 +117,7 @@ fn a_volume_of_another_group_stays_out() {
     copy_directory(&other.directory(2), &job.directory(2));
     job.start(2);
     assert!(matches!(job.failure(2), Error::StateLost(text) if text.contains("another Raft group")));
-    assert!(job.refusal(0, 2).is_some() || job.refusal(1, 2).is_some());
+    wait_for("a refusal", || job.refusal(0, 2));
     job.commit(0);
 }
 
