@@ -23,9 +23,11 @@ struct Probe {
     /// Writers wait while it is set.
     is_blocked: AtomicBool,
     fails_to_commit: AtomicBool,
+    /// Commits no longer wait.
+    is_over: AtomicBool,
     /// Added to the clock.
     skipped_us: AtomicI64,
-    /// How far each commit moves the clock.
+    /// How far each commit moves the clock, once the core waits at its next cut.
     commit_us: i64,
     clock_readings: AtomicU64,
     parks: AtomicU64,
@@ -53,7 +55,14 @@ impl Sink for Probed {
     }
     fn commit_version(&self, _: u64, _: &[String]) -> Result<()> {
         self.0.sink_calls.fetch_add(1, Ordering::SeqCst);
-        self.0.skipped_us.fetch_add(self.0.commit_us, Ordering::SeqCst);
+        let cut = self.0.cuts.lock().unwrap().last().copied();
+        if let Some(cut) = cut.filter(|_| self.0.commit_us > 0) {
+            let is_over = || self.0.is_over.load(Ordering::SeqCst);
+            until("the next cut is reached", || is_over() || self.0.epoch.load(Ordering::SeqCst) >= cut + 2);
+            let parks = self.0.parks.load(Ordering::SeqCst);
+            until("the core waits", || is_over() || self.0.parks.load(Ordering::SeqCst) >= parks + 2);
+            self.0.skipped_us.fetch_add(self.0.commit_us, Ordering::SeqCst);
+        }
         match self.0.fails_to_commit.load(Ordering::SeqCst) {
             true => Err(Diagnostic::new(Code::SinkPoisoned, "killed")),
             false => Ok(()),
@@ -150,8 +159,21 @@ fn a_slow_checkpoint_postpones_the_next_one() {
     let (graph, options) = probed(&copy_ids(100), &probe);
     let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options });
     until("checkpoints complete", || completed(&job) >= 5);
-    let cuts = probe.cuts.lock().unwrap().clone();
+    probe.is_over.store(true, Ordering::SeqCst);
+    let cuts = probe.cuts.lock().unwrap()[..5].to_vec();
     assert!(cuts.windows(2).all(|pair| pair[1] - pair[0] >= 50), "missed checkpoints are not made up: {cuts:?}");
+}
+
+#[test]
+fn a_job_that_is_behind_the_clock_keeps_taking_checkpoints() {
+    let (probe, folder) = (Arc::new(Probe::default()), tempfile::tempdir().unwrap());
+    let (graph, options) = probed(&copy_ids(100), &probe);
+    // A day is 17 million epochs.
+    let start_us = Some(SystemEnv::new(0).now_us() - 86_400_000_000);
+    let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), start_us, ..options });
+    until("checkpoints complete", || completed(&job) >= 5);
+    let cuts = probe.cuts.lock().unwrap().clone();
+    assert!(cuts[4] < 100_000, "{cuts:?}");
 }
 
 #[test]

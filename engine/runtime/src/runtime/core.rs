@@ -403,7 +403,7 @@ impl Core {
     }
 
     fn cut_when_due(&mut self, checkpoints: &mut CoreCheckpoints) -> Result<bool> {
-        if checkpoints.has_cut_last() || !checkpoints.may_cut() {
+        if checkpoints.has_cut_last() {
             return Ok(false);
         }
         let mut nodes = self.nodes.iter().zip(&self.inboxes);
@@ -415,6 +415,10 @@ impl Core {
             node.done || !checkpoints.allows(epoch)
         });
         if !has_come {
+            return Ok(false);
+        }
+        if !checkpoints.may_cut() {
+            checkpoints.hold(self.env.now_us());
             return Ok(false);
         }
         let is_last = self.nodes.iter().all(|node| node.done);

@@ -183,11 +183,14 @@ impl Driver {
         }))
     }
 
-    /// The earliest epoch for the next checkpoint. After a slow one, rows flow for half an interval before the next.
+    /// The earliest epoch for the next checkpoint. If the job had to wait for this one, the next skips the epochs that became
+    /// due meanwhile, and half an interval more. It doesn't skip to the clock: a job that back-pressure keeps behind the clock
+    /// would take ever fewer checkpoints.
     fn earliest_cut(&mut self) -> u64 {
-        let (Some(schedule), Some(coordinator)) = (self.schedule, &self.coordinator) else { return 0 };
-        let elapsed_ms = u64::try_from(self.clock.now_us().saturating_sub(schedule.time_us(Epoch(0))) / 1_000).unwrap_or(0);
-        elapsed_ms / self.setup.options.interval_ms + coordinator.every.div_ceil(2)
+        let Some(coordinator) = &self.coordinator else { return 0 };
+        let Some((planned, since_us)) = coordinator.take_held() else { return 0 };
+        let held_ms = u64::try_from(self.clock.now_us().saturating_sub(since_us) / 1_000).unwrap_or(0);
+        planned.0 + held_ms.div_ceil(self.setup.options.interval_ms) + coordinator.every / 2
     }
 
     /// The first step of a run. Nothing outside this process changes until the checkpoint is known to fit the plan.

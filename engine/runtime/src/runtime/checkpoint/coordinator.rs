@@ -4,7 +4,7 @@
 //! No core begins a checkpoint before the previous one is complete on all workers, so at most one is in flight.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, State};
@@ -44,6 +44,8 @@ pub(in crate::runtime) struct Coordinator {
     complete: AtomicU64,
     /// The earliest epoch for the checkpoint after it.
     next_cut: AtomicU64,
+    /// The planned cut at which a core waits for the checkpoint in flight, and since when, µs; `i64::MAX` if none does.
+    held: (AtomicU64, AtomicI64),
     collected: Mutex<Collected>,
 }
 
@@ -130,6 +132,7 @@ impl Coordinator {
             committed: OnceLock::new(),
             complete: AtomicU64::new(version),
             next_cut: AtomicU64::new(0),
+            held: (AtomicU64::new(0), AtomicI64::new(i64::MAX)),
             collected: Mutex::new(Collected {
                 cores: vec![reached; placement.cores_each],
                 time_us: i64::MIN,
@@ -216,6 +219,19 @@ impl Coordinator {
         Epoch(self.next_cut.load(Ordering::Acquire))
     }
 
+    /// A core has reached the planned cut, and waits for the previous checkpoint.
+    pub(super) fn hold(&self, planned: Epoch, now_us: i64) {
+        if self.held.0.fetch_max(planned.0, Ordering::AcqRel) < planned.0 {
+            self.held.1.store(now_us, Ordering::Release);
+        }
+    }
+
+    /// The planned cut at which the job waits, and since when, µs. Reported once.
+    pub(in crate::runtime) fn take_held(&self) -> Option<(Epoch, i64)> {
+        let since_us = self.held.1.swap(i64::MAX, Ordering::AcqRel);
+        (since_us < i64::MAX).then(|| (Epoch(self.held.0.load(Ordering::Acquire)), since_us))
+    }
+
     /// A core's tables are durable. `ending` is set if this is its last part.
     pub(super) fn written(&self, core: CoreId, tables: CorePart, time_us: i64, ending: Option<Ending>) {
         self.deliver(|collected| {
@@ -275,6 +291,7 @@ impl Coordinator {
             source.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
         }
         self.directory.clean(&stored);
+        self.take_held();
         self.control.checkpoints.completed(stored.version, stored.time_us);
         self.next_cut.store(next_cut.0, Ordering::Release);
         self.complete.store(stored.version, Ordering::Release);

@@ -195,6 +195,13 @@ impl CoreCheckpoints {
         is_due
     }
 
+    /// All nodes have reached the planned cut, but the core may not cut yet.
+    pub(in crate::runtime) fn hold(&self, now_us: i64) {
+        if self.awaits_previous {
+            self.coordinator.hold(self.at, now_us);
+        }
+    }
+
     fn can_fix_next_cut(&self) -> bool {
         self.awaits_previous && self.coordinator.complete() + 1 >= self.version
     }

@@ -9,7 +9,7 @@
 //!                                                              ▼ all cores and sinks of all workers
 //!                      committed in the log ─▶ manifest on every volume ─▶ sinks publish their pieces ─▶ the next may begin
 //! ```
-//! The next cut is an interval after the last, or later if that checkpoint was slow. A node that has completed that epoch waits
+//! The next cut is an interval after the last, or later if the job had to wait for it. A node that has completed that epoch waits
 //! until all nodes of its core have; so the core's single cut is the state of all of them at that mark. Rows wait in their lanes meanwhile.
 //! (Chandy, Lamport, "Distributed snapshots"; aligned as in Carbone et al., "Lightweight asynchronous snapshots for distributed
 //! dataflows".)
