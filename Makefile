@@ -16,7 +16,7 @@ TIDERACE := $(CARGO_TARGET_DIR)/release/tiderace
 EVENTS := engine/tests/data/golden/events.jsonl.gz
 
 .PHONY: test test-all test-crate check-format lint rustdoc build-tests build-cluster test-rust check-arm64 test-package e2e e2e-core
-.PHONY: help run compat mutants mistakes soak miri bench bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
+.PHONY: help run compat mutants mistakes soak miri bench bench-cluster bench-kafka bench-flink bench-query bench-storage bench-operator demo-k8s demo-k8s-down package try-install doc setup services update
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -128,6 +128,10 @@ bench-query: setup ## Compare queries on files with DuckDB, installed by pip (DU
 	cargo build --release --locked --bin tiderace
 	[ -x $(DUCKDB) ] || python3 -m pip install --quiet --target $(CACHE)/duckdb duckdb-cli==2.0.1
 	worker/benches/beside-duckdb $(TIDERACE) $(DUCKDB)
+
+bench-cluster: setup ## Measure several workers on loopback: scaling, the cost of Raft, recovery, idle load (CLUSTER="recovery idle" selects)
+	cargo build --release --locked --bin tiderace
+	worker/benches/cluster $(TIDERACE) $(CLUSTER)
 
 bench-storage: setup ## Benchmark storage: YCSB against a plain hash map, log appends, checkpoints (YCSB="--keys 250000 --threads 1")
 	cargo bench --locked -p tiderace-storage --bench ycsb -- $(YCSB)
