@@ -199,6 +199,8 @@ impl Context {
         let job = jobs.by_name.entry(key.clone()).or_insert_with(|| Watched::new(uid, now));
         uid.clone_into(&mut job.uid);
         job.is_urgent = false;
+        // This pass may find the job unwell. A later successful poll must not then skip the pass that reports its recovery.
+        job.idle = None;
         job.changes
     }
 

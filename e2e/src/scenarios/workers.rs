@@ -166,6 +166,12 @@ async fn works_after(job: &Job, run: f64) -> Result<f64> {
     Ok(run)
 }
 
+/// Deletes the job while its broker is still there, so that the workers can drain.
+async fn delete(job: &Job) -> Result<()> {
+    job.delete().await?;
+    job.gone(RECOVERY).await
+}
+
 async fn pod_uids(job: &Job) -> Result<BTreeSet<String>> {
     Ok(job.pods().await?.iter().filter_map(ResourceExt::uid).collect())
 }
@@ -195,7 +201,8 @@ pub async fn three_workers(space: Space) -> Result<()> {
     scale("3").await?;
     let status = job.ready_within("Running", RECOVERY).await?["status"].clone();
     ensure!(status["epoch"] == 1 && pod_uids(&job).await?.intersection(&pods).count() == 2, "other pods were replaced: {status}");
-    load.check(&servers).await
+    load.check(&servers).await?;
+    delete(&job).await
 }
 
 /// The leader's node is cut off. The others elect a leader and wait, and no order is lost or repeated.
@@ -230,7 +237,8 @@ pub async fn worker_cut_off(space: Space) -> Result<()> {
     until_schedulable(cluster, &node).await?;
     outcome?;
     works_after(&job, run).await?;
-    load.check(&servers).await
+    load.check(&servers).await?;
+    delete(&job).await
 }
 
 async fn until_checkpointed(job: &Job) -> Result<()> {

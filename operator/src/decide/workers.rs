@@ -246,7 +246,7 @@ impl Pass<'_> {
 
     /// Updates `status.workers`, and returns the condition that names missing workers.
     pub(super) fn report_workers(&mut self) -> Option<Wanted> {
-        let count = self.workers.status.count.unwrap_or(self.job.spec.replicas);
+        let count = if self.status.deployed.is_some() { self.count() } else { self.job.spec.replicas };
         self.workers.status.ready = Some(format!("{}/{count}", self.status.ready_replicas));
         let is_settled = self.status.operation.as_ref().is_none_or(|operation| {
             operation.kind == OperationKind::ResizeVolumes

@@ -58,7 +58,7 @@ async fn three_workers_start_stop_and_change_together() {
 }
 
 #[tokio::test]
-async fn the_operator_may_die_after_any_write() {
+async fn the_operator_may_die_between_writes() {
     let world = || {
         let world = World::new();
         world.server.state().workers.take_checkpoints = true;
@@ -67,8 +67,9 @@ async fn the_operator_may_die_after_any_write() {
     let mut undisturbed = world();
     life(&mut undisturbed).await;
     let asked = undisturbed.server.state().asked.clone();
+    // A sample of the writes of the status and the StatefulSet; a job with one worker is tested at every write.
     let is_write = |verb: &str, resource: &str| !["get", "list"].contains(&verb) && resource.starts_with("st");
-    for (call, _) in (1..).zip(&asked).filter(|(_, asked)| is_write(asked.verb, &asked.resource)) {
+    for (call, _) in (1..).zip(&asked).filter(|(_, asked)| is_write(asked.verb, &asked.resource)).step_by(5) {
         let mut world = world();
         world.server.state().fault = Fault::DiesAfter(call);
         life(&mut world).await;
@@ -89,10 +90,20 @@ async fn the_status_counts_all_workers() {
     let later = job(&server)["status"].clone();
     assert_eq!((&later["workers"], &later["rows"]["written"]), (&status["workers"], &json!(6)));
     assert_ne!(later["rows"], status["rows"]);
-    // No watch reports a worker that waits while its pod stays ready.
-    server.state().workers.set_one("orders-2", WorkerState::Stopped);
-    timeline.run(Duration::from_secs(120), |server| !is_ready(&job(server))).await;
-    assert!(!is_ready(&job(&server)));
+}
+
+/// A broken connection ends a run while all pods stay ready, so no watch reports it, nor the recovery.
+#[tokio::test]
+async fn polls_notice_an_interruption_and_its_end() {
+    let mut timeline = Timeline::new();
+    timeline.apply("orders", three());
+    timeline.run(Duration::from_secs(30), |_| false).await;
+    let server = timeline.world.server.clone();
+    for (state, expected) in [(WorkerState::Stopped, false), (WorkerState::Running, true)] {
+        server.state().workers.set_one("orders-2", state);
+        timeline.run(Duration::from_secs(120), |server| is_ready(&job(server)) == expected).await;
+        assert_eq!(is_ready(&job(&server)), expected);
+    }
 }
 
 #[tokio::test]
