@@ -12,7 +12,7 @@ use tiderace_protocol::{Outcome, Phase, State, StopReason};
 /// How long an exiting worker keeps Raft up, so that its peers have a quorum until they have seen the end of the run.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A run in which rows flowed for this long resets the back-off.
-const STABLE_RUN: Duration = Duration::from_secs(10);
+const STABLE_RUN: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 

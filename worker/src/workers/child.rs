@@ -273,7 +273,7 @@ impl Child {
 
     fn pause(&mut self, pause: Duration, reason: &str) {
         if pause >= PAUSE_NOTICE {
-            self.report(&Report::Note(format!("the job keeps being interrupted: {reason}")));
+            self.report(&Report::Note(format!("runs keep ending early; last time, {reason}")));
         }
         let began = Instant::now();
         while began.elapsed() < pause && !self.is_asked_to_end() {

@@ -5,6 +5,8 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tiderace_engine::plan::{Edition, definition_in};
+use tiderace_engine::runtime::CheckpointOptions;
 
 use super::pods::Pods;
 use super::{FAST_CHECKPOINTS, JoinJob, holds, lines, until};
@@ -258,6 +260,30 @@ fn one_worker_leads_its_own_group_and_reports_its_checkpoints() {
         assert!(pods.metric(0, &format!("tiderace_checkpoint_{name}")) > 0.0, "{name}");
     }
     pods.terminate_all();
+}
+
+#[test]
+fn one_worker_resumes_the_checkpoint_of_a_release() {
+    let (mut pods, data) = (Pods::new(1), crate::root().join("worker/tests/data/first-layout"));
+    let sql = std::fs::read_to_string(data.join("job.sql")).unwrap();
+    pods.set_job(&sql);
+    let mut job: Value = serde_json::from_slice(&std::fs::read(pods.path(0, "job/job.yaml")).unwrap()).unwrap();
+    job["spec"]["config"] = json!({"checkpoint.directory": "."});
+    std::fs::write(pods.path(0, "job/job.yaml"), job.to_string()).unwrap();
+    let config = serde_json::from_value(job["spec"]["config"].clone()).unwrap();
+    let definition = definition_in(Edition::First, &sql, &Default::default(), &config);
+    let options = CheckpointOptions { directory: pods.path(0, "work"), interval_ms: 0, definition, reopens_finished: false };
+    std::fs::create_dir(&options.directory).unwrap();
+    copy(&data.join("checkpoints"), &options.for_revision(1, 256).unwrap().directory);
+    ["in", "out"].into_iter().for_each(|name| copy(&data.join(name), &pods.path(0, name)));
+    let reading = r#"{"before":null,"after":{"id":9,"station":"new","sensor":"a","temp":0.5,"us":1,"price":"8.00"},"op":"c"}"#;
+    std::fs::write(pods.path(0, "in/2.json"), format!("{reading}\n")).unwrap();
+    let before = lines(&pods.path(0, "out/sums"));
+    pods.start(0);
+    until("the new row", || holds(lines(&pods.path(0, "out/sums")).len() > before.len(), ()));
+    let status = pods.await_status(0, |status| status["cluster"]["lastCompleteCheckpoint"].as_u64() > Some(46));
+    pods.terminate_all();
+    assert_eq!((&status["rowsIn"], lines(&pods.path(0, "out/sums")).len()), (&json!(1), before.len() + 1));
 }
 
 #[test]
