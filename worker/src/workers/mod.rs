@@ -319,6 +319,9 @@ impl<'a> Launch<'a> {
             LogFormat::Text if restarts > 0 => {
                 format!("{}: the counts include rows that were read again\n", counted(restarts as usize, "restart"))
             }
+            LogFormat::Text if supervisor.was_interrupted => {
+                "a run was interrupted: the counts include rows that were read again\n".to_owned()
+            }
             LogFormat::Text => format!("the workers exchanged {} rows, {}\n", grouped(sent_rows), bytes(sent_bytes)),
             LogFormat::Json => {
                 let startup_ms = supervisor.startup.map(|time| time.as_millis() as u64);

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use tiderace_engine::connect::ConnectorStatus;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::ids::Epoch;
@@ -25,6 +26,8 @@ const RESTARTS_MAX: u32 = 100;
 const EVENTS_MAX: usize = 256;
 /// Workers often have the same note; it is shown once in this time.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a stop waits for the other workers once one has ended without a last checkpoint.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Worker {
     /// `None` once it has exited for good.
@@ -50,6 +53,10 @@ pub(super) struct Supervisor {
     /// How long it took until rows flowed.
     pub startup: Option<Duration>,
     pub is_stopping: bool,
+    /// When a worker first ended without a last checkpoint.
+    given_up: Option<Instant>,
+    /// A run was interrupted, with or without a restart.
+    pub was_interrupted: bool,
     pub restarts: u32,
     restarts_without_checkpoint: u32,
     /// The version of the newest complete checkpoint; 0 if there is none.
@@ -78,6 +85,8 @@ impl Supervisor {
             started: Instant::now(),
             startup: None,
             is_stopping: false,
+            given_up: None,
+            was_interrupted: false,
             restarts: 0,
             restarts_without_checkpoint: 0,
             checkpoint: 0,
@@ -127,7 +136,22 @@ impl Supervisor {
                 Event::OutputFailed(error) => return Err(output_failed(&error)),
             }
         }
+        self.abandon_stragglers();
         Ok(std::mem::take(&mut self.notes))
+    }
+
+    /// No last checkpoint can follow once a worker has ended without one, so a paused worker must not hold up the stop.
+    fn abandon_stragglers(&mut self) {
+        let Some(end) = self.workers.iter().filter_map(|worker| worker.end).max().filter(|end| *end < End::Stopped) else {
+            return;
+        };
+        if self.given_up.get_or_insert_with(Instant::now).elapsed() < STRAGGLER_TIMEOUT {
+            return;
+        }
+        for (ordinal, worker) in self.workers.iter_mut().enumerate().filter(|(_, worker)| worker.end.is_none()) {
+            self.notes.push(format!("worker {ordinal} does not respond: killing it"));
+            (worker.end, worker.process) = (Some(end), None);
+        }
     }
 
     fn record(&mut self, ordinal: usize, report: Report) -> Result<()> {
@@ -141,7 +165,10 @@ impl Supervisor {
                 }
                 self.workers[ordinal].counts = counts;
             }
-            Report::NextRun => self.close_run(ordinal),
+            Report::NextRun => {
+                self.was_interrupted = true;
+                self.close_run(ordinal);
+            }
             Report::Note(text) => {
                 self.recent_notes.retain(|(_, at)| at.elapsed() < NOTE_INTERVAL);
                 if self.recent_notes.iter().all(|(recent, _)| *recent != text) {
@@ -177,6 +204,10 @@ impl Supervisor {
         if self.is_stopping {
             self.workers[ordinal].end.get_or_insert(if self.startup.is_some() { End::Interrupted } else { End::Idle });
             return Ok(());
+        }
+        // Ctrl-C has reached a new worker before it could ignore it. The parent gets it too.
+        if status.and_then(|status| status.signal()) == Some(Signal::INT.as_raw()) {
+            return self.spawn(ordinal);
         }
         let limit = if self.restarts_without_checkpoint == RESTARTS_WITHOUT_CHECKPOINT_MAX {
             format!("{RESTARTS_WITHOUT_CHECKPOINT_MAX} restarts without a new checkpoint")

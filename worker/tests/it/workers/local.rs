@@ -240,6 +240,21 @@ fn a_limit_or_a_closed_pipe_ends_an_endless_job() {
 }
 
 #[test]
+fn a_paused_worker_does_not_hold_up_a_stop() {
+    let folder = tempfile::tempdir().unwrap();
+    let sql = "CREATE TABLE t (n BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '100');
+        CREATE TABLE shown (n BIGINT) WITH (connector = 'print');
+        INSERT INTO shown SELECT n FROM t;";
+    let mut run = Run::start(folder.path(), sql, &["--workers", "3"]);
+    until("rows", || holds(!run.read("stdout").is_empty(), run.read("stderr")));
+    let paused = run.worker(1, 0);
+    signal(paused, Signal::STOP);
+    signal(run.child.id(), Signal::INT);
+    let (_, notes) = run.exit();
+    assert!(notes.contains("worker 1 does not respond") && !is_running(paused), "{notes}");
+}
+
+#[test]
 fn a_bad_row_fails_the_job_once() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("in.csv"), "1\nnot a number\n").unwrap();
