@@ -31,5 +31,5 @@ mod stalls;
 mod state;
 mod time_joins;
 mod watched_folder;
-mod workers;
 mod worker_connectors;
+mod workers;

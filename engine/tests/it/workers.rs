@@ -314,7 +314,8 @@ fn a_source_waits_for_a_slower_one_on_another_worker() {
     let read = |job: &Job| job.progress().sources().find(|source| source.name == "fast").unwrap().rows_in;
     until("some checkpoints have passed", || completed(&jobs[0]) >= 10 && jobs.iter().all(|job| read(job) > 0));
     assert!(jobs.iter().all(|job| read(job) <= 1024), "{} and {} rows", read(&jobs[0]), read(&jobs[1]));
-    for file in 0..8 {
+    // Enough files for each worker to own one.
+    for file in 0..32 {
         let path = cluster.folder.path().join(format!("later-{file}.csv"));
         fs::write(&path, "100000\n").unwrap();
         fs::rename(&path, cluster.folder.path().join("slow").join(path.file_name().unwrap())).unwrap();

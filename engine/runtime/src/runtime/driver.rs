@@ -90,6 +90,10 @@ impl Driver {
         // Alone and without checkpoints, nothing is left to agree on once rows flow.
         let leaves_early = self.begun.is_some() && self.directory.is_none();
         seat.propose(Command::Join(Box::new(self.join()?)));
+        if control.is_aborted() {
+            // The monitor may have left before this join, which would then start a run without this worker.
+            seat.propose(Command::Leave);
+        }
         let (mut applied, mut reported) = (0, None);
         while !control.is_aborted() {
             let state = seat.wait(applied, POLL_INTERVAL);
