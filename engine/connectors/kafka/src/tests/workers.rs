@@ -226,20 +226,20 @@ fn a_lower_run_gives_up_without_aborting_its_successor() {
 
 #[test]
 fn recovery_waits_for_an_older_transaction_of_another_worker() {
-    let (table, folder) = (sink("older", 1), tempfile::tempdir().unwrap());
+    let (table, folder) = (sink("sibling", 1), tempfile::tempdir().unwrap());
     let start = |worker: usize, run| begun(&table, &folder.path().join(worker.to_string()), worker, run).unwrap();
-    let (first, second, pause) = (start(0, 1), start(1, 1), Pause::new("older", 1));
+    let (first, second, pause) = (start(0, 1), start(1, 1), Pause::new("sibling", 1));
     let (of_first, of_second) = (prepare(&first, 0..5), prepare(&second, 5..10));
     std::thread::scope(|scope| {
         scope.spawn(|| second.commit_version(1, &of_second).unwrap());
         pause.wait_until_reached();
-        let crash = Hook::new("older", 0, "asked", || Err(internal("crash")));
+        let crash = Hook::new("sibling", 0, "asked", || Err(internal("crash")));
         first.commit_version(1, &of_first).unwrap_err();
         drop((crash, first));
-        let _hooks = [pause.release_at("older", "hidden"), Hook::new("older", 0, "swept", || Err(internal("it has swept")))];
+        let _hooks = [pause.release_at("sibling", "hidden"), Hook::new("sibling", 0, "swept", || Err(internal("it has swept")))];
         start(0, 2).commit_version(1, &of_first).unwrap();
     });
-    assert_eq!(SHARED.values("older-out", 1), numbers(0..10));
+    assert_eq!(SHARED.values("sibling-out", 1), numbers(0..10));
 }
 
 #[test]
