@@ -36,7 +36,6 @@ macro_rules! alone {
 
 /// All scenarios, longest first, so that concurrent ones finish at about the same time.
 pub const ALL: &[Scenario] = &[
-    shared!(workers::state_lost),
     shared!(faults::failing_job_uses_up_its_restarts),
     shared!(observability::dashboards_and_alerts_tell_the_truth),
     shared!(faults::missing_storage_class),
@@ -95,6 +94,8 @@ pub const ALL: &[Scenario] = &[
     alone!(chaos::node_killed),
     alone!(chaos::node_partitioned),
     alone!(workers::worker_cut_off),
+    // Its volumes tie four pods to their nodes, which other scenarios could fill.
+    alone!(workers::state_lost),
     alone!(helm::upgrade_restarts_no_worker),
     alone!(helm::uninstalled_operator_leaves_jobs_running),
 ];
