@@ -35,7 +35,7 @@ pub(super) struct Ran {
 pub(super) enum Ending {
     Ended(Ran),
     Failed(Diagnostic),
-    /// It was aborted after the timeout.
+    /// It took longer than the timeout.
     TimedOut,
 }
 
@@ -79,7 +79,9 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
     let started = Instant::now();
     let running = Job::start(plan.graph, options);
     let mut pause = Duration::from_micros(50);
-    while !running.is_finished() {
+    loop {
+        // The clock is read last, so a case that took too long has timed out even if it ended between two polls.
+        let is_finished = running.is_finished();
         if started.elapsed() >= timeout {
             running.abort();
             let deadline = Instant::now() + ABORT_TIMEOUT;
@@ -88,6 +90,9 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
             }
             running.abandon();
             return Ending::TimedOut;
+        }
+        if is_finished {
+            break;
         }
         // A source that was stopped before its first answer would hold event time back.
         if timeline.is_through() && running.is_open() {
