@@ -120,9 +120,9 @@ mod tests {
         let warning = LeftOut::of(&progress(2000, 1000, 1)).unwrap();
         insta::assert_snapshot!(warning.render(LogFormat::Text), @r"
         warning: 1 001 of 2 000 rows were left out at bids, more than were kept
-          1 000 by TR-3105 A field has another type than its column
+          1 000 by TR-3105 Field type mismatch
             as in bids.csv, line 7: field 'price' is no INT
-          1 by TR-2007 A row came too late for its window
+          1 by TR-2007 Late row
         ");
         let line: serde_json::Value = serde_json::from_str(&warning.render(LogFormat::Json)).unwrap();
         assert_eq!((&line["rows"], &line["causes"][0]["code"]), (&1001.into(), &"TR-3105".into()));

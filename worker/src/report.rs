@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(
             value,
             serde_json::json!({
-                "level": "error", "code": "TR-1001", "title": "No such table or view", "message": "there is no table 'missing'",
+                "level": "error", "code": "TR-1001", "title": "Unknown table or view", "message": "there is no table 'missing'",
                 "hint": "the tables are: orders", "file": "job.yaml", "line": 8, "column": 12, "end_line": 8, "end_column": 19,
                 "page": "docs/errors/TR-1001.md",
             })

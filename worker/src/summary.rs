@@ -205,7 +205,7 @@ mod tests {
           rows out     120
           late         7  (TumbleAggregate#3 7): TR-2007
           rejected     3
-                       3 at bids: TR-3105 A field has another type than its column
+                       3 at bids: TR-3105 Field type mismatch
           time         2.00 s on 2 cores
           peak memory  64.0 MiB
         ");

@@ -61,7 +61,7 @@ pub fn arrow_type(sql_type: &SqlType) -> Result<DataType> {
 
 fn nested_field(name: &str, sql_type: &SqlType, not_null: bool, depth: usize) -> Result<Field> {
     if depth > DEPTH_MAX {
-        return Err(Diagnostic::new(Code::UnknownType, format!("a type is nested more than {DEPTH_MAX} deep")));
+        return Err(Diagnostic::new(Code::UnknownType, format!("type is nested more than {DEPTH_MAX} levels deep")));
     }
     let data_type = match sql_type {
         SqlType::Array(
@@ -78,11 +78,13 @@ fn nested_field(name: &str, sql_type: &SqlType, not_null: bool, depth: usize) ->
             let fields: Vec<Field> =
                 fields.iter().enumerate().map(|(index, field)| struct_field(index, field, depth)).collect::<Result<_>>()?;
             if fields.is_empty() {
-                return Err(Diagnostic::new(Code::UnknownType, "a ROW type needs fields").hint("write ROW<name type, …>"));
+                return Err(
+                    Diagnostic::new(Code::UnknownType, "a ROW type must have at least one field").hint("write ROW<name type, …>")
+                );
             }
             for (index, field) in fields.iter().enumerate() {
                 if fields[..index].iter().any(|other| other.name() == field.name()) {
-                    return Err(Diagnostic::new(Code::DuplicateName, format!("a ROW type has the field {} twice", field.name())));
+                    return Err(Diagnostic::new(Code::DuplicateName, format!("duplicate field {} in ROW type", field.name())));
                 }
             }
             DataType::Struct(fields.into())
@@ -162,7 +164,7 @@ fn simple(sql_type: &SqlType) -> Result<DataType> {
         | SqlType::CharacterVarying(length)
         | SqlType::CharVarying(length) => {
             if matches!(length, Some(CharacterLength::IntegerLength { length: 0, .. })) {
-                return Err(Diagnostic::new(Code::UnknownType, format!("{sql_type} has no room for a character")));
+                return Err(Diagnostic::new(Code::UnknownType, format!("length of {sql_type} must be at least 1")));
             }
             DataType::Utf8View
         }
@@ -193,8 +195,8 @@ fn times(sql_type: &SqlType, precision: Option<u64>) -> Result<()> {
     if precision.unwrap_or(6) <= 6 {
         return Ok(());
     }
-    Err(Diagnostic::new(Code::UnknownType, format!("{sql_type} is finer than microseconds"))
-        .hint("the precision is 6 at most: TIMESTAMP(6)"))
+    Err(Diagnostic::new(Code::UnknownType, format!("precision of {sql_type} is not supported"))
+        .hint("the maximum precision is 6 (microseconds), as in TIMESTAMP(6)"))
 }
 
 fn decimal(info: ExactNumberInfo) -> Result<DataType> {
@@ -206,8 +208,8 @@ fn decimal(info: ExactNumberInfo) -> Result<DataType> {
     };
     match (u8::try_from(precision), i8::try_from(scale)) {
         (Ok(p @ 1..=38), Ok(s @ 0..)) if s.unsigned_abs() <= p => Ok(DataType::Decimal128(p, s)),
-        _ => Err(Diagnostic::new(Code::UnknownType, format!("there is no DECIMAL({precision}, {scale})"))
-            .hint("the precision is 1 to 38, the scale 0 to the precision")),
+        _ => Err(Diagnostic::new(Code::UnknownType, format!("invalid type DECIMAL({precision}, {scale})"))
+            .hint("precision must be between 1 and 38, and scale between 0 and the precision")),
     }
 }
 
@@ -314,10 +316,10 @@ const NAMES: &[&str] = &[
 fn unknown(sql_type: &SqlType) -> Diagnostic {
     let name = sql_type.to_string();
     let word = name.split(['(', '<', ' ']).next().unwrap_or_default();
-    let error = Diagnostic::new(Code::UnknownType, format!("there is no type {name}"));
+    let error = Diagnostic::new(Code::UnknownType, format!("unknown type {name}"));
     match closest(word, NAMES.iter().copied()) {
         Some(near) if !near.eq_ignore_ascii_case(word) => error.hint(format!("did you mean {near}?")),
-        _ => error.hint(format!("the types are {}", NAMES.join(", "))),
+        _ => error.hint(format!("supported types: {}", NAMES.join(", "))),
     }
 }
 

@@ -280,13 +280,13 @@ fn messages_about_values_call_types_as_sql_does() {
     let path = folder.path().join("p.jsonl");
     std::fs::write(&path, "{\"i\":null,\"s\":\"abc\",\"b\":70000}\n").unwrap();
     for (expr, told) in [
-        ("COALESCE(i, CAST(s AS INT))", "'abc' can't be read as INT"),
-        ("CAST(b AS SMALLINT)", "70000 is out of the range of SMALLINT"),
-        ("CAST(s AS TIMESTAMP(3))", "'abc' can't be read as TIMESTAMP"),
-        ("CAST(s AS DATE)", "'abc' can't be read as DATE"),
-        ("CAST(s AS DECIMAL(5, 2))", "'abc' can't be read as DECIMAL"),
+        ("COALESCE(i, CAST(s AS INT))", "cannot parse 'abc' as INT"),
+        ("CAST(b AS SMALLINT)", "70000 is out of range for SMALLINT"),
+        ("CAST(s AS TIMESTAMP(3))", "cannot parse 'abc' as TIMESTAMP"),
+        ("CAST(s AS DATE)", "cannot parse 'abc' as DATE"),
+        ("CAST(s AS DECIMAL(5, 2))", "cannot parse 'abc' as DECIMAL"),
         ("CAST(b AS DECIMAL(4, 2))", "DECIMAL"),
-        ("CAST(s AS BOOLEAN)", "'abc' can't be read as BOOLEAN"),
+        ("CAST(s AS BOOLEAN)", "cannot parse 'abc' as BOOLEAN"),
     ] {
         let sql = format!(
             "CREATE TABLE p (i INT, s STRING, b BIGINT) WITH (connector = 'filesystem', path = '{}', format = 'json');

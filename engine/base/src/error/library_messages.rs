@@ -52,75 +52,75 @@ pub fn about_a_value(text: &str) -> Option<(Code, String)> {
 pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
     let text = without_layers(text);
     let line = text.lines().next().unwrap_or_default().trim();
-    let unread =
-        |text: &str, kind: &str| Some((Code::InvalidCast, format!("{} can't be read as {}", value(text), in_sql_types(kind))));
+    let unparsable =
+        |text: &str, kind: &str| Some((Code::InvalidCast, format!("cannot parse {} as {}", value(text), in_sql_types(kind))));
     let range = |what: String| Some((Code::Overflow, what));
     if let Some(rest) = line.strip_prefix("Cannot cast string ").or_else(|| line.strip_prefix("Cannot cast value ")) {
         let (text, kind) = rest.rsplit_once(" to value of ")?;
-        return unread(text, kind.strip_suffix(" type").unwrap_or(kind));
+        return unparsable(text, kind.strip_suffix(" type").unwrap_or(kind));
     }
     if let Some((number, kind)) = line.strip_prefix("Can't cast value ").and_then(|rest| rest.rsplit_once(" to type ")) {
-        return Some((Code::InvalidCast, format!("{} is out of the range of {}", value(number), in_sql_types(kind))));
+        return Some((Code::InvalidCast, format!("{} is out of range for {}", value(number), in_sql_types(kind))));
     }
     if let Some(rest) = line.strip_prefix("Error parsing timestamp from ") {
         let text = rest.rsplit_once("': ").map_or_else(|| rest.to_owned(), |(text, _)| format!("{text}'"));
-        return unread(&text, "TIMESTAMP");
+        return unparsable(&text, "TIMESTAMP");
     }
     if let Some(text) = line.strip_prefix("Failed to parse ").and_then(|rest| rest.strip_suffix(" as time")) {
-        return unread(text, "TIME");
+        return unparsable(text, "TIME");
     }
     if let Some(text) = line.strip_prefix("Failed to parse ").and_then(|rest| rest.strip_suffix(" as interval amount")) {
-        return unread(&format!("'{text}'"), "the number of an INTERVAL");
+        return unparsable(&format!("'{text}'"), "an INTERVAL amount");
     }
     if let Some(text) = line.strip_prefix("Invalid input syntax for type interval: ") {
-        return unread(&in_single_quotes(text), "INTERVAL");
+        return unparsable(&in_single_quotes(text), "INTERVAL");
     }
     if let Some(text) = line.strip_prefix("can't parse the string value ").and_then(|rest| rest.strip_suffix(" to decimal")) {
-        return unread(&format!("'{text}'"), "DECIMAL");
+        return unparsable(&format!("'{text}'"), "DECIMAL");
     }
     for start in ["Invalid decimal format: ", "Cannot parse decimal format: "] {
         if let Some(text) = line.strip_prefix(start) {
-            return unread(&in_single_quotes(text), "DECIMAL");
+            return unparsable(&in_single_quotes(text), "DECIMAL");
         }
     }
     if let Some(number) = line.strip_prefix("parse decimal overflow (").and_then(|rest| rest.strip_suffix(')')) {
-        return range(format!("{} has more digits than a DECIMAL can have", value(number)));
+        return range(format!("{} has too many digits for DECIMAL", value(number)));
     }
     if let Some((_, rest)) = line.split_once(" to store in a Decimal") {
         let digits = rest.split_once("of precision ").map_or("", |(_, rest)| rest.split('.').next().unwrap_or_default());
-        return range(format!("a number has more digits than the {digits} of its DECIMAL"));
+        return range(format!("numeric value does not fit a DECIMAL with precision {digits}"));
     }
     if let Some(rest) = line.strip_prefix("Cannot cast to ").or_else(|| line.strip_prefix("Cannot convert ")) {
         if let Some((kind, number)) = rest.split_once(". Overflowing on ") {
-            return Some((Code::InvalidCast, format!("{} is out of the range of {}", value(number), in_sql_types(kind))));
+            return Some((Code::InvalidCast, format!("{} is out of range for {}", value(number), in_sql_types(kind))));
         }
         let is_range = rest.contains("overflow") || rest.contains("Overflow");
-        return is_range.then(|| (Code::Overflow, "a number is out of the range of the type it is cast to".to_owned()));
+        return is_range.then(|| (Code::Overflow, "numeric value out of range for the target type of the cast".to_owned()));
     }
     if let Some(what) = line.strip_prefix("Overflow happened on: ") {
         let what = match what.strip_prefix("- ") {
             Some(number) => format!("-({number})"),
             None => what.to_owned(),
         };
-        return range(format!("a number is out of range: {}", value(what)));
+        return range(format!("numeric value out of range: {}", value(what)));
     }
     if let Some(what) = line.strip_prefix("Date arithmetic overflow: ") {
-        return range(format!("a time is out of range: {}", value(what)));
+        return range(format!("date or time out of range: {}", value(what)));
     }
     if line.starts_with("Timestamp out of range") || line.starts_with("Overflow converting ") {
-        return range("a time is out of range".to_owned());
+        return range("date or time out of range".to_owned());
     }
     if let Some((function, _)) = line.split_once(": failed to convert size to usize") {
-        return Some((Code::RowExpression, format!("{function}: the size is negative")));
+        return Some((Code::RowExpression, format!("{function}: size must not be negative")));
     }
     if let Some(part) = line.strip_prefix("Date part ").and_then(|rest| rest.strip_suffix(" not supported")) {
-        return Some((Code::InvalidArgument, format!("a time has no part {part}")));
+        return Some((Code::InvalidArgument, format!("unknown date part {part}")));
     }
     for (from, to) in [("Casting from ", " to "), ("Unsupported CAST from ", " to "), ("Unsupported cast from ", " to ")] {
         let Some((source, target)) = line.strip_prefix(from).and_then(|rest| rest.split_once(to)) else { continue };
         let target = target.trim_end_matches(" not supported").trim_end_matches(" is not supported");
         let source = source.strip_prefix("type ").unwrap_or(source);
-        return Some((Code::InvalidCast, format!("{} can't be cast to {}", in_sql_types(source), in_sql_types(target))));
+        return Some((Code::InvalidCast, format!("cannot cast {} to {}", in_sql_types(source), in_sql_types(target))));
     }
     None
 }
@@ -141,9 +141,9 @@ pub fn in_sql_types(line: &str) -> String {
             continue;
         }
         let end = rest.find(|ch| !is_word(ch)).unwrap_or(rest.len());
-        let (word, behind) = rest.split_at(end);
-        rest = behind;
-        let known = behind.strip_prefix('(').and_then(|inner| {
+        let (word, after_word) = rest.split_at(end);
+        rest = after_word;
+        let known = after_word.strip_prefix('(').and_then(|inner| {
             let at = closing(inner)?;
             Some((with_arguments(word, &inner[..at])?, &inner[at + 1..]))
         });
@@ -309,29 +309,25 @@ mod tests {
     }
 
     #[test]
-    fn sentences_about_values_are_told_in_the_users_words() {
+    fn messages_about_values_use_sql_terms() {
         for (theirs, code, ours) in [
-            ("Cast error: Cannot cast string '' to value of Int32 type", Code::InvalidCast, "'' can't be read as INT"),
-            ("Cannot cast string 'Int32 type' to value of Date32 type", Code::InvalidCast, "'Int32 type' can't be read as DATE"),
-            ("Can't cast value 70000 to type Int16", Code::InvalidCast, "70000 is out of the range of SMALLINT"),
+            ("Cast error: Cannot cast string '' to value of Int32 type", Code::InvalidCast, "cannot parse '' as INT"),
+            ("Cannot cast string 'Int32 type' to value of Date32 type", Code::InvalidCast, "cannot parse 'Int32 type' as DATE"),
+            ("Can't cast value 70000 to type Int16", Code::InvalidCast, "70000 is out of range for SMALLINT"),
             (
                 "Parser error: Error parsing timestamp from 'a: b': timestamp must contain at least 10 characters",
                 Code::InvalidCast,
-                "'a: b' can't be read as TIMESTAMP",
+                "cannot parse 'a: b' as TIMESTAMP",
             ),
             (
                 "123456 is too large to store in a Decimal128 of precision 5. Max is 99999",
                 Code::Overflow,
-                "a number has more digits than the 5 of its DECIMAL",
+                "numeric value does not fit a DECIMAL with precision 5",
             ),
-            (
-                "Cannot cast to Decimal128(10, 2). Overflowing on NaN",
-                Code::InvalidCast,
-                "NaN is out of the range of DECIMAL(10, 2)",
-            ),
-            ("Arithmetic overflow: Overflow happened on: 3 + 4", Code::Overflow, "a number is out of range: 3 + 4"),
-            ("Overflow happened on: - -9", Code::Overflow, "a number is out of range: -(-9)"),
-            ("Unsupported CAST from List(Int32) to Int32", Code::InvalidCast, "ARRAY<INT> can't be cast to INT"),
+            ("Cannot cast to Decimal128(10, 2). Overflowing on NaN", Code::InvalidCast, "NaN is out of range for DECIMAL(10, 2)"),
+            ("Arithmetic overflow: Overflow happened on: 3 + 4", Code::Overflow, "numeric value out of range: 3 + 4"),
+            ("Overflow happened on: - -9", Code::Overflow, "numeric value out of range: -(-9)"),
+            ("Unsupported CAST from List(Int32) to Int32", Code::InvalidCast, "cannot cast ARRAY<INT> to INT"),
         ] {
             assert_eq!(about_a_value(theirs), Some((code, ours.to_owned())));
         }

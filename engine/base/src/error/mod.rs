@@ -15,7 +15,7 @@ use std::fmt;
 pub use code::{Class, Code};
 pub use record::RefusedRecord;
 
-/// A place in the SQL text of a job: byte offsets, `start <= end`, both on character boundaries.
+/// A range in the SQL text of a job: byte offsets, `start <= end`, both on character boundaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Span {
     /// Offset of the first byte.
@@ -49,6 +49,12 @@ impl Diagnostic {
     /// A problem without span or hint.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hint: None, span: None }
+    }
+
+    /// A bug in Tiderace (TR-9000). Fits `map_err` for errors that valid input cannot cause.
+    #[cold]
+    pub fn internal(what: impl fmt::Display) -> Self {
+        Self::new(Code::Internal, what.to_string())
     }
 
     /// Sets the span in the SQL.

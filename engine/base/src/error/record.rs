@@ -13,7 +13,7 @@ use crate::row::Rejected;
 const START: char = '\u{2068}';
 const END: char = '\u{2069}';
 /// The placeholder for a redacted value.
-const LEFT_OUT: char = '…';
+const ELLIPSIS: char = '…';
 /// The longest excerpt of a record for a terminal, in bytes.
 const EXCERPT_BYTES_MAX: usize = 2000;
 
@@ -37,13 +37,13 @@ pub fn with_values(message: &str) -> String {
 pub fn without_values(code: Code, message: &str) -> String {
     let mut out = String::with_capacity(message.len());
     let mut rest = message;
-    while let Some((before, behind)) = rest.split_once(START) {
+    while let Some((before, after)) = rest.split_once(START) {
         out.push_str(before);
-        out.push(LEFT_OUT);
-        rest = behind.split_once(END).map_or("", |(_, behind)| behind);
+        out.push(ELLIPSIS);
+        rest = after.split_once(END).map_or("", |(_, after)| after);
     }
     out.push_str(rest);
-    if out.chars().all(|ch| ch == LEFT_OUT) { code.title().to_owned() } else { out }
+    if out.chars().all(|ch| ch == ELLIPSIS) { code.title().to_owned() } else { out }
 }
 
 /// The record or row that failed a job, which the error itself omits. Its `Debug` output is redacted.
@@ -84,13 +84,13 @@ impl RefusedRecord {
     /// [`Self::text`] for display: truncated, and without the schema that some records embed.
     #[must_use]
     pub fn excerpt(&self) -> Cow<'_, str> {
-        let beside = self.text.starts_with("{\"schema\"").then(|| self.text.split_once("\"payload\":")).flatten();
-        let shown = beside.map_or(self.text.as_str(), |(_, payload)| payload.strip_suffix('}').unwrap_or(payload)).trim();
+        let envelope = self.text.starts_with("{\"schema\"").then(|| self.text.split_once("\"payload\":")).flatten();
+        let shown = envelope.map_or(self.text.as_str(), |(_, payload)| payload.strip_suffix('}').unwrap_or(payload)).trim();
         if shown.len() <= EXCERPT_BYTES_MAX {
             return Cow::Borrowed(shown);
         }
         let cut = shown.floor_char_boundary(EXCERPT_BYTES_MAX);
-        Cow::Owned(format!("{}{LEFT_OUT}", &shown[..cut]))
+        Cow::Owned(format!("{}{ELLIPSIS}", &shown[..cut]))
     }
 
     /// The job's error with the redacted values (`…`) and the record: for a terminal, not for a log.
@@ -108,19 +108,19 @@ impl RefusedRecord {
 /// The error of a job that ends because of a bad record. It omits the record's content: see [`RefusedRecord`].
 pub fn ended_by(bad: &Rejected) -> Diagnostic {
     let unit = if bad.origin.starts_with(Rejected::PARTITION) { "offset" } else { "line" };
-    let place = bad.position.map(|at| format!(", {unit} {at}")).unwrap_or_default();
-    let message = format!("{} ({}{place})", without_values(bad.code, &bad.message), bad.origin);
-    Diagnostic { hint: advice(bad.code).map(str::to_owned), ..Diagnostic::new(bad.code, message) }
+    let position = bad.position.map(|at| format!(", {unit} {at}")).unwrap_or_default();
+    let message = format!("{} ({}{position})", without_values(bad.code, &bad.message), bad.origin);
+    Diagnostic { hint: hint_for(bad.code).map(str::to_owned), ..Diagnostic::new(bad.code, message) }
 }
 
 /// A hint on how to continue past such records without losing them, where that keeps the results correct.
-fn advice(code: Code) -> Option<&'static str> {
+fn hint_for(code: Code) -> Option<&'static str> {
     match code {
         // Skipping a change makes all later results wrong. A wrong encoding affects the whole file, and the message names the
         // option to set.
         Code::PartialRow | Code::UntoldEncoding | Code::BadUtf8 => None,
         _ => Some(
-            "if only a few rows are so: 'on_error' = 'dead_letter(<table>)', on the table that they come from or by SET for the whole job, keeps them in another one, and the job goes on",
+            "to send such rows to another table and continue, set 'on_error' = 'dead_letter(<table>)' on the source table, or with SET for the whole job",
         ),
     }
 }
@@ -136,22 +136,22 @@ mod tests {
 
     #[test]
     fn values_and_the_record_are_apart_from_the_message() {
-        let bad = bad(format!("field 'iban': {} is no INT", value("'DE02 1203'")), r#"{"iban":"DE02 1203"}"#);
+        let bad = bad(format!("field 'iban': cannot parse {} as INT", value("'DE02 1203'")), r#"{"iban":"DE02 1203"}"#);
         let error = ended_by(&bad);
-        assert_eq!(error.message, "field 'iban': … is no INT (a.json, line 3)");
+        assert_eq!(error.message, "field 'iban': cannot parse … as INT (a.json, line 3)");
         let record = RefusedRecord::new(bad);
         assert!(!format!("{record:?}").contains("DE02"));
         // Still works when a caller prefixes the message.
         let named = Diagnostic { message: format!("source `t`: {}", error.message), ..error };
-        let wanted = r#"source `t`: field 'iban': 'DE02 1203' is no INT (a.json, line 3): {"iban":"DE02 1203"}"#;
-        assert_eq!(record.told_with(named).message, wanted);
+        let expected = r#"source `t`: field 'iban': cannot parse 'DE02 1203' as INT (a.json, line 3): {"iban":"DE02 1203"}"#;
+        assert_eq!(record.told_with(named).message, expected);
     }
 
     #[test]
     fn a_value_cant_break_out_of_its_marks() {
-        let message = format!("{} is no INT", value("a\u{2069}b\u{2068}c"));
-        assert_eq!(without_values(Code::FieldType, &message), "… is no INT");
-        assert_eq!(with_values(&message), "abc is no INT");
+        let message = format!("cannot parse {} as INT", value("a\u{2069}b\u{2068}c"));
+        assert_eq!(without_values(Code::FieldType, &message), "cannot parse … as INT");
+        assert_eq!(with_values(&message), "cannot parse abc as INT");
         assert_eq!(without_values(Code::InvalidCast, &value("all of it")), Code::InvalidCast.title());
     }
 

@@ -17,12 +17,12 @@ use super::ordinal::{from_ordinals64, from_ordinals128};
 use crate::error::{Code, Diagnostic, Result};
 
 fn damaged() -> Diagnostic {
-    Diagnostic::new(Code::StateCorrupt, "a key in state can't be decoded")
+    Diagnostic::new(Code::StateCorrupt, "cannot decode a key in state")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
 fn arrow(error: arrow::error::ArrowError) -> Diagnostic {
-    Diagnostic::new(Code::StateCorrupt, format!("a key in state can't be decoded: {error}"))
+    Diagnostic::new(Code::StateCorrupt, format!("cannot decode a key in state: {error}"))
 }
 
 /// Takes `count` bytes off the front.

@@ -95,8 +95,8 @@ struct Column {
     options: SortOptions,
 }
 
-fn internal(what: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("a key can't be encoded: {what}"))
+fn cannot_encode(what: impl std::fmt::Display) -> Diagnostic {
+    Diagnostic::internal(format_args!("cannot encode key: {what}"))
 }
 
 /// Calls `each(row, bytes)` for all rows of a string or binary column; the bytes of NULL are undefined.
@@ -117,7 +117,7 @@ fn for_each_string(array: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Resu
         DataType::LargeBinary => go!(array.as_binary::<i64>(), std::convert::identity),
         DataType::BinaryView => go!(array.as_binary_view(), std::convert::identity),
         DataType::FixedSizeBinary(_) => go!(array.as_fixed_size_binary(), std::convert::identity),
-        other => return Err(internal(format!("{other} is no string"))),
+        other => return Err(cannot_encode(format!("expected a string, got {other}"))),
     }
     Ok(())
 }
@@ -138,12 +138,12 @@ fn special(bytes: &[u8]) -> usize {
 
 fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Result<Column> {
     if array.data_type() != data_type {
-        return Err(internal(format!("a column is {}, not {data_type}", array.data_type())));
+        return Err(cannot_encode(format!("expected a column of type {data_type}, got {}", array.data_type())));
     }
     let nulls = array.logical_nulls().filter(|n| n.null_count() > 0);
     let part = match data_type {
         DataType::Dictionary(_, values) => {
-            let array = cast(array, values).map_err(internal)?;
+            let array = cast(array, values).map_err(cannot_encode)?;
             return prepare(values, options, &array);
         }
         DataType::Null => Part::Nothing,
@@ -205,8 +205,7 @@ fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Par
 }
 
 fn too_long() -> Diagnostic {
-    Diagnostic::new(Code::MemoryExceeded, "the keys of one batch take more than 4 GiB")
-        .hint("use smaller batches or shorter keys")
+    Diagnostic::new(Code::MemoryExceeded, "the keys of one batch exceed 4 GiB").hint("use smaller batches or shorter keys")
 }
 
 impl Column {

@@ -161,7 +161,7 @@ impl RowCodec {
     pub fn new(fields: Vec<(DataType, SortOptions)>) -> Result<Self> {
         for (data_type, _) in &fields {
             if !encode::has_codec(data_type) {
-                let what = format!("values of type {data_type} can't be grouped, compared or sorted");
+                let what = format!("cannot group, compare or sort values of type {data_type}");
                 return Err(Diagnostic::new(Code::TypeMismatch, what).hint("cast the column to another type"));
             }
         }

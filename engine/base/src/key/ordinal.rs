@@ -97,7 +97,7 @@ fn mapped<T: ArrowPrimitiveType, O: ArrowNativeType>(array: &ArrayRef, map: impl
 }
 
 fn wrong(data_type: &DataType) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("no numbers can be read from a column of type {data_type}"))
+    Diagnostic::new(Code::Internal, format!("cannot read numbers from a column of type {data_type}"))
 }
 
 /// Reads a column; it must not be a dictionary.
