@@ -31,7 +31,7 @@
 //! }
 //! ```
 //!
-//! The rest of this page is about how it works inside. Ring 0 (`runtime::core`) is one pinned thread per core: synchronous, no
+//! The rest of this page is about how it works inside. Ring 0 is one pinned thread per core: synchronous, no
 //! lock, no await, no allocation per row. Sources and sinks that block live on Ring 1 threads behind bounded rings. The engine
 //! depends on neither Kubernetes nor clients of external systems.
 

@@ -229,7 +229,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::CheckpointMismatch, Elsewhere("engine/tests/it/recovery.rs", "Code::CheckpointMismatch")),
     (Code::CheckpointDamaged, Elsewhere("engine/tests/it/recovery.rs", "Code::CheckpointDamaged")),
     (Code::CheckpointFailed, Run("SET 'checkpoint.directory' = '/proc/checkpoints'; SELECT a FROM (VALUES (1)) AS v (a)")),
-    (Code::CheckpointTooLarge, Elsewhere("engine/runtime/src/runtime/checkpoint/directory.rs", "Code::CheckpointTooLarge")),
+    (Code::CheckpointTooLarge, Elsewhere("engine/runtime/src/checkpoint/directory.rs", "Code::CheckpointTooLarge")),
     (
         Code::CheckpointUnsupported,
         Run(

@@ -1,0 +1,228 @@
+//! The catalog: which operator keeps which tables. It is stored in each core's note and locates state by (uid, role), regardless
+//! of the node's position and table IDs in this build's plan.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::{Bound, Range};
+
+use serde::{Deserialize, Serialize};
+use tiderace_storage::{Shard, TableId};
+
+use super::NodeState;
+use super::columns::OperatorColumns;
+use super::manifest::fingerprint;
+use crate::error::{Code, Diagnostic, Result};
+use crate::graph::{Graph, Input, Role};
+use crate::operators::{PORT_LATE, SLICE_ROWS};
+use crate::state::{RowFormat, TableSpec};
+
+/// IDs from here up belong to no node. A table is parked there while another still occupies its new ID.
+const SPARE_IDS: u64 = 1 << 62;
+
+/// The catalog entry of a source, a sink, or an operator that declares tables.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CatalogEntry {
+    /// Derived from the node's kind, its columns, and the uids of its inputs, skipping stateless nodes.
+    uid: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tables: Vec<TableEntry>,
+    /// Stored apart from the entry ([`super::columns`]), and missing from older checkpoints.
+    #[serde(skip)]
+    pub(super) columns: Option<OperatorColumns>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TableEntry {
+    role: String,
+    kind: String,
+    layout: u16,
+    row_format: u16,
+    width: usize,
+    ids: Range<u64>,
+}
+
+impl TableEntry {
+    fn new(spec: &TableSpec) -> Self {
+        Self {
+            role: spec.role.clone(),
+            kind: spec.kind.name().to_owned(),
+            layout: spec.layout,
+            row_format: RowFormat::VERSION,
+            width: spec.width,
+            ids: spec.ids.clone(),
+        }
+    }
+
+    /// Everything that must match for the table's records to be readable.
+    fn form(&self) -> String {
+        format!("layout {} ({}, width {}, row format {})", self.layout, self.kind, self.width, self.row_format)
+    }
+}
+
+/// The catalog of a running job, in the order of the graph.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    entries: Vec<Option<CatalogEntry>>,
+}
+
+impl Catalog {
+    /// `tables[i]` holds the tables that node `i` declares.
+    pub(crate) fn new(graph: &Graph, tables: &[Vec<TableSpec>]) -> Self {
+        // Each node's identity as seen by its readers.
+        let mut lineages: Vec<String> = Vec::with_capacity(graph.nodes.len());
+        let mut entries = Vec::with_capacity(graph.nodes.len());
+        for (node, tables) in graph.nodes.iter().zip(tables) {
+            let inputs: Vec<&str> = node.inputs.iter().map(|input| lineages[input.from.0 as usize].as_str()).collect();
+            let lineage = if let [one] = inputs[..] { one.to_owned() } else { fingerprint(&inputs.join(",")) };
+            let uid = match node.role {
+                // Positions and unfinished files are identified by these names.
+                Role::Source(_) => Some(format!("source {}", node.name)),
+                Role::Sink(_) => Some(format!("sink {}", node.name)),
+                Role::Operator(_) | Role::Union => (!tables.is_empty()).then(|| {
+                    let kind = node.name.split('#').next().unwrap_or_default();
+                    let columns: Vec<_> =
+                        node.schema.fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
+                    format!("{kind} {}", fingerprint(&format!("{lineage}\n{}", columns.join(","))))
+                }),
+            };
+            lineages.push(uid.clone().unwrap_or(lineage));
+            let columns = (!tables.is_empty()).then(|| OperatorColumns::of(graph, node));
+            entries.push(uid.map(|uid| CatalogEntry { uid, tables: tables.iter().map(TableEntry::new).collect(), columns }));
+        }
+        Self { entries }
+    }
+
+    /// The entry of node `at`.
+    pub(crate) fn entry(&self, at: usize) -> Option<CatalogEntry> {
+        self.entries[at].clone()
+    }
+
+    /// Renumbers the restored tables of `shard` for the current plan, and returns `saved` in graph order. Rejects unclaimed
+    /// state, an operator whose state is missing, a layout that this build doesn't declare, and changed columns.
+    pub(crate) fn restore(&self, graph: &Graph, mut saved: Vec<NodeState>, shard: &mut Shard) -> Result<Vec<NodeState>> {
+        // Earlier builds planned no nodes for the dead letters of sinks. These nodes are stateless.
+        if graph.is_behind_sinks(saved.len()) {
+            let added = &graph.nodes[saved.len()..];
+            saved.extend(added.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }));
+        }
+        self.add_late_ways(graph, &mut saved);
+        let present: BTreeSet<u64> = shard.table_bytes().map(|(table, _)| table.0).collect();
+        let is_same_plan = saved.iter().map(|state| &state.name).eq(graph.nodes.iter().map(|node| &node.name));
+        let saved = if is_same_plan && !self.has_moved(&saved) { saved } else { self.by_uid(graph, saved, &present)? };
+        let mut moves = Vec::new();
+        for (state, entry) in saved.iter().zip(&self.entries) {
+            // Format 1 has no catalog: its operators declare the numbers that they had then.
+            let Some(stored) = &state.catalog else { continue };
+            let declared = entry.as_ref().map_or(&[][..], |entry| &entry.tables);
+            let refuse = |role: &str, how: &str| Err(mismatch(&format!("the table '{role}' of `{}` {how}", state.name)));
+            for old in &stored.tables {
+                let Some(new) = declared.iter().find(|new| new.role == old.role) else {
+                    return refuse(&old.role, "is unknown to this build");
+                };
+                if old.form() != new.form() {
+                    return refuse(&old.role, &format!("has {}, and this build reads {}", old.form(), new.form()));
+                }
+                if old.ids.start != new.ids.start {
+                    moves.extend(within(&present, &old.ids).map(|id| (TableId(id), TableId(id - old.ids.start + new.ids.start))));
+                }
+            }
+            if let Some(new) = declared.iter().find(|new| stored.tables.iter().all(|old| old.role != new.role)) {
+                return refuse(&new.role, "is not in the checkpoint");
+            }
+            let planned = entry.as_ref().and_then(|entry| entry.columns.as_ref());
+            if let Some(how) = stored.columns.as_ref().zip(planned).and_then(|(old, new)| old.difference(new)) {
+                return Err(mismatch(&format!("the state of `{}` has other columns than this plan: {how}", state.name)));
+            }
+        }
+        for (spare, (from, _)) in (SPARE_IDS..).zip(&moves) {
+            move_table(shard, *from, TableId(spare));
+        }
+        for (spare, (_, to)) in (SPARE_IDS..).zip(&moves) {
+            move_table(shard, TableId(spare), *to);
+        }
+        Ok(saved)
+    }
+
+    /// This build may keep the late rows of more steps, using stateless nodes at the end of the graph.
+    fn add_late_ways(&self, graph: &Graph, saved: &mut Vec<NodeState>) {
+        let Some((known, added)) = graph.nodes.split_at_checked(saved.len()) else { return };
+        let is_late = |input: &Input| input.port == PORT_LATE || input.from.0 as usize >= known.len();
+        if saved.iter().map(|state| &state.name).eq(known.iter().map(|node| &node.name))
+            && added.iter().all(|node| matches!(&node.inputs[..], [input] if is_late(input)))
+            && self.entries[known.len()..].iter().flatten().all(|entry| entry.tables.is_empty())
+        {
+            saved.extend(added.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }));
+        }
+    }
+
+    /// Whether a saved node's uid has a different position in the current plan.
+    fn has_moved(&self, saved: &[NodeState]) -> bool {
+        saved.iter().zip(&self.entries).any(|(state, entry)| match (&state.catalog, entry) {
+            (Some(old), Some(new)) => old.uid != new.uid && self.entries.iter().flatten().any(|other| other.uid == old.uid),
+            _ => false,
+        })
+    }
+
+    /// Pairs the nodes of another plan with those of the current plan.
+    fn by_uid(&self, graph: &Graph, saved: Vec<NodeState>, present: &BTreeSet<u64>) -> Result<Vec<NodeState>> {
+        let other = |because: &str| mismatch(&format!("the checkpoint is of a job with another plan: {because}"));
+        let tables = saved.iter().filter_map(|state| state.catalog.as_ref()).flat_map(|entry| &entry.tables);
+        let declared: usize = tables.map(|table| within(present, &table.ids).count()).sum();
+        if declared < present.len() || saved.iter().any(|state| state.catalog.is_none() && !state.numbers.is_empty()) {
+            return Err(other("it has state that is known by its place alone"));
+        }
+        let mut by_uid = HashMap::new();
+        for state in saved {
+            if let Some(uid) = state.catalog.as_ref().map(|entry| entry.uid.clone())
+                && let Some(twin) = by_uid.insert(uid, state)
+            {
+                return Err(other(&format!("its `{}` can't be told from another node", twin.name)));
+            }
+        }
+        let mut paired: Vec<NodeState> = Vec::with_capacity(graph.nodes.len());
+        for (node, entry) in graph.nodes.iter().zip(&self.entries) {
+            paired.push(match entry {
+                Some(entry) => by_uid.remove(&entry.uid).ok_or_else(|| other(&format!("it has nothing for `{}`", node.name)))?,
+                // Its watermark comes with the first mark.
+                None => NodeState::default(),
+            });
+        }
+        match by_uid.values().map(|state| &state.name).min() {
+            Some(name) => Err(other(&format!("nothing takes the place of its `{name}`"))),
+            None => Ok(paired),
+        }
+    }
+}
+
+fn within(present: &BTreeSet<u64>, ids: &Range<u64>) -> impl Iterator<Item = u64> {
+    present.range(ids.start..).copied().take_while(|id| *id < ids.end)
+}
+
+fn mismatch(message: &str) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointMismatch, message)
+        .hint("the job may have had other hints (STATE_TTL, LOOKUP, BROADCAST) or another build of Tiderace: go on with those, or begin anew with another directory")
+}
+
+/// Copies a table and drops it, so that the next checkpoint sees both as changes. Temporarily doubles the table's memory.
+fn move_table(shard: &mut Shard, from: TableId, to: TableId) {
+    let mut cursor = Some(0);
+    while let Some(at) = cursor {
+        let (table, mut records) = (shard.point(from, 0), Vec::new());
+        cursor = table.scan(at, SLICE_ROWS, &mut records);
+        let width = table.value_width();
+        let copies: Vec<_> = records.iter().map(|r| (table.hash(*r), table.key(*r).to_vec(), table.value(*r).to_vec())).collect();
+        for (hash, key, value) in copies {
+            shard.point(to, width).put(hash, &key, &value);
+        }
+    }
+    let first = |shard: &mut Shard| {
+        shard.ordered(from).range(Bound::Unbounded, Bound::Unbounded).next().map(|(key, value)| (key.to_vec(), value.to_vec()))
+    };
+    while let Some((key, value)) = first(shard) {
+        shard.ordered(from).remove(&key);
+        shard.ordered(to).put(&key, &value);
+    }
+    shard.drop_table(from);
+    while shard.reclaim(SLICE_ROWS) {}
+}

@@ -1,0 +1,383 @@
+//! A core's part in checkpoints: when it cuts, and how the captured state gets to its folder.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
+use std::time::Duration;
+
+use tiderace_protocol::{CorePart, Ending};
+use tiderace_storage::{CaptureKind, CapturedBlock, CheckpointError, Checkpoints, Device, DeviceError, Shard, open_device};
+
+use super::catalog::CatalogEntry;
+use super::directory::{damaged, unusable};
+use super::manifest::CoreNote;
+use super::{Coordinator, KEPT, columns};
+use crate::connect::Position;
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::{CoreId, Epoch};
+use crate::job::control::{Control, IoThread};
+
+/// Bytes captured per turn, which takes a few microseconds.
+const SLICE_BYTES: usize = 64 << 10;
+/// How many blocks of about 64 KiB wait for the thread that writes them.
+const BLOCKS_MAX: usize = 32;
+/// State up to this size is captured whole when too much of the folder is out of date: a few milliseconds of core time in total.
+/// For larger state the writer's thread merges parts from the files.
+const WHOLE_BYTES_MAX: usize = 32 << 20;
+/// Maximum number of partitions that a core's records are sorted into while being written; each one takes memory.
+const VNODES_MAX: u32 = 256;
+
+/// A node's part of the restored checkpoint.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeState {
+    pub(crate) name: String,
+    pub(crate) watermark_us: Option<i64>,
+    pub(crate) numbers: Vec<u64>,
+    pub(crate) position: Position,
+    pub(super) catalog: Option<CatalogEntry>,
+}
+
+/// The state at a cut.
+struct Cut {
+    note: CoreNote,
+    time_us: i64,
+    ending: Option<Ending>,
+    /// The state is too large for periodic full captures.
+    is_large: bool,
+}
+
+enum ToWriter {
+    Begin(u64, CaptureKind),
+    Block(CapturedBlock),
+    End(Box<Cut>),
+}
+
+/// The checkpoint state of one core.
+pub(crate) struct CoreCheckpoints {
+    coordinator: Arc<Coordinator>,
+    /// The epoch at whose end the core cuts next; nothing of a later epoch is processed before.
+    at: Epoch,
+    /// The previous checkpoint isn't known to be complete. When it is, `at` may move to a later epoch.
+    awaits_previous: bool,
+    /// The number of that checkpoint.
+    version: u64,
+    /// The previous version, if the next capture may be incremental on top of it.
+    base: Option<u64>,
+    /// A file in the folder can't be read, so the next capture is whole and replaces it.
+    is_damaged: Arc<AtomicBool>,
+    /// Too much of the folder is out of date.
+    is_outgrown: Arc<AtomicBool>,
+    to_writer: SyncSender<ToWriter>,
+    waiting: VecDeque<ToWriter>,
+    /// The number of blocks consumed by the writer thread, and its value when the queue was found full.
+    taken: Arc<AtomicU64>,
+    full_at: Option<u64>,
+    blocks: Vec<CapturedBlock>,
+    /// Sent to the writer once the capture ends.
+    cut: Option<Box<Cut>>,
+    has_cut_last: bool,
+}
+
+impl CoreCheckpoints {
+    /// Opens the core's folder and restores its tables from the last checkpoint; also returns the state of its nodes, in the order of the
+    /// graph.
+    pub(crate) fn open(
+        coordinator: &Arc<Coordinator>,
+        control: &Arc<Control>,
+        core: CoreId,
+        shard: &mut Shard,
+    ) -> Result<(Self, Option<Vec<NodeState>>)> {
+        let directory = &coordinator.directory;
+        let folder = directory.folder(core);
+        let failed = |e: CheckpointError| failed(&folder, &e);
+        let (device, _) = open_device(&folder, true).map_err(|e| unusable(&folder, &e))?;
+        let mut checkpoints = Checkpoints::open(device, KEPT).map_err(failed)?;
+        checkpoints.count_blocks_in(control.blocks_read());
+        let found = directory.note(core)?;
+        let vnodes = coordinator.max_parallelism.min(VNODES_MAX);
+        let mut base = None;
+        let nodes = match found {
+            None => {
+                checkpoints.forget_newer(0).map_err(failed)?;
+                None
+            }
+            Some((version, mut note)) => {
+                coordinator.note_positions(core, &note);
+                // A previous run may have left captures without a manifest.
+                checkpoints.forget_newer(version).map_err(failed)?;
+                let checkpoint = checkpoints.load(version).map_err(failed)?;
+                let count = checkpoint.vnode_count();
+                let records = checkpoints.restore(&checkpoint, shard, 0..count, |_, _| true).map_err(failed)?;
+                if records != note.records {
+                    let because = format!("its tables hold {records} records instead of {}", note.records);
+                    return Err(damaged(directory.path(), &format!("core-{core}"), &because));
+                }
+                base = checkpoints.base(vnodes).filter(|base| *base == version);
+                if base.is_some() {
+                    shard.go_on_from(version);
+                }
+                let mut columns = columns::decode(checkpoint.note())
+                    .map_err(|e| damaged(directory.path(), &format!("core-{core}"), &e.to_string()))?
+                    .into_iter();
+                for node in &mut note.nodes {
+                    if let (Some(columns), Some(entry)) = (columns.next(), &mut node.catalog) {
+                        entry.columns = columns;
+                    }
+                }
+                let state = |node: super::NodeNote| NodeState {
+                    name: node.name,
+                    watermark_us: Some(node.watermark_us),
+                    numbers: node.numbers,
+                    position: node.position.into(),
+                    catalog: node.catalog,
+                };
+                Some(note.nodes.into_iter().map(state).collect())
+            }
+        };
+        let (to_writer, blocks) = sync_channel(BLOCKS_MAX);
+        let (is_damaged, taken) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let captured = Captured { blocks, taken: taken.clone(), core };
+        let is_outgrown = Arc::new(AtomicBool::new(false));
+        let writer = Writer {
+            checkpoints,
+            coordinator: coordinator.clone(),
+            vnodes,
+            captured,
+            is_damaged: is_damaged.clone(),
+            is_outgrown: is_outgrown.clone(),
+        };
+        let thread = IoThread { node: format!("core {core}"), kind: "checkpoints", core };
+        control.clone().spawn_io(thread, move |control| writer.run(control))?;
+        let version = coordinator.complete() + 1;
+        let this = Self {
+            coordinator: coordinator.clone(),
+            at: Epoch(if coordinator.cuts_at_once { 1 } else { coordinator.every }),
+            awaits_previous: false,
+            version,
+            base,
+            is_damaged,
+            is_outgrown,
+            to_writer,
+            waiting: VecDeque::new(),
+            taken,
+            full_at: None,
+            blocks: Vec::new(),
+            cut: None,
+            has_cut_last: false,
+        };
+        Ok((this, nodes))
+    }
+
+    /// Whether rows and marks of an epoch may be processed: not if it is after the next cut.
+    pub(crate) fn allows(&self, epoch: Epoch) -> bool {
+        epoch <= self.at
+    }
+
+    /// The last epoch before the next cut.
+    pub(crate) fn at(&self) -> Epoch {
+        self.at
+    }
+
+    /// Whether the core may cut, as the previous checkpoint is complete.
+    pub(crate) fn may_cut(&self) -> bool {
+        self.cut.is_none() && self.waiting.is_empty() && !self.awaits_previous
+    }
+
+    /// Fixes the next cut once the previous checkpoint is complete; returns whether it did. No core has passed the planned
+    /// epoch by then, so all choose the same one.
+    pub(crate) fn fix_next_cut(&mut self) -> bool {
+        let is_due = self.can_fix_next_cut();
+        if is_due {
+            (self.at, self.awaits_previous) = (self.at.max(self.coordinator.next_cut()), false);
+        }
+        is_due
+    }
+
+    /// All nodes have reached the planned cut, but the core may not cut yet.
+    pub(crate) fn hold(&self, now_us: i64) {
+        if self.awaits_previous {
+            self.coordinator.hold(self.at, now_us);
+        }
+    }
+
+    fn can_fix_next_cut(&self) -> bool {
+        self.awaits_previous && self.coordinator.complete() + 1 >= self.version
+    }
+
+    /// Whether the last cut was made.
+    pub(crate) fn has_cut_last(&self) -> bool {
+        self.has_cut_last
+    }
+
+    /// Whether the last cut was handed to the writers, so that the core is done.
+    pub(crate) fn is_over(&self) -> bool {
+        self.has_cut_last && self.cut.is_none() && self.waiting.is_empty()
+    }
+
+    /// The version of the next checkpoint.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Cuts: the shard's present state and `note` are this core's part of the next checkpoint. `ending` is set if it is
+    /// the core's last one.
+    pub(crate) fn cut(&mut self, shard: &mut Shard, note: CoreNote, time_us: i64, ending: Option<Ending>) -> Result<()> {
+        let is_large = shard.used_bytes() > WHOLE_BYTES_MAX;
+        let wants_whole = self.is_damaged.load(Ordering::Relaxed) || !is_large && self.is_outgrown.load(Ordering::Relaxed);
+        let base = self.base.filter(|_| !wants_whole);
+        let kind = shard
+            .begin_capture(self.version, base)
+            .map_err(|e| Diagnostic::new(Code::Internal, format!("a checkpoint can't be cut: {e}")))?;
+        self.waiting.push_back(ToWriter::Begin(self.version, kind));
+        self.cut = Some(Box::new(Cut { note, time_us, ending, is_large }));
+        self.has_cut_last = ending.is_some();
+        self.base = Some(self.version);
+        self.version += 1;
+        (self.at, self.awaits_previous) = (Epoch(self.at.0 + self.coordinator.every), true);
+        Ok(())
+    }
+
+    /// Advances the capture once per turn, at the writer's pace. Returns whether more work is ready.
+    pub(crate) fn turn(&mut self, shard: &mut Shard) -> bool {
+        if self.cut.is_none() && self.waiting.is_empty() {
+            return false;
+        }
+        let before = self.waiting.len();
+        if self.waiting.is_empty() && self.cut.is_some() {
+            let more = shard.capture_slice(SLICE_BYTES, &mut self.blocks);
+            self.waiting.extend(self.blocks.drain(..).map(ToWriter::Block));
+            if !more {
+                self.waiting.extend(self.cut.take().map(ToWriter::End));
+            }
+            if self.waiting.is_empty() {
+                return true;
+            }
+        }
+        self.full_at = None;
+        while let Some(next) = self.waiting.pop_front() {
+            // Load before sending, so that capacity freed in between is noticed.
+            let taken = self.taken.load(Ordering::Acquire);
+            match self.to_writer.try_send(next) {
+                Ok(()) => {}
+                Err(TrySendError::Full(next)) => {
+                    self.full_at = Some(taken);
+                    self.waiting.push_front(next);
+                    break;
+                }
+                // The writer has failed, and the job with it.
+                Err(TrySendError::Disconnected(_)) => {
+                    self.waiting.clear();
+                    self.cut = None;
+                }
+            }
+        }
+        self.waiting.len() != before || self.waiting.is_empty()
+    }
+}
+
+impl CoreCheckpoints {
+    /// Whether the previous checkpoint has completed, or the writer's queue was full and now has capacity.
+    pub(crate) fn has_news(&self) -> bool {
+        self.can_fix_next_cut() || self.full_at.is_some_and(|taken| taken != self.taken.load(Ordering::Acquire))
+    }
+}
+
+/// The thread that writes a core's checkpoints.
+struct Writer {
+    checkpoints: Checkpoints<Box<dyn Device + Send>>,
+    coordinator: Arc<Coordinator>,
+    vnodes: u32,
+    captured: Captured,
+    is_damaged: Arc<AtomicBool>,
+    is_outgrown: Arc<AtomicBool>,
+}
+
+/// Captured state on its way to the writer's thread.
+struct Captured {
+    blocks: Receiver<ToWriter>,
+    taken: Arc<AtomicU64>,
+    core: CoreId,
+}
+
+impl Captured {
+    /// The next command; `None` when the job was aborted or the core has ended. Receiving it may free capacity that the core is
+    /// waiting for.
+    fn next(&self, control: &Control) -> Option<ToWriter> {
+        let next = next_of(&self.blocks, control)?;
+        self.taken.fetch_add(1, Ordering::Release);
+        control.wake_core(self.core);
+        Some(next)
+    }
+}
+
+impl Writer {
+    fn run(mut self, control: &Control) -> Result<()> {
+        let core = self.captured.core;
+        let folder = self.coordinator.directory.folder(core);
+        let failed = |e: CheckpointError| failed(&folder, &e);
+        while let Some(first) = self.captured.next(control) {
+            let ToWriter::Begin(version, kind) = first else {
+                return Err(Diagnostic::new(Code::Internal, "a block of a checkpoint that was not begun"));
+            };
+            control.checkpoints.add(0);
+            let mut writer = self.checkpoints.begin(version, self.vnodes).map_err(failed)?;
+            writer.begin_all(kind);
+            let cut = loop {
+                match self.captured.next(control) {
+                    Some(ToWriter::Block(block)) => writer.push(&block).map_err(failed)?,
+                    Some(ToWriter::End(cut)) => break cut,
+                    Some(ToWriter::Begin(..)) => return Err(Diagnostic::new(Code::Internal, "a checkpoint in another one")),
+                    None => return Ok(()),
+                }
+            };
+            // A stop waits for the last checkpoint, so merging is left to the next run.
+            let compacted = if cut.ending.is_some() || !cut.is_large { Ok(()) } else { writer.compact() };
+            let is_damaged = match compacted {
+                Ok(()) => false,
+                Err(error @ CheckpointError::Damaged { .. }) => {
+                    tracing::warn!(folder = %folder.display(), %error, "the next checkpoint replaces what can't be read");
+                    true
+                }
+                Err(error) => return Err(failed(error)),
+            };
+            let columns: Vec<_> = cut.note.nodes.iter().map(|node| node.catalog.as_ref()?.columns.as_ref()).collect();
+            let columns = columns::encode(&columns).map_err(|e| unusable(&folder, &e))?;
+            writer.commit(cut.note.records, &columns).map_err(failed)?;
+            self.is_damaged.store(is_damaged, Ordering::Relaxed);
+            self.is_outgrown.store(!self.checkpoints.parts_to_rewrite().is_empty(), Ordering::Relaxed);
+            let checksum = Some(self.coordinator.directory.write_note(version, core, &cut.note)?);
+            let data = std::fs::metadata(folder.join(format!("shard-{version:020}.data")));
+            control.checkpoints.add(data.map_or(0, |file| file.len()));
+            self.coordinator.note_positions(core, &cut.note);
+            self.coordinator.written(core, CorePart { version, checksum }, cut.time_us, cut.ending);
+            if cut.ending.is_some() {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The next command; `None` when the job was aborted or the core has ended.
+fn next_of(blocks: &Receiver<ToWriter>, control: &Control) -> Option<ToWriter> {
+    loop {
+        match blocks.recv_timeout(Duration::from_millis(100)) {
+            Ok(next) => return Some(next),
+            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Timeout) if control.is_aborted() => return None,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+    }
+}
+
+fn failed(folder: &Path, error: &CheckpointError) -> Diagnostic {
+    match error {
+        CheckpointError::NoSuchVersion { version } => damaged(folder, &format!("manifest-{version:020}"), "it is not there"),
+        CheckpointError::Damaged { .. } | CheckpointError::Device(DeviceError::NotFound { .. }) => {
+            damaged(folder, "", error.to_string().as_str())
+        }
+        _ => unusable(folder, error),
+    }
+}

@@ -1,0 +1,517 @@
+//! The directory of a job's checkpoints: its lock, its newest checkpoint, and which files are removed.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures::executor::block_on;
+use rustix::fs::{FlockOperation, flock};
+use tiderace_protocol::{Checkpoint, Join, State};
+use tiderace_storage::{CheckpointStore as _, CheckpointStoreError, DirectoryStore, FileName};
+use twox_hash::XxHash3_64;
+
+use super::manifest::{CoreNote, FORMAT, Form, Format, Found, Manifest, NodeNote, decode, encode, fingerprint};
+use super::revisions::Revisions;
+use super::{CheckpointOptions, KEPT};
+use crate::cluster::{Placement, state_lost};
+use crate::connect::Position;
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::CoreId;
+
+/// Maximum size of a manifest or note, written or read: enough for a million unread files with long paths.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+pub(super) const JOB_FILE: &str = "job.json";
+pub(super) const LOCK_FILE: &str = ".lock";
+/// Followed by the number of a run.
+const RUN_PREFIX: &str = "run-";
+
+/// A job's checkpoint directory. Holds the lock until dropped.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    path: PathBuf,
+    store: DirectoryStore,
+    pub(super) placement: Placement,
+    /// The job's unique name.
+    pub(super) job: String,
+    /// The newest run that has used the directory; after [`Self::resume_from`], this run.
+    pub(super) run: u64,
+    /// Maximum size of a manifest or note.
+    file_bytes_max: u64,
+    /// The newest checkpoint in the directory; after [`Self::resume_from`], the one that the workers have agreed on.
+    pub(super) found: Option<Checkpoint>,
+    /// That checkpoint was known only to other workers.
+    is_adopted: bool,
+    /// The job's other revisions, if it uses revision folders.
+    pub(super) revisions: Option<Revisions>,
+    /// The sinks have published all output of that checkpoint.
+    pub(super) is_published: bool,
+    definition: String,
+    _lock: File,
+}
+
+/// The checkpoint from which a job with this many cores and vnodes would resume; `None` if there is none. Fails if it belongs to
+/// another job. Doesn't lock or change anything.
+pub fn find_checkpoint(options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<Option<Found>> {
+    if !options.directory.is_dir() {
+        return Ok(None);
+    }
+    let store = DirectoryStore::open(&options.directory).map_err(|e| failed(&options.directory, &e))?;
+    let manifest = newest(&options.directory, &store)?;
+    if let Some(manifest) = &manifest {
+        manifest.check(options, cores, max_parallelism)?;
+    }
+    Ok(manifest.map(|m| Found { version: m.version, cores: m.cores.len(), time_us: m.time_us, finished: m.finished }))
+}
+
+/// Each source's positions from all cores in a running job's newest checkpoint, by node name.
+pub fn positions(path: &Path) -> Result<BTreeMap<String, Vec<Position>>> {
+    let store = DirectoryStore::open(path).map_err(|e| failed(path, &e))?;
+    let mut positions = BTreeMap::<String, Vec<Position>>::new();
+    let Some(manifest) = newest(path, &store)? else { return Ok(positions) };
+    for (core, version) in manifest.cores.iter().enumerate() {
+        let file = note_name(*version, CoreId(core as u16));
+        let bytes = block_on(store.read(&file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
+        let note: CoreNote = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
+        for node in note.nodes {
+            let position = Position::from(node.position);
+            if !position.is_empty() {
+                positions.entry(node.name).or_default().push(position);
+            }
+        }
+    }
+    Ok(positions)
+}
+
+/// The job's definition in the newest checkpoint in `path`.
+pub(super) fn definition(path: &Path) -> Option<String> {
+    if !path.is_dir() {
+        return None;
+    }
+    newest(path, &DirectoryStore::open(path).ok()?).ok()?.map(|manifest| manifest.definition)
+}
+
+/// Whether the newest checkpoint in `path` records that all input was read, and the sinks have published everything.
+pub(super) fn has_ended(path: &Path) -> bool {
+    let Ok(store) = DirectoryStore::open(path) else { return false };
+    let Ok(Some(found)) = newest(path, &store) else { return false };
+    found.finished && is_published(path, &store, &found).unwrap_or(false)
+}
+
+/// A table's private folder under `path`.
+pub(super) fn table_folder(path: &Path, node: &str) -> PathBuf {
+    path.join(format!("table-{}", fingerprint(super::revisions::table_of(node))))
+}
+
+pub(super) fn is_published(path: &Path, store: &DirectoryStore, found: &Manifest) -> Result<bool> {
+    Ok(block_on(store.list(shown_name(found.version).as_str())).map_err(|e| failed(path, &e))?.len() == 1)
+}
+
+impl Directory {
+    /// Opens or creates the directory of a job with the given number of cores and vnodes.
+    pub(crate) fn open(options: &CheckpointOptions, placement: Placement, max_parallelism: u32) -> Result<Self> {
+        let path = options.directory.clone();
+        let store = DirectoryStore::open(&path).map_err(|e| failed(&path, &e))?;
+        let lock = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(path.join(LOCK_FILE))
+            .map_err(|e| unusable(&path, &e))?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|e| match e {
+            rustix::io::Errno::WOULDBLOCK => {
+                unusable(&path, &"another process uses it").hint("a job runs once at a time: end the other one first")
+            }
+            rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOLCK => {
+                unusable(&path, &format!("its file system can't lock files: {e}"))
+                    .hint("name a directory on a file system with locks: without them two processes could run the same job")
+            }
+            e => unusable(&path, &e),
+        })?;
+        let job = job_name(&path, &store)?;
+        let found = newest(&path, &store)?;
+        let definition = fingerprint(&options.definition);
+        if let Some(found) = &found {
+            found.check_workers(options, placement.workers)?;
+            found.check(options, placement.cores(), max_parallelism)?;
+        }
+        let is_published = match &found {
+            Some(found) => is_published(&path, &store, found)?,
+            None => false,
+        };
+        let runs = block_on(store.list(RUN_PREFIX)).map_err(|e| failed(&path, &e))?;
+        let runs = runs.iter().filter_map(|(file, _)| file.as_str().strip_prefix(RUN_PREFIX)?.parse().ok());
+        Ok(Self {
+            run: runs.max().unwrap_or(0),
+            found: found.map(|manifest| manifest.checkpoint(&job)),
+            is_adopted: false,
+            revisions: Revisions::beside(options, placement, max_parallelism),
+            path,
+            store,
+            placement,
+            job,
+            file_bytes_max: FILE_BYTES_MAX,
+            is_published,
+            definition,
+            _lock: lock,
+        })
+    }
+
+    /// Tells the other workers what the directory holds.
+    pub(crate) fn describe(&self, join: &mut Join) -> Result<()> {
+        (join.job, join.definition) = (self.job.clone(), self.definition.clone());
+        (join.last_run, join.checkpoint) = (self.run, self.found.clone());
+        if let Some(revisions) = self.revisions.as_ref().filter(|_| self.placement.workers > 1) {
+            join.revisions = revisions.checkpoints().map_err(|e| unusable(&self.path, &e))?;
+        }
+        Ok(())
+    }
+
+    /// Takes the agreed job ID, run and checkpoint, and checks that this worker's part is here. Changes nothing on disk.
+    pub(super) fn resume_from(&mut self, state: &State) -> Result<()> {
+        let key = |checkpoint: &Checkpoint| (checkpoint.run, checkpoint.version);
+        self.is_adopted = self.found.as_ref().map(key) != state.checkpoint.as_ref().map(key);
+        self.is_published &= !self.is_adopted;
+        (self.job, self.run, self.found) = (state.job.clone(), state.run, state.checkpoint.clone());
+        if self.is_adopted {
+            self.placement.local_ids().try_for_each(|core| self.note(core).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Writes what [`Self::resume_from`] has taken.
+    pub(super) fn record_run(&self) -> Result<()> {
+        let create = |file: &FileName, bytes: Result<Vec<u8>, String>| {
+            let bytes = bytes.map_err(|because| unusable(&self.path, &because))?;
+            block_on(self.store.create(file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
+        };
+        if job_name(&self.path, &self.store)? != self.job {
+            // Only before the first checkpoint: nothing refers to the volume's own ID.
+            let temporary = name(&format!("{RUN_PREFIX}{}-{JOB_FILE}", self.run));
+            block_on(self.store.remove(&temporary)).map_err(|e| failed(&self.path, &e))?;
+            create(&temporary, encode(&self.job, Form::Readable))?;
+            fs::rename(self.path.join(temporary.as_str()), self.path.join(JOB_FILE)).map_err(|e| unusable(&self.path, &e))?;
+        }
+        // This also makes the rename durable.
+        let own = name(&format!("{RUN_PREFIX}{:020}", self.run));
+        create(&own, encode(&self.run, Form::Readable))?;
+        let runs = block_on(self.store.list(RUN_PREFIX)).map_err(|e| failed(&self.path, &e))?;
+        for (file, _) in runs.iter().filter(|(file, _)| *file != own) {
+            block_on(self.store.remove(file)).map_err(|e| failed(&self.path, &e))?;
+        }
+        self.found.as_ref().filter(|_| self.is_adopted).map_or(Ok(()), |found| self.store(found))
+    }
+
+    /// A local core's version and note in the checkpoint that the job resumes from.
+    pub(super) fn note(&self, core: CoreId) -> Result<Option<(u64, CoreNote)>> {
+        let Some(found) = &self.found else { return Ok(None) };
+        let part = found.parts[self.placement.worker].cores[self.placement.index(core)];
+        let file = note_name(part.version, core);
+        let lost = || {
+            let (worker, path) = (self.placement.worker, self.path.display());
+            state_lost(&format!("{path} is empty or outdated: it lacks worker {worker}'s part of checkpoint {}", found.version))
+        };
+        let bytes = block_on(self.store.read(&file, FILE_BYTES_MAX)).map_err(|e| match e {
+            CheckpointStoreError::NotFound { .. } if self.placement.workers > 1 => lost(),
+            CheckpointStoreError::NotFound { .. } => damaged(&self.path, file.as_str(), "it is not there"),
+            e => failed(&self.path, &e),
+        })?;
+        let note = decode(&bytes).map_err(|because| damaged(&self.path, file.as_str(), &because))?;
+        if part.checksum.is_some_and(|checksum| checksum != XxHash3_64::oneshot(&bytes)) {
+            return Err(lost());
+        }
+        Ok(Some((part.version, note)))
+    }
+
+    /// A core's folder.
+    pub(super) fn folder(&self, core: CoreId) -> PathBuf {
+        self.path.join(format!("core-{core}"))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Writes a core's note, and returns its checksum. It takes effect once a manifest references it.
+    pub(super) fn write_note(&self, version: u64, core: CoreId, note: &CoreNote) -> Result<u64> {
+        let file = note_name(version, core);
+        let bytes = encode(note, Form::Dense).map_err(|because| unusable(&self.path, &because))?;
+        self.check_length(&file, bytes.len(), || {
+            let length = |node: &&NodeNote| encode(node, Form::Dense).map_or(0, |bytes| bytes.len());
+            let longest = note.nodes.iter().max_by_key(length);
+            longest.map_or_else(String::new, |node| {
+                format!("; most of it is where `{}` is: the files that it has yet to read", node.name)
+            })
+        })?;
+        // A leftover of a run that wrote no manifest for it.
+        block_on(self.store.remove(&file)).map_err(|e| failed(&self.path, &e))?;
+        let checksum = XxHash3_64::oneshot(&bytes);
+        block_on(self.store.create(&file, Bytes::from(bytes))).map(|_| checksum).map_err(|e| failed(&self.path, &e))
+    }
+
+    /// Rejects a note that is too long to read back, before a checkpoint depends on it.
+    fn check_length(&self, file: &FileName, bytes: usize, what: impl Fn() -> String) -> Result<()> {
+        if bytes as u64 <= self.file_bytes_max {
+            return Ok(());
+        }
+        let message = format!(
+            "checkpoints in {}: {file} would have {bytes} bytes, and {} is the most{}",
+            self.path.display(),
+            self.file_bytes_max,
+            what()
+        );
+        Err(Diagnostic::new(Code::CheckpointTooLarge, message).hint(
+            "read a part of the files at a time (a narrower 'path'), or take checkpoints more often ('checkpoint.interval')",
+        ))
+    }
+
+    /// Writes the manifest of a checkpoint: every later run resumes from it, or from a newer one.
+    pub(super) fn store(&self, checkpoint: &Checkpoint) -> Result<()> {
+        let bytes = encode(&Manifest::new(checkpoint), Form::Readable).map_err(|because| unusable(&self.path, &because))?;
+        let pieces = checkpoint.parts.iter().flat_map(|part| &part.pieces).map(|(_, pieces)| pieces.len()).sum::<usize>();
+        let file = manifest_name(checkpoint.version);
+        self.check_length(&file, bytes.len(), || format!("; it names {pieces} files of sinks"))?;
+        block_on(self.store.create(&file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
+    }
+
+    /// Records that sinks have published all output of a checkpoint, so that consumers may remove the files.
+    pub(super) fn mark_published(&self, version: u64) -> Result<()> {
+        let bytes = encode(&version, Form::Readable).map_err(|because| unusable(&self.path, &because))?;
+        block_on(self.store.create(&shown_name(version), Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
+    }
+
+    /// Removes manifests and notes that are older than the kept ones. Failures are tried again next time.
+    pub(super) fn clean(&self, complete: &Checkpoint) {
+        let newest = complete.version;
+        let cores: Vec<u64> = complete.parts.iter().flat_map(|part| &part.cores).map(|core| core.version).collect();
+        let Ok(files) = block_on(self.store.list("v")) else { return };
+        for (file, _) in files {
+            let Some((version, kind)) = parse_name(file.as_str()) else { continue };
+            let oldest = match kind {
+                Kind::Manifest | Kind::Shown => newest,
+                Kind::Note(core) => cores.get(usize::from(core)).copied().unwrap_or(newest),
+            };
+            if version + (KEPT as u64) <= oldest
+                && let Err(error) = block_on(self.store.remove(&file))
+            {
+                tracing::warn!(%file, %error, "an old checkpoint's file can't be removed");
+            }
+        }
+    }
+}
+
+impl Manifest {
+    /// Refuses the checkpoint of a job with another number of workers.
+    fn check_workers(&self, options: &CheckpointOptions, workers: usize) -> Result<()> {
+        let had = self.workers();
+        if had == workers {
+            return Ok(());
+        }
+        let (path, plural) = (options.directory.display(), if had == 1 { "" } else { "s" });
+        Err(Diagnostic::new(
+            Code::CheckpointMismatch,
+            format!("the checkpoint in {path} has {had} worker{plural}, not {workers}"),
+        )
+        .hint("resume with the same number of workers; it cannot be changed yet"))
+    }
+
+    /// Refuses the checkpoint of another job.
+    fn check(&self, options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<()> {
+        let differs = |what: &str| {
+            let message = format!("the checkpoint in {} is of another job: {what}", options.directory.display());
+            Err(Diagnostic::new(Code::CheckpointMismatch, message)
+                .hint("go on with the job as it was, or name another directory and begin from the start of its input"))
+        };
+        if self.definition != fingerprint(&options.definition) {
+            return differs("its statements, variables or settings are not the same");
+        }
+        let had = self.cores.len();
+        if had != cores {
+            return differs(&format!("it had {had} core{}, not {cores} (`--cores {had}`)", if had == 1 { "" } else { "s" }));
+        }
+        if self.max_parallelism != max_parallelism {
+            return differs(&format!("its maxParallelism was {}, not {max_parallelism}", self.max_parallelism));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn job_name(path: &Path, store: &DirectoryStore) -> Result<String> {
+    let file = name(JOB_FILE);
+    match block_on(store.read(&file, FILE_BYTES_MAX)) {
+        Ok(bytes) => decode(&bytes).map_err(|because| damaged(path, JOB_FILE, &because)),
+        Err(CheckpointStoreError::NotFound { .. }) => {
+            let names = fs::read_dir(path).map_err(|e| unusable(path, &e))?.flatten().map(|entry| entry.file_name());
+            let foreign = names.filter(|name| !is_of_system(name)).min();
+            if !block_on(store.list("v")).map_err(|e| failed(path, &e))?.is_empty() {
+                return Err(damaged(path, JOB_FILE, "it is not there"));
+            }
+            if let Some(foreign) = foreign {
+                let because = format!("it has files that no job put there, as `{}`", foreign.display());
+                return Err(
+                    unusable(path, &because).hint("name a directory of the job's own: an empty one, or one that isn't there yet")
+                );
+            }
+            let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+            let job = format!("{:x}{:x}", since_1970.as_micros(), std::process::id());
+            let bytes = encode(&job, Form::Readable).map_err(|because| unusable(path, &because))?;
+            block_on(store.create(&file, Bytes::from(bytes))).map_err(|e| failed(path, &e))?;
+            Ok(job)
+        }
+        Err(e) => Err(failed(path, &e)),
+    }
+}
+
+/// The newest committed checkpoint. An unreadable one is an error: an older one would repeat output that sinks have published.
+pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manifest>> {
+    let files = block_on(store.list("v")).map_err(|e| failed(path, &e))?;
+    let (mut manifest, mut shown) = (None, 0);
+    for (file, _) in &files {
+        match parse_name(file.as_str()) {
+            Some((version, Kind::Manifest)) => manifest = manifest.max(Some((version, file))),
+            Some((version, Kind::Shown)) => shown = shown.max(version),
+            Some((_, Kind::Note(_))) | None => {}
+        }
+    }
+    if manifest.map_or(0, |(version, _)| version) < shown {
+        return Err(damaged(path, manifest_name(shown).as_str(), "it is not there, and sinks have shown what was in it"));
+    }
+    let Some((version, file)) = manifest else { return Ok(None) };
+    let bytes = block_on(store.read(file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
+    // A newer format may have fields that this build would take for damage.
+    let Format { format } = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
+    if format > FORMAT {
+        let message = format!("the checkpoint in {} is of format {format}, and this build reads up to {FORMAT}", path.display());
+        return Err(Diagnostic::new(Code::CheckpointMismatch, message)
+            .hint("resume with the version of Tiderace that wrote it, or a later one"));
+    }
+    let manifest: Manifest = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
+    if !manifest.is_consistent() {
+        return Err(damaged(path, file.as_str(), "its numbers of workers, cores and vnodes contradict each other"));
+    }
+    if manifest.format == 0 || manifest.version != version {
+        return Err(damaged(
+            path,
+            file.as_str(),
+            &format!("it is of format {} and version {}", manifest.format, manifest.version),
+        ));
+    }
+    Ok(Some(manifest))
+}
+
+/// Whether the file is hidden, or one that file systems or desktops create automatically.
+fn is_of_system(name: &OsStr) -> bool {
+    const NAMES: [&str; 5] = ["lost+found", "System Volume Information", "$RECYCLE.BIN", "aquota.user", "aquota.group"];
+    name.as_encoded_bytes().starts_with(b".") || NAMES.iter().any(|of_system| name == *of_system)
+}
+
+fn name(text: &str) -> FileName {
+    FileName::new(text).expect("a plain name")
+}
+
+pub(super) fn manifest_name(version: u64) -> FileName {
+    name(&format!("v{version:020}.json"))
+}
+
+fn note_name(version: u64, core: CoreId) -> FileName {
+    name(&format!("v{version:020}-core-{core}.json"))
+}
+
+fn shown_name(version: u64) -> FileName {
+    name(&format!("v{version:020}-shown.json"))
+}
+
+/// The kind of a checkpoint's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Manifest,
+    /// A core's note.
+    Note(u16),
+    /// Marks the checkpoint's output as published.
+    Shown,
+}
+
+/// The version and kind in a file name.
+fn parse_name(file: &str) -> Option<(u64, Kind)> {
+    let stem = file.strip_prefix('v')?.strip_suffix(".json")?;
+    let (version, kind) = match stem.split_once('-') {
+        None => (stem, Kind::Manifest),
+        Some((version, "shown")) => (version, Kind::Shown),
+        Some((version, of)) => (version, Kind::Note(of.strip_prefix("core-")?.parse().ok()?)),
+    };
+    Some((version.parse().ok()?, kind))
+}
+
+pub(super) fn damaged(path: &Path, file: &str, because: &str) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointDamaged, format!("the checkpoint {} can't be read: {because}", path.join(file).display()))
+        .hint("nothing was changed; bring the directory back from a copy, or begin anew with another directory")
+}
+
+pub(super) fn unusable(path: &Path, because: &dyn std::fmt::Display) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointFailed, format!("checkpoints in {}: {because}", path.display()))
+        .hint("look at the disk of the directory (space, rights, who else uses it), then start the job again: it goes on from the last checkpoint")
+}
+
+pub(super) fn failed(path: &Path, error: &CheckpointStoreError) -> Diagnostic {
+    unusable(path, error)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use tiderace_protocol::{CorePart, Part};
+
+    use super::*;
+
+    fn node(name: &str, files: usize) -> NodeNote {
+        let position = (0..files as u64).map(|file| (file, serde_json::json!({ "path": format!("/in/{file}.json") })));
+        let position = position.collect::<crate::connect::Position>().into();
+        NodeNote { name: name.to_owned(), watermark_us: 0, numbers: Vec::new(), position, catalog: None }
+    }
+
+    #[test]
+    fn a_newer_format_is_not_reported_as_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        let manifest = serde_json::json!({ "format": FORMAT + 1, "version": 1, "unknown": true });
+        fs::write(folder.path().join(manifest_name(1).as_str()), encode(&manifest, Form::Readable).unwrap()).unwrap();
+        let refused = newest(folder.path(), &DirectoryStore::open(folder.path()).unwrap()).unwrap_err();
+        assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("format 4"), "{refused}");
+    }
+
+    #[test]
+    fn what_could_not_be_read_again_is_refused_before_it_counts() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = CheckpointOptions {
+            directory: folder.path().join("checkpoints"),
+            interval_ms: 10,
+            definition: "SELECT 1".to_owned(),
+            reopens_finished: false,
+        };
+        let checkpoint = |version, pieces: usize| Checkpoint {
+            job: String::new(),
+            definition: fingerprint("SELECT 1"),
+            run: 1,
+            version,
+            time_us: 0,
+            finished: false,
+            owners: vec![0; 256],
+            parts: vec![Part {
+                cores: vec![CorePart { version, checksum: None }],
+                pieces: vec![("out".to_owned(), vec!["part-1.json".to_owned(); pieces])],
+            }],
+        };
+        let note = |files| CoreNote { records: 0, nodes: vec![node("few", 1), node("orders", files), node("none", 0)] };
+        let mut directory = Directory::open(&options, Placement::alone(1), 256).unwrap();
+        directory.file_bytes_max = 4096;
+        directory.write_note(1, CoreId(0), &note(10)).unwrap();
+        directory.store(&checkpoint(1, 1)).unwrap();
+        let refused = directory.write_note(2, CoreId(0), &note(1000)).unwrap_err();
+        assert!(refused.code == Code::CheckpointTooLarge && refused.message.contains("`orders`"), "{refused}");
+        let refused = directory.store(&checkpoint(2, 1000)).unwrap_err();
+        assert!(refused.code == Code::CheckpointTooLarge && refused.message.contains("1000 files"), "{refused}");
+        drop(directory);
+        let directory = Directory::open(&options, Placement::alone(1), 256).unwrap();
+        assert_eq!(directory.note(CoreId(0)).unwrap().unwrap(), (1, note(10)), "the one before counts");
+    }
+}

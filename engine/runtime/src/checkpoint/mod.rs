@@ -1,0 +1,101 @@
+//! Job checkpoints: after a crash, a job resumes as if nothing had happened.
+//!
+//! ```text
+//! core:   … epoch E ends on all nodes ─▶ cut: the shard's capture begins; positions, watermarks, numbers are noted ─▶ epoch E + 1 …
+//!                                              │ blocks, in slices                 │ prepare
+//!                                              ▼                                    ▼
+//! threads:                            writer of the core's folder              sink's thread: pieces, durable but not visible
+//!                                              └───────────────┬────────────────────┘
+//!                                                              ▼ all cores and sinks of all workers
+//!                      committed in the log ─▶ manifest on every volume ─▶ sinks publish their pieces ─▶ the next may begin
+//! ```
+//! The next cut is an interval after the last, or later if the job had to wait for it. A node that has completed that epoch waits
+//! until all nodes of its core have; so the core's single cut is the state of all of them at that mark. Rows wait in their lanes meanwhile.
+//! (Chandy, Lamport, "Distributed snapshots"; aligned as in Carbone et al., "Lightweight asynchronous snapshots for distributed
+//! dataflows".)
+//!
+//! A core that is done takes a final cut. When all cores have, the manifest records whether all input was read; such a job isn't
+//! run again. A job that was stopped resumes from there.
+//!
+//! ```text
+//! DIRECTORY/.lock                 held by the process that uses it
+//!           job.json              the unique job name: sinks recognize their unfinished files by it
+//!           run-<number>          the newest run that has used it
+//!           core-0/ …             a local core's tables (storage's checkpoints)
+//!           v<version>-core-0.json   other state of the core: positions, watermarks, numbers, the catalog of tables
+//!           table-<hash>/         a sink's own files: its outbox
+//!           v<version>.json       the manifest
+//!           v<version>-shown.json    sinks have published its output, which consumers may now remove
+//! ```
+
+mod catalog;
+mod columns;
+mod coordinator;
+mod core;
+mod directory;
+mod manifest;
+mod revisions;
+mod shared_position;
+mod stats;
+
+use std::io;
+use std::path::PathBuf;
+
+pub(crate) use self::core::{CoreCheckpoints, NodeState};
+pub(crate) use catalog::Catalog;
+pub(crate) use coordinator::{Coordinator, SinkShare};
+pub(crate) use directory::Directory;
+pub use directory::find_checkpoint;
+pub use directory::positions;
+pub use manifest::Found;
+pub(crate) use manifest::{CoreNote, NodeNote};
+pub use revisions::remove_finished;
+pub(crate) use shared_position::SharedPosition;
+pub(crate) use stats::CheckpointMeter;
+pub use stats::CheckpointStats;
+
+/// Checkpoints retained per core: the newest committed one, one that is being written, and the previous one.
+pub(crate) const KEPT: usize = 3;
+
+/// How many earlier revisions of a job keep their checkpoints ([`CheckpointOptions::for_revision`]): enough for a change and a failed
+/// attempt to correct it.
+pub const REVISIONS_KEPT: usize = 2;
+
+/// Where a job keeps its checkpoints, and how often it takes one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckpointOptions {
+    /// A directory dedicated to the job, on a device that survives the crashes that matter.
+    pub directory: PathBuf,
+    /// The time between checkpoints, ms; rounded up to whole epochs. One begins only when the previous one is complete.
+    pub interval_ms: u64,
+    /// The job's definition: its statements with their variables filled in. State is only used by a job with the same definition.
+    pub definition: String,
+    /// Opens a job even if it had read all its input, so that its views can be queried. Otherwise such a job ends at once.
+    pub reopens_finished: bool,
+}
+
+impl CheckpointOptions {
+    /// Returns the options for one revision of a job, in a folder of its own below [`directory`](Self::directory). A changed job
+    /// starts from scratch; an unchanged one, or one that is changed back, resumes. Folders of other revisions stay until the job
+    /// has a checkpoint of its own; then the newest [`REVISIONS_KEPT`] with a checkpoint are kept.
+    pub fn for_revision(self, cores: usize, max_parallelism: u32) -> io::Result<Self> {
+        let revision = self.revision(cores, max_parallelism);
+        Ok(Self { directory: self.directory.join(revision), ..self })
+    }
+
+    fn revision(&self, cores: usize, max_parallelism: u32) -> String {
+        revisions::revision(&self.definition, cores, max_parallelism)
+    }
+
+    /// Whether [`for_revision`](Self::for_revision) would find the job's checkpoints.
+    #[must_use]
+    pub fn has_revision(&self, cores: usize, max_parallelism: u32) -> bool {
+        self.directory.join(self.revision(cores, max_parallelism)).join(directory::JOB_FILE).is_file()
+    }
+
+    /// Whether the newest checkpoint in the directory belongs to a job with this definition. False if it is unreadable.
+    #[must_use]
+    pub fn is_of_definition(&self) -> bool {
+        directory::definition(&self.directory).is_some_and(|found| found == manifest::fingerprint(&self.definition))
+    }
+}

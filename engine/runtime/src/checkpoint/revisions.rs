@@ -1,0 +1,240 @@
+//! Revisions: each version of a job's definition keeps its checkpoints in a folder of its own.
+//!
+//! A revision with a checkpoint is kept while a new one is tried, and for a while after that, so that a rollback resumes from it.
+//! Its sinks have published the checkpoint's output, and other revisions' rows count as separate output, so each row that it
+//! writes appears once.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures::executor::block_on;
+use rustix::fs::{FlockOperation, flock};
+use tiderace_protocol::Checkpoint;
+use tiderace_storage::{CheckpointStore as _, DirectoryStore, sync_directory};
+
+use super::directory::{
+    JOB_FILE, LOCK_FILE, failed, has_ended, is_published, job_name, manifest_name, newest, table_folder, unusable,
+};
+use super::manifest::{Form, Manifest, encode, fingerprint};
+use super::{CheckpointOptions, REVISIONS_KEPT};
+use crate::cluster::Placement;
+use crate::connect::outbox::Outbox;
+use crate::connect::{RunCheckpoints, SinkRef};
+use crate::error::Result;
+use crate::job::control::at_node;
+
+/// Prefix of a folder that is being removed, so that a leftover doesn't count as a revision.
+const REMOVED: &str = ".removed-";
+
+/// The folder's name for a job with this definition, number of cores and vnodes.
+pub(super) fn revision(definition: &str, cores: usize, max_parallelism: u32) -> String {
+    fingerprint(&format!("{definition}\n{cores} {max_parallelism}"))
+}
+
+/// Whether a folder's name was made by [`revision`].
+fn is_revision(name: &str) -> bool {
+    name.len() == 16 && name.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// The folders of the job's other revisions.
+#[derive(Debug)]
+pub(super) struct Revisions {
+    all: PathBuf,
+    own: String,
+    /// The worker whose volume this is.
+    worker: usize,
+}
+
+/// A revision other than the running one.
+struct Other {
+    folder: PathBuf,
+    /// The time of its newest checkpoint, µs; `None` if it has none.
+    time_us: Option<i64>,
+}
+
+impl Revisions {
+    /// The other revisions beside a job's directory; none if the directory isn't a revision's.
+    pub(super) fn beside(options: &CheckpointOptions, placement: Placement, max_parallelism: u32) -> Option<Self> {
+        let own = revision(&options.definition, placement.cores(), max_parallelism);
+        let all = options.directory.parent()?.to_owned();
+        (options.directory.file_name() == Some(OsStr::new(&own))).then_some(Self { all, own, worker: placement.worker })
+    }
+
+    /// The newest checkpoint of each revision that has a readable one, by folder name.
+    pub(super) fn checkpoints(&self) -> io::Result<Vec<(String, Checkpoint)>> {
+        let named = |other: Other| Some((other.folder.file_name()?.to_str()?.to_owned(), checkpoint_in(&other.folder)?));
+        Ok(self.others()?.into_iter().filter_map(named).collect())
+    }
+
+    /// Writes the manifests that only other workers had, so that all publish and remove revisions by the same checkpoints.
+    pub(super) fn store(&self, agreed: &[(String, Checkpoint)]) -> Result<()> {
+        for (name, checkpoint) in agreed.iter().filter(|(name, _)| is_revision(name) && *name != self.own) {
+            let folder = self.all.join(name);
+            if !folder.join(JOB_FILE).is_file() {
+                continue;
+            }
+            let store = DirectoryStore::open(&folder).map_err(|e| failed(&folder, &e))?;
+            let is_behind = newest(&folder, &store).is_ok_and(|own| own.is_none_or(|own| own.version < checkpoint.version));
+            if is_behind && job_name(&folder, &store).is_ok_and(|job| job == checkpoint.job) {
+                let bytes = encode(&Manifest::new(checkpoint), Form::Readable).map_err(|because| unusable(&folder, &because))?;
+                block_on(store.create(&manifest_name(checkpoint.version), Bytes::from(bytes)))
+                    .map_err(|e| failed(&folder, &e))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Called before the job runs: has its sinks send the output left by sinks of the same name in other revisions, oldest first.
+    pub(super) fn commit_unpublished(&self, tables: &[(String, SinkRef)]) -> Result<()> {
+        // A folder that can't be listed is logged by `remove`.
+        let mut others = self.others().unwrap_or_default();
+        others.sort_by_key(|other| other.time_us);
+        for other in others {
+            let Ok(Some(_lock)) = lock(&other.folder) else { continue };
+            for (table, (earlier, pieces)) in unpublished(&other.folder, self.worker).unwrap_or_default() {
+                if let Some((_, sink)) = tables.iter().find(|(name, _)| table_of(name) == table) {
+                    sink.commit_earlier(&earlier, &pieces).map_err(|failure| at_node(failure, "sink", &table))?;
+                }
+                let rows = Outbox::records_in(&earlier.folder, &pieces);
+                if rows > 0 {
+                    tracing::warn!(folder = %other.folder.display(), sink = table, rows, "an earlier revision has rows that no sink of this one can send: they are kept until it runs again");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Called before the job runs: removes revisions without a checkpoint, as they can't be rolled back to.
+    pub(super) fn remove_unfinished(&self, sinks: &[(String, SinkRef)]) {
+        self.remove(usize::MAX, sinks);
+    }
+
+    /// Called when the job has a checkpoint: keeps the newest [`REVISIONS_KEPT`] others.
+    pub(super) fn remove_old(&self, sinks: &[(String, SinkRef)]) {
+        self.remove(REVISIONS_KEPT, sinks);
+    }
+
+    /// Failed removals are retried at the next start.
+    fn remove(&self, kept: usize, sinks: &[(String, SinkRef)]) {
+        let mut others = match self.others() {
+            Ok(others) => others,
+            Err(error) => {
+                tracing::warn!(folder = %self.all.display(), %error, "earlier revisions of the job can't be looked for");
+                return;
+            }
+        };
+        others.sort_by_key(|other| std::cmp::Reverse(other.time_us));
+        let complete = others.iter().take_while(|other| other.time_us.is_some()).count();
+        for other in others.drain(kept.min(complete)..) {
+            match remove(&self.all, &other.folder, self.worker, sinks) {
+                Ok(true) => {
+                    tracing::info!(folder = %other.folder.display(), "checkpoints of an earlier revision of the job are removed")
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(folder = %other.folder.display(), %error, "checkpoints of an earlier revision can't be removed");
+                }
+            }
+        }
+    }
+
+    fn others(&self) -> io::Result<Vec<Other>> {
+        let mut others = Vec::new();
+        for entry in fs::read_dir(&self.all)? {
+            let (folder, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
+            let Some(name) = name.to_str() else { continue };
+            if name.starts_with(REMOVED) {
+                fs::remove_dir_all(&folder)?;
+                continue;
+            }
+            if !is_revision(name) || name == self.own || !folder.join(JOB_FILE).is_file() {
+                continue;
+            }
+            let found = DirectoryStore::open(&folder).map_err(|e| e.to_string());
+            let found = found.and_then(|store| newest(&folder, &store).map_err(|e| e.to_string()));
+            // An unreadable revision may be restored from a copy, so it is only removed when there are enough others.
+            let time_us = found.map_or(Some(i64::MIN), |found| found.map(|manifest| manifest.time_us));
+            others.push(Other { folder, time_us });
+        }
+        Ok(others)
+    }
+}
+
+/// Removes the checkpoints of revisions below `all` that had read all their input and whose rows were published, so that they
+/// rerun when restarted. An unreadable one stays; its job's start will report it.
+pub fn remove_finished(all: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(all) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let (folder, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
+        if name.to_str().is_none_or(|name| !is_revision(name)) || !folder.join(JOB_FILE).is_file() {
+            continue;
+        }
+        // Nothing is unpublished, so the worker doesn't matter.
+        if has_ended(&folder) && remove(all, &folder, 0, &[])? {
+            tracing::info!(folder = %folder.display(), "checkpoints of an earlier job that had come to its end are removed");
+        }
+    }
+    Ok(())
+}
+
+/// The table name of a sink node. Additional nodes of a table have the suffix `#` and a number.
+pub(super) fn table_of(node: &str) -> &str {
+    node.rsplit_once('#').filter(|(_, number)| number.parse::<u32>().is_ok()).map_or(node, |(table, _)| table)
+}
+
+fn checkpoint_in(folder: &Path) -> Option<Checkpoint> {
+    let store = DirectoryStore::open(folder).ok()?;
+    Some(newest(folder, &store).ok()??.checkpoint(&job_name(folder, &store).ok()?))
+}
+
+/// A worker's pieces of a revision's newest checkpoint by table, unless it is marked as published.
+fn unpublished(folder: &Path, worker: usize) -> Option<BTreeMap<String, (RunCheckpoints, Vec<String>)>> {
+    let store = DirectoryStore::open(folder).ok()?;
+    let found = newest(folder, &store).ok()?.filter(|found| is_published(folder, &store, found) == Ok(false))?;
+    let (job, version) = (job_name(folder, &store).ok()?, found.version);
+    let mut tables = BTreeMap::new();
+    for (node, pieces) in found.pieces_of(worker).iter().cloned() {
+        let earlier = RunCheckpoints { job: job.clone(), version, folder: table_folder(folder, &node), positions: Vec::new() };
+        tables.entry(table_of(&node).to_owned()).or_insert((earlier, Vec::new())).1.extend(pieces);
+    }
+    Some(tables)
+}
+
+/// Locks a revision; `None`: a process uses it.
+fn lock(folder: &Path) -> io::Result<Option<File>> {
+    let lock = File::options().create(true).truncate(false).write(true).open(folder.join(LOCK_FILE))?;
+    match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
+        locked => Ok(locked.map(|()| Some(lock))?),
+    }
+}
+
+/// Permanently removes a revision and its sinks' prepared but unpublished output. Returns `false` if a process is using it or its
+/// outbox has rows.
+fn remove(all: &Path, folder: &Path, worker: usize, sinks: &[(String, SinkRef)]) -> io::Result<bool> {
+    let Some(_lock) = lock(folder)? else { return Ok(false) };
+    if unpublished(folder, worker)
+        .unwrap_or_default()
+        .values()
+        .any(|(earlier, pieces)| Outbox::records_in(&earlier.folder, pieces) > 0)
+    {
+        return Ok(false);
+    }
+    let store = DirectoryStore::open(folder).map_err(io::Error::other)?;
+    if let Ok(job) = job_name(folder, &store) {
+        sinks.iter().try_for_each(|(_, sink)| sink.remove_uncommitted_of(&job)).map_err(io::Error::other)?;
+    }
+    // Rename first, as a half-removed revision would look damaged.
+    let removed = all.join(format!("{REMOVED}{}", folder.file_name().unwrap_or_default().to_string_lossy()));
+    fs::rename(folder, &removed)?;
+    sync_directory(all)?;
+    fs::remove_dir_all(removed)?;
+    Ok(true)
+}

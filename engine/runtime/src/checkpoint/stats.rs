@@ -1,0 +1,56 @@
+//! Counts, sizes and durations of a run's checkpoints.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The checkpoints of one run, as one worker sees them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CheckpointStats {
+    /// How many were completed.
+    pub completed: u64,
+    /// How many were begun, and abandoned because the run was aborted.
+    pub failed: u64,
+    /// The version of the last completed one; 0 if there is none.
+    pub last_version: u64,
+    /// Its time, µs since 1970.
+    pub last_time_us: Option<i64>,
+    /// How long it took, from this worker's first cut until all workers had published it.
+    pub last_duration: Duration,
+    /// The bytes of state that this worker wrote for it.
+    pub last_bytes: u64,
+}
+
+/// Collects [`CheckpointStats`] from the threads that write and complete checkpoints.
+#[derive(Debug, Default)]
+pub(crate) struct CheckpointMeter(Mutex<Measured>);
+
+#[derive(Debug, Default)]
+struct Measured {
+    stats: CheckpointStats,
+    /// When the checkpoint in flight began, and its bytes so far.
+    in_flight: Option<(Instant, u64)>,
+}
+
+impl CheckpointMeter {
+    fn lock(&self) -> MutexGuard<'_, Measured> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A core has begun its part (0 bytes), or has written it.
+    pub(super) fn add(&self, bytes: u64) {
+        self.lock().in_flight.get_or_insert_with(|| (Instant::now(), 0)).1 += bytes;
+    }
+
+    pub(super) fn completed(&self, version: u64, time_us: i64) {
+        let Measured { stats, in_flight } = &mut *self.lock();
+        (stats.last_duration, stats.last_bytes) =
+            in_flight.take().map_or((Duration::ZERO, 0), |(at, bytes)| (at.elapsed(), bytes));
+        (stats.completed, stats.last_version, stats.last_time_us) = (stats.completed + 1, version, Some(time_us));
+    }
+
+    pub(crate) fn stats(&self, is_aborted: bool) -> CheckpointStats {
+        let measured = self.lock();
+        CheckpointStats { failed: u64::from(is_aborted && measured.in_flight.is_some()), ..measured.stats }
+    }
+}

@@ -1,0 +1,253 @@
+//! The frames between workers. Numbers are little-endian.
+//!
+//! ```text
+//! header   kind u8 · flags u8 · from core u16 · to core u16 · 0 u16 · edge u32 · count u32 · value u64 · 0 u64
+//! rows     header (value: the charge) · count weights i64, padded to 16 bytes · an Arrow IPC stream of one batch
+//! mark     header (value: the epoch) · time i64 · watermark i64            for all cores of the receiver
+//! credit   header (value: bytes taken from the lane so far)
+//! gossip   header · count watermarks i64
+//! goodbye  header
+//! ```
+//! Only workers of one build talk to each other, so the layout has no version.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use arrow::buffer::Buffer;
+use arrow::error::ArrowError;
+use arrow::ipc::MetadataVersion;
+use arrow::ipc::reader::StreamDecoder;
+use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
+
+use crate::batch::{DeltaBatch, Weights};
+use crate::exchange::compact::compact;
+use crate::exchange::inbox::LaneMark;
+use crate::ids::Epoch;
+use crate::operators::{EpochMark, Watermark};
+
+const HEADER_BYTES: usize = 32;
+/// The alignment of the widest Arrow value, so that the receiver can use buffers in place.
+const ALIGNMENT: usize = 16;
+/// Reserved per column for its schema and buffer descriptions.
+const COLUMN_BYTES: usize = 256;
+
+const ROWS: u8 = 1;
+const MARK: u8 = 2;
+const CREDIT: u8 = 3;
+const GOSSIP: u8 = 4;
+const GOODBYE: u8 = 5;
+
+/// An edge between two cores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lane {
+    pub edge: usize,
+    pub from: usize,
+    pub to: usize,
+}
+
+/// What a worker reports periodically.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Gossip {
+    /// One of its nodes has a very high fan-out.
+    pub multiplies: bool,
+    /// Its lowest watermark in each alignment group.
+    pub watermarks: Vec<i64>,
+}
+
+/// A frame whose header was read.
+#[derive(Debug)]
+pub(super) enum Message {
+    Rows(Lane, EncodedRows),
+    Mark(Lane, LaneMark),
+    Credit(Lane, u64),
+    Gossip(Gossip),
+    /// The run is over, so the end of the link is no failure.
+    Goodbye,
+}
+
+/// Rows that their core has yet to decode.
+#[derive(Debug)]
+pub(super) struct EncodedRows {
+    /// What the sender has charged to the lane.
+    pub charge: usize,
+    weights: usize,
+    frame: Vec<u8>,
+}
+
+fn header(kind: u8, flags: u8, lane: Lane, count: usize, value: u64, capacity: usize) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(HEADER_BYTES + capacity);
+    frame.extend([kind, flags]);
+    frame.extend([lane.from as u16, lane.to as u16, 0].iter().flat_map(|number| number.to_le_bytes()));
+    frame.extend([lane.edge as u32, count as u32].iter().flat_map(|number| number.to_le_bytes()));
+    frame.extend([value, 0].iter().flat_map(|number| number.to_le_bytes()));
+    frame
+}
+
+pub(super) fn rows(lane: Lane, batch: &DeltaBatch, charge: usize) -> Result<Vec<u8>, ArrowError> {
+    // IPC writes every buffer that a view column refers to.
+    let rows = compact(batch.rows.clone(), 1)?;
+    let weights: &[i64] = match &batch.weights {
+        Weights::Ones(_) => &[],
+        Weights::Signed(weights) => weights,
+    };
+    let capacity = size_of_val(weights) + charge + charge / 8 + (rows.num_columns() + 1) * COLUMN_BYTES;
+    let mut frame = header(ROWS, 0, lane, weights.len(), charge as u64, capacity);
+    frame.extend(weights.iter().flat_map(|weight| weight.to_le_bytes()));
+    frame.resize(frame.len().next_multiple_of(ALIGNMENT), 0);
+    let options = IpcWriteOptions::try_new(ALIGNMENT, false, MetadataVersion::V5)?;
+    let mut writer = StreamWriter::try_new_with_options(frame, &rows.schema(), options)?;
+    writer.write(&rows)?;
+    writer.into_inner()
+}
+
+pub(super) fn mark(lane: Lane, LaneMark { mark, idle }: LaneMark) -> Vec<u8> {
+    let mut frame = header(MARK, u8::from(mark.last) | u8::from(idle) << 1, lane, 2, mark.epoch.0, 16);
+    frame.extend([mark.time_us, mark.watermark.0].iter().flat_map(|number| number.to_le_bytes()));
+    frame
+}
+
+pub(super) fn credit(lane: Lane, taken_bytes: u64) -> Vec<u8> {
+    header(CREDIT, 0, lane, 0, taken_bytes, 0)
+}
+
+pub(super) fn gossip(Gossip { multiplies, watermarks }: &Gossip) -> Vec<u8> {
+    let mut frame = header(GOSSIP, u8::from(*multiplies), Lane::default(), watermarks.len(), 0, 8 * watermarks.len());
+    frame.extend(watermarks.iter().flat_map(|us| us.to_le_bytes()));
+    frame
+}
+
+pub(super) fn goodbye() -> Vec<u8> {
+    header(GOODBYE, 0, Lane::default(), 0, 0, 0)
+}
+
+fn numbers(bytes: &[u8]) -> impl Iterator<Item = i64> {
+    bytes.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes))
+}
+
+/// Reads a frame, but for the body of rows.
+pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
+    let Some((head, body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
+        return Err(format!("a frame of {} bytes is shorter than its header", frame.len()));
+    };
+    let field = |at: usize, bytes: usize| head[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    let lane = Lane { from: field(2, 2) as usize, to: field(4, 2) as usize, edge: field(8, 4) as usize };
+    let (kind, flags, count, value) = (head[0], head[1], field(12, 4) as usize, field(16, 8));
+    let fits = if kind == ROWS { (8 * count).next_multiple_of(ALIGNMENT) <= body.len() } else { 8 * count == body.len() };
+    match (kind, count) {
+        _ if !fits => Err(format!("a frame with a body of {} bytes claims {count} numbers", body.len())),
+        // Far above any real batch, and low enough for sums of charges not to overflow.
+        (ROWS, _) if value >> 40 == 0 => Ok(Message::Rows(lane, EncodedRows { charge: value as usize, weights: count, frame })),
+        (MARK, 2) => {
+            let mut numbers = numbers(body);
+            let (time_us, watermark) = (numbers.next().unwrap_or(0), Watermark(numbers.next().unwrap_or(0)));
+            let mark = EpochMark { epoch: Epoch(value), time_us, watermark, last: flags & 1 != 0 };
+            Ok(Message::Mark(lane, LaneMark { mark, idle: flags & 2 != 0 }))
+        }
+        (CREDIT, 0) => Ok(Message::Credit(lane, value)),
+        (GOSSIP, _) => Ok(Message::Gossip(Gossip { multiplies: flags != 0, watermarks: numbers(body).collect() })),
+        (GOODBYE, 0) => Ok(Message::Goodbye),
+        _ => Err(format!("invalid frame of kind {kind}")),
+    }
+}
+
+impl EncodedRows {
+    /// Decodes and validates the rows. Their buffers stay in the frame.
+    pub(super) fn decode(self) -> Result<DeltaBatch, String> {
+        let end = HEADER_BYTES + 8 * self.weights;
+        let weights: Vec<i64> = numbers(&self.frame[HEADER_BYTES..end]).collect();
+        let mut stream = Buffer::from_vec(self.frame).slice(end.next_multiple_of(ALIGNMENT));
+        // Arrow panics on some invalid offsets. Its messages may quote values, so they are left out.
+        let decoded = catch_unwind(AssertUnwindSafe(|| StreamDecoder::new().decode(&mut stream)));
+        let Ok(Ok(Some(rows))) = decoded else { return Err("cannot decode its rows".to_owned()) };
+        match weights.len() {
+            0 => Ok(DeltaBatch::append(rows)),
+            count if count == rows.num_rows() && !weights.contains(&0) => {
+                Ok(DeltaBatch::new(rows, Weights::Signed(weights.into())))
+            }
+            count => Err(format!("its {count} weights don't fit its {} rows", rows.num_rows())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::sync::Arc;
+
+    use arrow::array::builder::{ListBuilder, StringViewBuilder};
+    use arrow::array::{ArrayRef, Decimal128Array, RecordBatch, RecordBatchOptions, StringViewArray};
+    use arrow::datatypes::Schema;
+
+    use super::*;
+    use crate::exchange::scatter::gather;
+
+    const LANE: Lane = Lane { edge: 70_000, from: 255, to: 3 };
+
+    fn batch(count: usize) -> DeltaBatch {
+        let text = |row: usize| format!("{row:0200}");
+        let mut lists = ListBuilder::new(StringViewBuilder::new());
+        (0..count).for_each(|row| lists.append_value([Some(text(row)), None]));
+        let columns: [(&str, ArrayRef); 3] = [
+            ("text", Arc::new(StringViewArray::from_iter_values((0..count).map(text)))),
+            ("list", Arc::new(lists.finish())),
+            ("amount", Arc::new(Decimal128Array::from_iter((0..count).map(|row| (row % 3 > 0).then_some(row as i128))))),
+        ];
+        let weights = Weights::from_vec((0..count).map(|row| if row % 2 == 0 { -2 } else { 1 }).collect());
+        DeltaBatch::new(RecordBatch::try_from_iter(columns).unwrap(), weights)
+    }
+
+    fn received(frame: Vec<u8>) -> Result<DeltaBatch, String> {
+        match parse(frame)? {
+            Message::Rows(_, rows) => rows.decode(),
+            other => Err(format!("{other:?}")),
+        }
+    }
+
+    #[test]
+    fn frames_round_trip() {
+        let options = RecordBatchOptions::new().with_row_count(Some(5));
+        let no_columns = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).unwrap();
+        let mut sliced = batch(9);
+        drop(sliced.take_front(4));
+        for sent in [batch(7), DeltaBatch::append(batch(2).rows), DeltaBatch::append(no_columns), sliced] {
+            let Message::Rows(LANE, encoded) = parse(rows(LANE, &sent, 1234).unwrap()).unwrap() else { panic!("expected rows") };
+            assert_eq!(encoded.charge, 1234);
+            let decoded = encoded.decode().unwrap();
+            assert_eq!((decoded.rows, decoded.weights), (sent.rows, sent.weights));
+        }
+        for (last, idle) in [(true, false), (false, true)] {
+            let sent = LaneMark { mark: EpochMark { epoch: Epoch(1 << 40), time_us: -5, watermark: Watermark::MIN, last }, idle };
+            assert!(matches!(parse(mark(LANE, sent)), Ok(Message::Mark(LANE, got)) if got == sent));
+        }
+        assert!(matches!(parse(credit(LANE, u64::MAX)), Ok(Message::Credit(LANE, u64::MAX))));
+        let sent = Gossip { multiplies: true, watermarks: vec![i64::MIN, 7] };
+        assert!(matches!(parse(gossip(&sent)), Ok(Message::Gossip(got)) if got == sent));
+        assert!(matches!(parse(goodbye()), Ok(Message::Goodbye)));
+    }
+
+    #[test]
+    fn a_piece_carries_only_its_own_text() {
+        let piece = gather(&batch(4000), &vec![1, 2000, 3999].into(), 0, 3).unwrap();
+        let frame = rows(LANE, &piece, 0).unwrap();
+        assert!(frame.len() < 3000, "{} bytes for 3 of 4000 rows", frame.len());
+        assert_eq!(received(frame).unwrap().rows, piece.rows);
+    }
+
+    #[test]
+    fn damaged_frames_are_errors_or_valid_rows() {
+        let frame = rows(LANE, &batch(3), 0).unwrap();
+        // The last 8 bytes only end the stream.
+        for length in 0..frame.len() - 8 {
+            assert!(received(frame[..length].to_vec()).is_err(), "cut at {length}");
+        }
+        let mut refused = 0;
+        for at in 0..frame.len() {
+            let mut damaged = frame.clone();
+            damaged[at] ^= 1 << (at % 8);
+            match received(damaged) {
+                Ok(batch) => batch.rows.columns().iter().for_each(|column| column.to_data().validate_full().unwrap()),
+                Err(_) => refused += 1,
+            }
+        }
+        assert!(refused > 100, "{refused}");
+    }
+}

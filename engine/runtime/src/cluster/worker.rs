@@ -1,0 +1,82 @@
+//! A process as a member of its job's group.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tiderace_protocol::{Join, LocalLog, Log, Network, State, Ticket};
+
+use super::Seat;
+use super::loopback::Loopback;
+
+/// One of the processes that run a job together. It outlives the runs that it takes part in.
+#[derive(Clone, Debug)]
+pub struct Worker {
+    pub(crate) index: usize,
+    pub(crate) workers: usize,
+    pub(crate) network: Arc<dyn Network>,
+    /// All workers are in this process, so they can share a connector that doesn't support several.
+    pub(crate) shares_process: bool,
+    log: Arc<dyn Log>,
+    incarnation: u64,
+    process: u64,
+    attempts: Arc<AtomicU64>,
+    /// What all of its joins have in common.
+    join: Join,
+}
+
+impl Worker {
+    /// Worker `index` of `workers`. `incarnation` counts the processes that have started on its volume.
+    #[must_use]
+    pub fn new(index: usize, workers: usize, incarnation: u64, log: Arc<dyn Log>, network: Arc<dyn Network>) -> Self {
+        let process = RandomState::new().hash_one(std::process::id());
+        let (attempts, join) = (Arc::default(), Join::default());
+        Self { index, workers, network, shares_process: false, log, incarnation, process, attempts, join }
+    }
+
+    /// Names its build and plan. No run starts unless all workers have the same.
+    #[must_use]
+    pub fn with_plan(mut self, build: &str, plan_hash: &str) -> Self {
+        (self.join.build, self.join.plan) = (build.to_owned(), plan_hash.to_owned());
+        self
+    }
+
+    /// Says whether the job is known to have had a checkpoint. It then fails with TR-5003 instead of starting empty.
+    #[must_use]
+    pub fn expecting_checkpoint(mut self, expects: bool) -> Self {
+        self.join.expects_checkpoint = expects;
+        self
+    }
+
+    /// All workers of a new group within this process, for tests. They exchange encoded frames.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_process(workers: usize) -> Vec<Self> {
+        Self::in_process_with_owners(workers, Vec::new())
+    }
+
+    /// Like [`Self::in_process`], with the core of each vnode for a new job.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_process_with_owners(workers: usize, owners: Vec<u16>) -> Vec<Self> {
+        let mut state = State::new(workers);
+        state.owners = owners;
+        let log = Arc::new(LocalLog::new(state));
+        let worker = |(index, network)| Self { shares_process: true, ..Self::new(index, workers, 1, log.clone(), network) };
+        Loopback::mesh(workers).into_iter().enumerate().map(worker).collect()
+    }
+
+    /// Replaces its network by a wrapper, for tests that inject faults.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn map_network(self, wrap: impl FnOnce(Arc<dyn Network>) -> Arc<dyn Network>) -> Self {
+        Self { network: wrap(self.network), ..self }
+    }
+
+    /// Its seat in the next run.
+    pub(crate) fn next_seat(&self) -> Seat {
+        let attempt = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
+        let ticket = Ticket { incarnation: self.incarnation, process: self.process, attempt };
+        Seat::new(self.log.clone(), self.index, ticket, self.join.clone())
+    }
+}

@@ -1,0 +1,823 @@
+//! The source stage: polls a reader, on the core itself or on a thread of its own, computes columns, and generates the watermark.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use arrow::array::{Array, AsArray, BooleanArray};
+use arrow::compute::{filter_record_batch, max};
+use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
+use rtrb::{Consumer, Producer, RingBuffer};
+use serde_json::Value;
+
+use crate::batch::{DeltaBatch, Weights, rows_bytes};
+use crate::checkpoint::{NodeState, SharedPosition};
+use crate::connect::{CoreInit, EventTime, Rejected, Ring, SourceBatch, SourceEvent, SourcePoll, SourceReader};
+use crate::cores::env::Env;
+use crate::error::{Code, Diagnostic, Result};
+use crate::exchange::inbox::LaneMark;
+use crate::graph::{NodeSpec, SourceSpec};
+use crate::ids::{CoreId, Epoch, SplitId};
+use crate::job::control::{Control, IoThread};
+use crate::operators::chain::{ChainCx, FusedChain, classify_without_values, refused};
+use crate::operators::{EpochMark, Output, PORT_MAIN, RowAccounts, Watermark};
+use crate::time::{DriftSlot, SplitWatermarks, TickSchedule, WatermarkSpec};
+use crate::wake::Wake;
+
+/// Events of this many polls may wait between a reader's thread and its core.
+const POLLS_MAX: usize = 64;
+/// The same limit for a source with aligned splits.
+const POLLS_OF_ALIGNED_MAX: usize = 2;
+/// Messages about held splits that may wait for a reader's thread.
+const HOLDS_MAX: usize = 4;
+/// Bytes of rows that may be queued for the core before the reader waits.
+const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// The first and the longest pause before an idle reader on the core is polled again, µs.
+const RETRY_US: (i64, i64) = (500, 10_000);
+/// A source or split without rows for this long counts as silent, µs of epoch time.
+const SILENT_US: i64 = 5_000_000;
+/// How long a source waits for others of its `max_drift` group before it checks again, µs.
+const DRIFT_RETRY_US: i64 = 1_000;
+
+enum Input {
+    Core(Box<dyn SourceReader>),
+    Io(IoReader),
+}
+
+/// Why reading has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    /// The input ended: event time is over.
+    Finished,
+    /// The job was stopped: event time doesn't advance.
+    Stopped,
+}
+
+/// The outcome of a poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Polled {
+    /// The poll made progress.
+    Some,
+    /// No progress is possible until another thread acts or time passes.
+    Nothing,
+}
+
+/// A source on one core.
+pub struct SourceStage {
+    input: Input,
+    chain: Option<FusedChain>,
+    watermark_spec: Option<WatermarkSpec>,
+    splits: SplitWatermarks,
+    drift: Option<DriftSlot>,
+    /// Whether the reader must still be told which splits are held.
+    holds_changed: bool,
+    schedule: TickSchedule,
+    /// The current epoch, and the last mark's time and watermark.
+    epoch: Epoch,
+    time_us: i64,
+    watermark: Watermark,
+    /// Whether that mark was flagged as idle.
+    is_idle: bool,
+    /// Whether the reader ends epochs instead of the schedule, and the current epoch's end once it is reported.
+    keeps_time: bool,
+    reported_end_us: Option<i64>,
+    /// Whether the reader ran out of input during this epoch.
+    starved: bool,
+    /// Whether it wasn't polled at some time in this epoch although it may have had rows.
+    held_back: bool,
+    ending: Option<Ending>,
+    /// The job is stopping, so alignment no longer holds the source.
+    is_stopping: bool,
+    /// The first epoch lasts until the reader has reported where it starts, so that the first checkpoint has it.
+    awaits_position: bool,
+    closed: bool,
+    /// Counts the first answer of a reader on the core.
+    unanswered: Option<Arc<Control>>,
+    retry_us: i64,
+    not_before_us: i64,
+    events: Vec<SourceEvent>,
+    /// Event time reported by the reader in addition to these events.
+    reported_times: Vec<(SplitId, EventTime)>,
+    rows_in: u64,
+    bytes_in: u64,
+    is_bounded: bool,
+    /// The reader's position after the last rows that were taken; kept if the job has checkpoints.
+    position: Option<SharedPosition>,
+    changed: Vec<(u64, Value)>,
+}
+
+impl SourceStage {
+    /// Opens this core's share of `spec`. [`Self::start`] must follow.
+    pub fn open(
+        node: &NodeSpec,
+        spec: &SourceSpec,
+        init: CoreInit,
+        drift: Option<DriftSlot>,
+        control: &Arc<Control>,
+        Reading { poll_rows, resume }: Reading<'_>,
+    ) -> Result<Self> {
+        if let Some(watermark) = &spec.watermark {
+            let column = node.schema.fields().get(watermark.column).map(|field| field.data_type());
+            if !matches!(column, Some(DataType::Timestamp(TimeUnit::Microsecond, _))) {
+                let found = column.map_or_else(|| "no column".to_owned(), ToString::to_string);
+                return Err(Diagnostic::new(
+                    Code::Internal,
+                    format!("the time column is not a TIMESTAMP in microseconds but {found}"),
+                ));
+            }
+        }
+        let mut reader = match resume {
+            Resume::From(from) => spec.source.reopen(init, &from.position)?,
+            Resume::Never | Resume::Start => spec.source.open(init)?,
+        };
+        let mut position = None;
+        if resume != Resume::Never {
+            let mut start = match resume {
+                Resume::From(from) => SharedPosition::from(from.position.clone()),
+                Resume::Never | Resume::Start => SharedPosition::default(),
+            };
+            let mut changed = Vec::new();
+            reader.position(&mut changed);
+            start.move_on(changed.into_iter());
+            position = Some(start);
+        }
+        let keeps_time = spec.source.ring() == Ring::Core && reader.epoch_end_us().is_some();
+        let input = match spec.source.ring() {
+            Ring::Core => Input::Core(reader),
+            Ring::Io => {
+                let positions = position.is_some().then(|| spec.source.follows_checkpoints());
+                // Aligned splits must not be decoded far ahead.
+                let polls_max = if drift.is_some() { POLLS_OF_ALIGNED_MAX } else { POLLS_MAX };
+                Input::Io(IoReader::spawn(node, reader, init.core, poll_rows, polls_max, control, positions)?)
+            }
+        };
+        let idle_timeout_us = spec.watermark.as_ref().and_then(|watermark| watermark.idle_timeout_us);
+        let mut splits = SplitWatermarks::new(idle_timeout_us);
+        let mut watermark = Watermark::MIN;
+        if let Resume::From(NodeState { watermark_us: Some(us), .. }) = resume {
+            // An exhausted reader reports the end of input again.
+            watermark = Watermark(*us);
+            if watermark < Watermark::MAX {
+                splits.resume(watermark);
+            }
+        }
+        Ok(Self {
+            input,
+            chain: spec.chain.clone(),
+            watermark_spec: spec.watermark.clone(),
+            splits,
+            drift,
+            holds_changed: false,
+            epoch: Epoch(1),
+            time_us: 0,
+            schedule: TickSchedule::new(0, 1),
+            watermark,
+            keeps_time,
+            is_idle: false,
+            reported_end_us: None,
+            starved: false,
+            held_back: false,
+            ending: None,
+            is_stopping: false,
+            awaits_position: resume != Resume::Never && spec.source.follows_checkpoints(),
+            closed: false,
+            unanswered: (spec.source.ring() == Ring::Core).then(|| control.clone()),
+            retry_us: 0,
+            not_before_us: i64::MIN,
+            events: Vec::new(),
+            reported_times: Vec::new(),
+            rows_in: 0,
+            bytes_in: 0,
+            is_bounded: spec.source.is_bounded(),
+            position,
+            changed: Vec::new(),
+        })
+    }
+
+    /// Begins epoch 1.
+    pub fn start(&mut self, schedule: TickSchedule) {
+        (self.time_us, self.schedule) = (schedule.time_us(Epoch(0)), schedule);
+    }
+
+    /// The reader's position after the last rows that were taken.
+    pub fn position(&self) -> SharedPosition {
+        self.position.clone().unwrap_or_default()
+    }
+
+    /// Whether all of its input was ingested.
+    pub fn has_finished(&self) -> bool {
+        self.ending == Some(Ending::Finished)
+    }
+
+    /// The current epoch.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// The time of the last mark.
+    pub fn time_us(&self) -> i64 {
+        self.time_us
+    }
+
+    /// The watermark of the last mark.
+    pub fn watermark(&self) -> Watermark {
+        self.watermark
+    }
+
+    /// Whether it holds no watermark back, as of the last mark.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle
+    }
+
+    /// Whether the last mark was cut.
+    pub fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Rows read so far, and their decoded size. Includes rows that the reader skipped because no query needs them.
+    pub fn read(&self) -> (u64, u64) {
+        let left_out = match &self.input {
+            Input::Core(reader) => reader.rows_left_out(),
+            Input::Io(io) => io.shared.rows_left_out.load(Ordering::Relaxed),
+        };
+        (self.rows_in + left_out, self.bytes_in)
+    }
+
+    /// The amount of external input read so far, in the unit of [`crate::connect::Source::bytes_hint`].
+    pub fn bytes_read(&self) -> u64 {
+        match &self.input {
+            Input::Core(reader) => reader.bytes_read(),
+            Input::Io(io) => {
+                let read = io.shared.bytes_read.load(Ordering::Acquire);
+                match io.ring.peek() {
+                    // Read-ahead is not progress towards the end of the input.
+                    Ok(IoMessage::Events(next)) if self.is_bounded => next.read_before,
+                    _ => read,
+                }
+            }
+        }
+    }
+
+    /// Splits opened and finished so far.
+    pub fn split_counts(&self) -> (u64, u64) {
+        self.splits.counts()
+    }
+
+    /// Whether the source has caught up and received nothing for some time.
+    pub fn is_quiet(&self) -> bool {
+        self.splits.quiet_us() >= SILENT_US
+    }
+
+    /// The split, or source, that holds back the watermark because it has no rows, with its name and for how long in µs. Until a
+    /// reader's thread has reported the name it is the split's number.
+    pub fn silence(&self) -> Option<(Option<String>, i64)> {
+        if self.watermark_spec.is_none() || self.ending.is_some() {
+            return None;
+        }
+        let silent = self.splits.silent(SILENT_US)?;
+        let name = silent.split.map(|split| {
+            let name = match &self.input {
+                Input::Core(reader) => reader.split_name(split),
+                Input::Io(io) => io.shared.split_name(split),
+            };
+            name.unwrap_or_else(|| format!("split {split}"))
+        });
+        Some((name, silent.for_us))
+    }
+
+    /// Stops the source; rows that the reader has passed on are still processed.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+        if self.ending.is_none() && matches!(self.input, Input::Core(_)) {
+            self.ending = Some(Ending::Stopped);
+        }
+    }
+
+    /// Records that back-pressure prevented a poll.
+    pub fn hold_back(&mut self) {
+        self.held_back = true;
+        // A retry time in the past would keep the core from sleeping.
+        self.not_before_us = i64::MIN;
+        if let Input::Io(io) = &mut self.input {
+            io.was_empty = false; // rows that arrive meanwhile don't count for `has_news`
+        }
+    }
+
+    /// When to poll again at the latest, µs since 1970.
+    pub fn retry_at_us(&self) -> Option<i64> {
+        (self.ending.is_none() && self.not_before_us > i64::MIN).then_some(self.not_before_us)
+    }
+
+    /// Whether the reader's thread has delivered anything since the last empty poll.
+    pub fn has_news(&self) -> bool {
+        match &self.input {
+            Input::Core(_) => false,
+            Input::Io(io) => self.ending.is_none() && io.was_empty && !io.ring.is_empty(),
+        }
+    }
+
+    /// Takes about `rows_max` rows.
+    pub fn poll(
+        &mut self,
+        now_us: i64,
+        env: &mut dyn Env,
+        rows_max: usize,
+        rows: &mut RowAccounts,
+        out: &mut Output,
+    ) -> Result<Polled> {
+        if self.ending.is_some() || self.reported_end_us.is_some() || now_us < self.not_before_us {
+            return Ok(Polled::Nothing);
+        }
+        if let Some(drift) = self.drift.as_ref().filter(|_| !self.is_stopping) {
+            self.holds_changed |= self.splits.hold_beyond(drift.limit_us());
+            if self.holds_changed {
+                let held = self.splits.held();
+                self.holds_changed = match &mut self.input {
+                    Input::Core(reader) => {
+                        reader.hold(&held);
+                        false
+                    }
+                    Input::Io(io) => !io.hold(held),
+                };
+            }
+            if self.splits.is_held() {
+                self.hold_back();
+                self.not_before_us = now_us.saturating_add(DRIFT_RETRY_US);
+                return Ok(Polled::Nothing);
+            }
+        }
+        self.not_before_us = i64::MIN;
+        let mut events = std::mem::take(&mut self.events);
+        let polled = self.read_events(now_us, rows_max, &mut events)?;
+        if let (true, Input::Core(reader)) = (self.keeps_time, &self.input) {
+            self.reported_end_us = reader.epoch_end_us();
+        }
+        for event in events.drain(..) {
+            self.take(event, env, rows, out)?;
+        }
+        self.events = events;
+        for (split, time) in self.reported_times.drain(..) {
+            match time {
+                EventTime::Reached(us) => self.splits.advance(split, Some(us)),
+                EventTime::Idle => self.splits.rest(split),
+            }
+        }
+        if self.ending == Some(Ending::Finished) {
+            self.splits.finish_all();
+        }
+        if let Some(drift) = &self.drift {
+            let (watermark, idle) = self.splits.current();
+            drift.publish((!idle && self.ending.is_none()).then_some(watermark));
+        }
+        Ok(polled)
+    }
+
+    fn read_events(&mut self, now_us: i64, rows_max: usize, events: &mut Vec<SourceEvent>) -> Result<Polled> {
+        match &mut self.input {
+            Input::Core(reader) => {
+                let polled = reader.poll(rows_max, events)?;
+                reader.event_time(&mut self.reported_times);
+                self.awaits_position = false;
+                if let Some(control) = self.unanswered.take() {
+                    control.has_opened();
+                }
+                if let Some(position) = &mut self.position {
+                    reader.position(&mut self.changed);
+                    position.move_on(self.changed.drain(..));
+                }
+                match polled {
+                    SourcePoll::More => self.retry_us = 0,
+                    SourcePoll::Idle => {
+                        self.starved = true;
+                        self.retry_us =
+                            if events.is_empty() { (self.retry_us * 2).clamp(RETRY_US.0, RETRY_US.1) } else { RETRY_US.0 };
+                        self.not_before_us = now_us.saturating_add(self.retry_us);
+                        if events.is_empty() {
+                            return Ok(Polled::Nothing);
+                        }
+                    }
+                    SourcePoll::Finished => self.ending = Some(Ending::Finished),
+                }
+            }
+            Input::Io(io) => match io.take(rows_max, events, &mut self.reported_times, &mut self.position) {
+                IoTaken::Some => self.awaits_position = false,
+                IoTaken::Nothing => {
+                    self.starved |= io.shared.idle.load(Ordering::Relaxed);
+                    return Ok(Polled::Nothing);
+                }
+                IoTaken::End(ending) => self.ending = Some(ending),
+            },
+        }
+        Ok(Polled::Some)
+    }
+
+    fn take(&mut self, event: SourceEvent, env: &mut dyn Env, rows: &mut RowAccounts, out: &mut Output) -> Result<()> {
+        match event {
+            SourceEvent::SplitOpened(split) => self.splits.open(split),
+            SourceEvent::SplitFinished(split) => self.splits.finish(split),
+            SourceEvent::Rows(SourceBatch { split, rows: batch, weights, rejected }) => {
+                if weights.len() != batch.num_rows() {
+                    return Err(Diagnostic::new(Code::Internal, "the reader gave rows and weights of different numbers"));
+                }
+                self.rows_in += batch.num_rows() as u64 + rejected.len() as u64;
+                self.bytes_in += rows_bytes(&batch) as u64;
+                for bad in rejected {
+                    rows.reject(bad)?;
+                }
+                let batch = DeltaBatch::new(batch, weights);
+                let mut parts = match &self.chain {
+                    Some(chain) => chain.apply(batch, &mut ChainCx { time_us: self.time_us, watermark: self.watermark, rows })?,
+                    None => vec![batch],
+                };
+                let mut watermark_us = None;
+                if let Some(spec) = &self.watermark_spec {
+                    for part in &mut parts {
+                        // After a stall the last mark is far behind the clock.
+                        let now_us = || if self.keeps_time { self.time_us } else { env.now_us().max(self.time_us) };
+                        *part = refuse_future(part.clone(), spec, now_us, rows)?;
+                        watermark_us = watermark_us.max(greatest(spec, part)?);
+                    }
+                }
+                self.splits.advance(split, watermark_us);
+                for part in parts {
+                    out.emit(PORT_MAIN, part);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the current epoch must end: immediately once reading has ended, otherwise on schedule.
+    pub fn is_due(&self, now_us: i64) -> bool {
+        !self.closed && (self.ending.is_some() || self.reported_end_us.is_some() || now_us >= self.due_us())
+    }
+
+    /// When the schedule ends the current epoch, µs since 1970; never if the reader ends epochs.
+    pub fn due_us(&self) -> i64 {
+        if self.keeps_time || self.awaits_position { i64::MAX } else { self.schedule.time_us(self.epoch) }
+    }
+
+    /// Ends the current epoch.
+    pub fn cut(&mut self) -> LaneMark {
+        // A reader that controls time is polled once per epoch, however long it was held back before.
+        let held_back = std::mem::take(&mut self.held_back) && !self.keeps_time;
+        let starved = std::mem::take(&mut self.starved) & !held_back;
+        let time_us = if self.keeps_time {
+            self.not_before_us = i64::MIN;
+            self.reported_end_us.take().unwrap_or(self.time_us)
+        } else {
+            self.schedule.time_us(self.epoch)
+        };
+        let (mut watermark, idle) = self.splits.cut(time_us.saturating_sub(self.time_us), starved);
+        if self.watermark_spec.is_none() {
+            watermark = if self.ending == Some(Ending::Finished) { Watermark::MAX } else { Watermark::MIN };
+        }
+        let mark =
+            EpochMark { epoch: self.epoch, time_us, watermark: watermark.max(self.watermark), last: self.ending.is_some() };
+        if let Some(drift) = &self.drift {
+            drift.publish((!idle && self.ending.is_none()).then_some(mark.watermark));
+        }
+        self.closed = mark.last;
+        self.epoch = self.epoch.next();
+        self.time_us = mark.time_us;
+        self.watermark = mark.watermark;
+        self.is_idle = idle && self.watermark_spec.is_some();
+        LaneMark { mark, idle: self.is_idle }
+    }
+}
+
+/// The greatest value of the watermark expression; `None` when all are NULL.
+fn greatest(spec: &WatermarkSpec, batch: &DeltaBatch) -> Result<Option<i64>> {
+    if batch.num_rows() == 0 {
+        return Ok(None);
+    }
+    let values = spec.expr.evaluate(&batch.rows).and_then(|value| value.into_array(batch.num_rows())).map_err(|e| {
+        let why = classify_without_values(&e).1;
+        Diagnostic::new(Code::RowExpression, format!("the watermark can't be computed: {why}"))
+    })?;
+    match values.as_primitive_opt::<TimestampMicrosecondType>() {
+        Some(values) => Ok(max(values)),
+        None => Err(Diagnostic::new(
+            Code::Internal,
+            format!("the watermark is not a TIMESTAMP in microseconds but {}", values.data_type()),
+        )),
+    }
+}
+
+/// Refuses rows whose event time is too far ahead of the clock: one of them would close all windows.
+fn refuse_future(
+    batch: DeltaBatch,
+    spec: &WatermarkSpec,
+    now_us: impl FnOnce() -> i64,
+    rows: &mut RowAccounts,
+) -> Result<DeltaBatch> {
+    let Some(max_future_us) = spec.max_future_us else { return Ok(batch) };
+    let limit_us = now_us().saturating_add(max_future_us);
+    let Some(times) = batch.rows.column(spec.column).as_primitive_opt::<TimestampMicrosecondType>() else {
+        return Err(Diagnostic::new(Code::Internal, "the time column is not a TIMESTAMP in microseconds"));
+    };
+    if max(times).is_none_or(|latest| latest <= limit_us) {
+        return Ok(batch);
+    }
+    let fits: Vec<bool> = (0..times.len()).map(|row| times.is_null(row) || times.value(row) <= limit_us).collect();
+    for row in (0..fits.len()).filter(|row| !fits[*row]) {
+        let message = format!("the event time is more than {} s ahead of the job's time", max_future_us / 1_000_000);
+        rows.reject(refused(&batch.rows, row, &rows.node, Code::FutureEventTime, message))?;
+    }
+    let weights = match &batch.weights {
+        Weights::Ones(_) => Weights::Ones(fits.iter().filter(|fits| **fits).count()),
+        Weights::Signed(weights) => {
+            Weights::Signed(weights.iter().zip(&fits).filter(|(_, fits)| **fits).map(|(weight, _)| *weight).collect())
+        }
+    };
+    let rows = filter_record_batch(&batch.rows, &BooleanArray::from(fits))
+        .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
+    Ok(DeltaBatch::new(rows, weights))
+}
+
+/// How a source is read.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading<'a> {
+    /// Rows requested per poll.
+    pub poll_rows: usize,
+    /// Where it begins.
+    pub resume: Resume<'a>,
+}
+
+/// Where a source begins to read.
+#[derive(Clone, Copy, Debug)]
+pub enum Resume<'a> {
+    /// At the start; positions aren't needed.
+    Never,
+    /// At the start.
+    Start,
+    /// At a previous run's position.
+    From(&'a NodeState),
+}
+
+impl PartialEq for Resume<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+}
+
+/// The result of a poll.
+struct Polls {
+    /// The reader's `bytes_read` before it read these events.
+    read_before: u64,
+    events: Vec<SourceEvent>,
+    reported_times: Vec<(SplitId, EventTime)>,
+    rows: usize,
+    bytes: usize,
+    /// The change of the reader's position.
+    changed: Vec<(u64, Value)>,
+}
+
+enum IoMessage {
+    Events(Polls),
+    End(Ending),
+}
+
+enum IoTaken {
+    Some,
+    Nothing,
+    End(Ending),
+}
+
+#[derive(Debug, Default)]
+struct IoShared {
+    wake: Wake,
+    queued_bytes: AtomicUsize,
+    /// The reader's last poll was empty.
+    idle: AtomicBool,
+    /// The reader's statistics as of its last poll.
+    rows_left_out: AtomicU64,
+    bytes_read: AtomicU64,
+    closed: AtomicBool,
+    /// The number of a split whose name the core needs, plus one; 0: none.
+    nameless: AtomicU64,
+    named: Mutex<Option<(SplitId, Option<String>)>>,
+}
+
+impl IoShared {
+    /// The name of a split, if the reader has reported it; else it is requested. Never waits.
+    fn split_name(&self, split: SplitId) -> Option<String> {
+        match self.named.try_lock().as_deref() {
+            Ok(Some((named, name))) if *named == split => name.clone(),
+            _ => {
+                self.nameless.store(u64::from(split.0) + 1, Ordering::Relaxed);
+                None
+            }
+        }
+    }
+
+    /// Answers a pending request for a split's name.
+    fn report_split_name(&self, reader: &dyn SourceReader) {
+        let asked = self.nameless.swap(0, Ordering::Relaxed);
+        if let Some(split) = asked.checked_sub(1).and_then(|number| u32::try_from(number).ok()).map(SplitId) {
+            *self.named.lock().unwrap_or_else(PoisonError::into_inner) = Some((split, reader.split_name(split)));
+        }
+    }
+}
+
+/// The core's end of the ring from a reader's thread.
+struct IoReader {
+    ring: Consumer<IoMessage>,
+    holds: Producer<Vec<SplitId>>,
+    shared: Arc<IoShared>,
+    was_empty: bool,
+}
+
+impl IoReader {
+    /// `positions`: `None` without checkpoints, else whether the source follows them.
+    fn spawn(
+        node: &NodeSpec,
+        reader: Box<dyn SourceReader>,
+        core: CoreId,
+        poll_rows: usize,
+        polls_max: usize,
+        control: &Arc<Control>,
+        positions: Option<bool>,
+    ) -> Result<Self> {
+        let (producer, ring) = RingBuffer::new(polls_max);
+        let (holds, reader_holds) = RingBuffer::new(HOLDS_MAX);
+        let shared = Arc::new(IoShared::default());
+        let io = shared.clone();
+        let thread = IoThread { node: node.name.clone(), kind: "source", core };
+        let ends = ReaderEnds { ring: producer, holds: reader_holds };
+        let polls = PollOptions {
+            core,
+            rows: poll_rows,
+            keeps_position: positions.is_some(),
+            follows_checkpoints: positions == Some(true),
+        };
+        control.clone().spawn_io(thread, move |control| read_on(reader, ends, &io, polls, control))?;
+        Ok(Self { ring, holds, shared, was_empty: false })
+    }
+
+    /// Tells the reader which splits are held; `false`: the ring was full, try again.
+    fn hold(&mut self, splits: Vec<SplitId>) -> bool {
+        let is_told = self.holds.push(splits).is_ok();
+        self.shared.wake.notify();
+        is_told
+    }
+
+    fn take(
+        &mut self,
+        rows_max: usize,
+        events: &mut Vec<SourceEvent>,
+        reported_times: &mut Vec<(SplitId, EventTime)>,
+        position: &mut Option<SharedPosition>,
+    ) -> IoTaken {
+        let (mut rows, mut bytes, mut any) = (0, 0, false);
+        let mut ending = None;
+        while rows < rows_max && ending.is_none() {
+            match self.ring.pop() {
+                Ok(IoMessage::Events(handed)) => {
+                    if handed.rows > 0 {
+                        // Rows have arrived since, so the idle report is stale.
+                        reported_times.retain(|(_, time)| *time != EventTime::Idle);
+                    }
+                    reported_times.extend(handed.reported_times);
+                    events.extend(handed.events);
+                    rows += handed.rows;
+                    bytes += handed.bytes;
+                    if let Some(position) = position {
+                        position.move_on(handed.changed.into_iter());
+                    }
+                    any = true;
+                }
+                Ok(IoMessage::End(why)) => ending = Some(why),
+                Err(_) => break,
+            }
+        }
+        self.was_empty = !any && ending.is_none();
+        if any {
+            self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.wake.notify();
+        }
+        match ending {
+            Some(why) => IoTaken::End(why),
+            None if any => IoTaken::Some,
+            None => IoTaken::Nothing,
+        }
+    }
+}
+
+impl Drop for IoReader {
+    fn drop(&mut self) {
+        self.shared.closed.store(true, Ordering::Release);
+        self.shared.wake.notify();
+    }
+}
+
+/// How a reader's thread polls.
+#[derive(Clone, Copy)]
+struct PollOptions {
+    core: CoreId,
+    rows: usize,
+    keeps_position: bool,
+    /// A position that moves without rows is handed over at once, as the external system waits for it.
+    follows_checkpoints: bool,
+}
+
+/// The thread's ends of the rings to and from its core.
+struct ReaderEnds {
+    ring: Producer<IoMessage>,
+    holds: Consumer<Vec<SplitId>>,
+}
+
+/// The loop of a reader's thread: polls while there is capacity, until the input ends or the job is stopped or aborted.
+fn read_on(
+    mut reader: Box<dyn SourceReader>,
+    ReaderEnds { mut ring, mut holds }: ReaderEnds,
+    io: &IoShared,
+    polls: PollOptions,
+    control: &Control,
+) -> Result<()> {
+    let core = polls.core;
+    let (mut changed, mut is_first) = (Vec::new(), true);
+    io.wake.attach();
+    let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
+    loop {
+        while ring.is_full() || io.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX {
+            if is_over() {
+                return Ok(());
+            }
+            let has_room = || !ring.is_full() && io.queued_bytes.load(Ordering::Relaxed) < QUEUED_BYTES_MAX;
+            io.wake.sleep(Duration::from_millis(100), || has_room() || is_over());
+        }
+        if is_over() {
+            return Ok(());
+        }
+        let mut ending = control.is_stopped().then_some(Ending::Stopped);
+        if ending.is_none() {
+            while let Ok(held) = holds.pop() {
+                reader.hold(&held);
+            }
+            let asked = Instant::now();
+            let (mut events, mut reported_times) = (Vec::new(), Vec::new());
+            let answer = reader.poll(polls.rows, &mut events)?;
+            reader.event_time(&mut reported_times);
+            let was_first = std::mem::take(&mut is_first);
+            if was_first {
+                control.has_opened();
+            }
+            if polls.keeps_position {
+                reader.position(&mut changed);
+            }
+            io.idle.store(answer == SourcePoll::Idle, Ordering::Relaxed);
+            io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
+            io.report_split_name(&*reader);
+            let has_position = polls.follows_checkpoints && (was_first || !changed.is_empty());
+            let is_empty = events.is_empty() && reported_times.is_empty() && !has_position;
+            if !is_empty {
+                let sizes = events.iter().map(|event| match event {
+                    SourceEvent::Rows(batch) => {
+                        let rejected_bytes: usize = batch.rejected.iter().map(|bad| bad.raw.len() + size_of::<Rejected>()).sum();
+                        (batch.rows.num_rows() + batch.rejected.len(), rows_bytes(&batch.rows) + rejected_bytes)
+                    }
+                    SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => (0, 0),
+                });
+                let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
+                io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+                // A change of position without events goes with the next ones, as nothing was delivered in between.
+                let changed = std::mem::take(&mut changed);
+                let read_before = io.bytes_read.load(Ordering::Relaxed);
+                hand_over(
+                    &mut ring,
+                    IoMessage::Events(Polls { read_before, events, reported_times, rows, bytes, changed }),
+                    io,
+                    control,
+                );
+                control.wake_core(core);
+            }
+            io.bytes_read.store(reader.bytes_read(), Ordering::Release);
+            match answer {
+                SourcePoll::Finished => ending = Some(Ending::Finished),
+                SourcePoll::Idle if is_empty && asked.elapsed() < Duration::from_millis(1) => {
+                    // A reader that returns at once instead of waiting for input.
+                    io.wake.sleep(Duration::from_millis(5), || is_over() || control.is_stopped() || !holds.is_empty());
+                }
+                SourcePoll::Idle | SourcePoll::More => {}
+            }
+        }
+        if let Some(why) = ending {
+            hand_over(&mut ring, IoMessage::End(why), io, control);
+            control.wake_core(core);
+            return Ok(());
+        }
+    }
+}
+
+/// Pushes an item into the ring, waiting for space; gives up when the job is over.
+fn hand_over(ring: &mut Producer<IoMessage>, mut handed: IoMessage, io: &IoShared, control: &Control) {
+    while let Err(rtrb::PushError::Full(back)) = ring.push(handed) {
+        if control.is_aborted() || io.closed.load(Ordering::Acquire) {
+            return;
+        }
+        handed = back;
+        io.wake
+            .sleep(Duration::from_millis(100), || !ring.is_full() || control.is_aborted() || io.closed.load(Ordering::Acquire));
+    }
+}

@@ -1,0 +1,311 @@
+//! Does what the job's state machine asks of this worker: the start of a run, then each checkpoint.
+//!
+//! ```text
+//! Join ─▶ Store: load and check state; write run and manifest; fence sinks
+//!      ─▶ Publish: what is left of the checkpoint
+//!      ─▶ Restore: delete uncommitted output; open nodes; connect
+//!      ─▶ Run: cores prepare a checkpoint ─▶ Store ─▶ Publish ─▶ Run …
+//! ```
+//! It has a thread of its own, as a sink may block on its target for a long time.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+
+use tiderace_protocol::{Command, Join, Phase, State, Step};
+
+use crate::checkpoint::{Coordinator, Directory};
+use crate::cluster::{Peers, Placement, Seat};
+use crate::connect::JobRun;
+use crate::cores::CorePlan;
+use crate::cores::alignment::Alignment;
+use crate::cores::env::{Env, EnvFactory, OffsetClock, SystemEnv};
+use crate::error::{Code, Diagnostic, Result};
+use crate::exchange::scatter::VnodeMap;
+use crate::graph::Graph;
+use crate::ids::{CoreId, Epoch};
+use crate::job::control::{Control, at_node};
+use crate::job::gate::Gate;
+use crate::job::options::JobOptions;
+use crate::job::profile::Profile;
+use crate::time::TickSchedule;
+
+/// How often a waiting driver checks for an abort.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A clock that lags the last checkpoint by this much is logged, µs.
+const CLOCK_DIFFERENCE_US: i64 = 1_000_000;
+
+/// What a driver works with.
+pub(crate) struct Setup {
+    pub graph: Arc<Graph>,
+    pub options: JobOptions,
+    pub placement: Placement,
+    pub control: Arc<Control>,
+    pub seat: Arc<Seat>,
+    pub gate: Arc<Gate>,
+    pub peers: Option<Arc<Peers>>,
+    pub alignment: Arc<Alignment>,
+    pub profile: Option<Arc<Profile>>,
+}
+
+/// The driver of one run.
+pub(crate) struct Driver {
+    setup: Setup,
+    /// Passed to the coordinator when the run begins.
+    directory: Option<Directory>,
+    coordinator: Option<Arc<Coordinator>>,
+    /// The job's clock: the machine's, unless that is behind the last checkpoint.
+    env: EnvFactory,
+    clock: Box<dyn Env>,
+    /// Set when the run begins.
+    run: Option<(u64, JobRun)>,
+    schedule: Option<TickSchedule>,
+    /// The job counts as open once its first checkpoint is stored.
+    awaits_first_checkpoint: bool,
+    /// For a caller that waits until sources and sinks have begun; dropped then.
+    begun: Option<Sender<()>>,
+}
+
+impl Driver {
+    pub fn new(setup: Setup, directory: Option<Directory>, begun: Option<Sender<()>>) -> Self {
+        let system = SystemEnv::new(i64::try_from(setup.options.spin_us).unwrap_or(0));
+        let env: EnvFactory = setup.options.env.clone().unwrap_or_else(|| Arc::new(move |_| Box::new(system.clone())));
+        let clock = env(CoreId(setup.placement.local().start as u16));
+        Self { setup, directory, coordinator: None, env, clock, run: None, schedule: None, awaits_first_checkpoint: false, begun }
+    }
+
+    /// Joins a run and follows it until it ends or is aborted.
+    pub fn run(mut self) {
+        let control = self.setup.control.clone();
+        if let Err(failure) = self.follow()
+            && !control.is_aborted()
+        {
+            control.fail(failure);
+        }
+    }
+
+    fn follow(&mut self) -> Result<()> {
+        let (seat, control) = (self.setup.seat.clone(), self.setup.control.clone());
+        // Alone and without checkpoints, nothing is left to agree on once rows flow.
+        let leaves_early = self.begun.is_some() && self.directory.is_none();
+        seat.propose(Command::Join(Box::new(self.join()?)));
+        if control.is_aborted() {
+            // The monitor may have left before this join, which would then start a run without this worker.
+            seat.propose(Command::Leave);
+        }
+        let (mut applied, mut reported) = (0, None);
+        while !control.is_aborted() {
+            let state = seat.wait(applied, POLL_INTERVAL);
+            applied = state.applied;
+            if self.run.as_ref().is_some_and(|(run, _)| *run == state.run) {
+                self.catch_up(&state)?;
+            }
+            if leaves_early && self.schedule.is_some() {
+                break;
+            }
+            if let Some(end) = seat.end(&state) {
+                let outcome = end?.clone();
+                // A job that had finished before has no run, and its cores still wait.
+                self.open_gate(|gate| _ = gate.plan.set(None));
+                seat.outcome.get_or_init(|| outcome);
+                seat.propose(Command::Leave);
+                break;
+            }
+            if let Step::Work(phase) = seat.step(&state)
+                && reported.replace((phase, state.version())) != Some((phase, state.version()))
+                && let Some(report) = self.work(phase, &state)?
+            {
+                seat.propose(report);
+            }
+        }
+        Ok(())
+    }
+
+    fn join(&mut self) -> Result<Join> {
+        let Setup { options, placement, seat, .. } = &self.setup;
+        let mut join = Join {
+            cores: placement.cores_each as u16,
+            vnodes: options.max_parallelism,
+            now_us: self.clock.now_us(),
+            ..seat.join.clone()
+        };
+        if let (Some(directory), Some(checkpoints)) = (&self.directory, &options.checkpoints) {
+            directory.describe(&mut join)?;
+            join.reopens_finished = checkpoints.reopens_finished;
+        } else {
+            join.expects_checkpoint = false;
+        }
+        Ok(join)
+    }
+
+    /// Follows what has been agreed since the last step.
+    fn catch_up(&mut self, state: &State) -> Result<()> {
+        if let (Some(started_us), None) = (state.started_us, self.schedule) {
+            let interval_us = i64::try_from(self.setup.options.interval_ms.saturating_mul(1_000)).unwrap_or(i64::MAX);
+            let schedule = *self.schedule.insert(TickSchedule::new(started_us, interval_us));
+            self.open_gate(|gate| _ = gate.schedule.set(schedule));
+            if !self.awaits_first_checkpoint {
+                self.setup.control.has_opened();
+            }
+        }
+        match &self.coordinator {
+            Some(coordinator) if state.complete > coordinator.complete() => coordinator.completed(Epoch(state.next_cut)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Does this worker's part of a phase, and returns its report.
+    fn work(&mut self, phase: Phase, state: &State) -> Result<Option<Command>> {
+        let version = state.version();
+        Ok(Some(match phase {
+            // The cores' writers report the next checkpoint.
+            Phase::Join | Phase::Run => return Ok(None),
+            Phase::Store => {
+                match &self.coordinator {
+                    Some(coordinator) => coordinator.store(state)?,
+                    None => self.begin(state)?,
+                }
+                Command::Stored { version }
+            }
+            Phase::Publish => {
+                if self.schedule.is_some() && std::mem::take(&mut self.awaits_first_checkpoint) {
+                    self.setup.control.has_opened();
+                }
+                match (&self.coordinator, self.schedule) {
+                    (Some(coordinator), Some(_)) => coordinator.publish()?,
+                    (Some(coordinator), None) => coordinator.publish_leftovers()?,
+                    (None, _) => {}
+                }
+                Command::Published { version, next_cut: self.earliest_cut() }
+            }
+            Phase::Restore => {
+                let digests = self.restore(state)?;
+                let now_us = self.setup.options.start_us.unwrap_or_else(|| self.clock.now_us());
+                Command::Restored { now_us: now_us.max(found_time_us(state)), digests }
+            }
+        }))
+    }
+
+    /// The earliest epoch for the next checkpoint. If the job had to wait for this one, the next skips the epochs that became
+    /// due meanwhile, and half an interval more. It doesn't skip to the clock: a job that back-pressure keeps behind the clock
+    /// would take ever fewer checkpoints.
+    fn earliest_cut(&mut self) -> u64 {
+        let Some(coordinator) = &self.coordinator else { return 0 };
+        let Some((planned, since_us)) = coordinator.take_held() else { return 0 };
+        let held_ms = u64::try_from(self.clock.now_us().saturating_sub(since_us) / 1_000).unwrap_or(0);
+        planned.0 + held_ms.div_ceil(self.setup.options.interval_ms) + coordinator.every / 2
+    }
+
+    /// The first step of a run. Nothing outside this process changes until the checkpoint is known to fit the plan.
+    fn begin(&mut self, state: &State) -> Result<()> {
+        self.set_clock(found_time_us(state));
+        let Setup { graph, options, placement, control, seat, .. } = &self.setup;
+        let run = JobRun::new(&options.name, placement.cores(), options.memory_bytes, control.clone())
+            .shared_by(graph.io_tables())
+            .on_worker(placement.worker, placement.workers, state.joined_us);
+        self.run = Some((state.run, run.clone()));
+        let Some(directory) = self.directory.take() else {
+            return graph.sinks().iter().try_for_each(|(name, sink)| sink.begin(&run).map_err(|e| at_node(e, "sink", name)));
+        };
+        let coordinator = Arc::new(Coordinator::new(directory, state, graph, options, seat.clone(), control.clone())?);
+        self.coordinator = Some(coordinator.clone());
+        self.awaits_first_checkpoint = coordinator.cuts_at_once;
+        if self.has_finished(state) {
+            self.open_gate(|gate| _ = gate.plan.set(None));
+        } else {
+            self.load(state)?;
+        }
+        coordinator.begin(state, &run)
+    }
+
+    /// Whether an earlier run has read all input, so that only its output may be left to publish.
+    fn has_finished(&self, state: &State) -> bool {
+        let reopens = self.setup.options.checkpoints.as_ref().is_some_and(|options| options.reopens_finished);
+        !reopens && state.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.finished)
+    }
+
+    /// Cores' clocks end epochs, so if the schedule starts in the future, the clocks must too.
+    fn set_clock(&mut self, found_us: i64) {
+        let options = &self.setup.options;
+        let now_us = self.clock.now_us();
+        let ahead_us = options.start_us.unwrap_or(now_us).max(found_us).saturating_sub(now_us);
+        if found_us.saturating_sub(now_us) >= CLOCK_DIFFERENCE_US {
+            let seconds = ahead_us / 1_000_000;
+            tracing::warn!(job = %options.name, seconds, "the last checkpoint is of a later time than this machine's clock shows: the job's time goes on from there, at half speed until the clock has caught up");
+        }
+        if ahead_us > 0 {
+            let machine = self.env.clone();
+            self.env = Arc::new(move |core| Box::new(OffsetClock::new(machine(core), now_us, ahead_us)));
+            self.clock = (self.env)(CoreId(self.setup.placement.local().start as u16));
+        }
+    }
+
+    /// Has the cores load their state.
+    fn load(&self, state: &State) -> Result<()> {
+        let Setup { graph, options, placement, control, gate, alignment, profile, .. } = &self.setup;
+        let plan = CorePlan {
+            graph: graph.clone(),
+            options: options.clone(),
+            placement: *placement,
+            owners: VnodeMap::new(state.owners.clone(), placement.cores()),
+            env: self.env.clone(),
+            alignment: alignment.clone(),
+            control: control.clone(),
+            checkpoints: self.coordinator.clone(),
+            profile: profile.clone(),
+        };
+        self.open_gate(|gate| _ = gate.plan.set(Some(plan)));
+        self.wait_until(|| gate.loaded.load(Ordering::Acquire) == placement.cores_each)
+    }
+
+    /// Opens all nodes and links; returns the digests of their input.
+    fn restore(&mut self, state: &State) -> Result<Vec<(String, u64)>> {
+        if let Some(coordinator) = &self.coordinator {
+            coordinator.remove_uncommitted()?;
+        }
+        let Some((number, run)) = self.run.as_ref().filter(|_| !self.has_finished(state)) else { return Ok(Vec::new()) };
+        let Setup { graph, placement, gate, peers, .. } = &self.setup;
+        if let Some(peers) = peers {
+            peers.connect(*number);
+        }
+        for (name, source) in graph.sources() {
+            let run = self.coordinator.as_ref().map_or_else(|| run.clone(), |coordinator| coordinator.run_of_source(run, name));
+            source.begin(&run).map_err(|failure| at_node(failure, "source", name))?;
+        }
+        self.begun = None;
+        if self.coordinator.is_none() {
+            self.load(state)?;
+        }
+        self.open_gate(|gate| gate.may_open.store(true, Ordering::Release));
+        self.wait_until(|| gate.opened.load(Ordering::Acquire) == placement.cores_each)?;
+        let Some(peers) = peers else { return Ok(Vec::new()) };
+        self.wait_until(|| peers.unconnected().is_none())?;
+        let mut digests = gate.take_digests();
+        digests.extend(graph.sources().filter_map(|(name, source)| Some((name.to_owned(), source.input_digest()?))));
+        digests.sort();
+        digests.dedup();
+        Ok(digests)
+    }
+
+    fn open_gate(&self, open: impl FnOnce(&Gate)) {
+        open(&self.setup.gate);
+        self.setup.control.wake_all();
+    }
+
+    /// Waits for the cores or the links, which unpark this thread.
+    fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<()> {
+        while !self.setup.control.is_aborted() {
+            if is_done() {
+                return Ok(());
+            }
+            std::thread::park_timeout(POLL_INTERVAL);
+        }
+        Err(Diagnostic::new(Code::RunInterrupted, "the run was aborted while it started"))
+    }
+}
+
+/// The time of the last checkpoint, a lower bound for the job's clock.
+fn found_time_us(state: &State) -> i64 {
+    state.checkpoint.as_ref().map_or(i64::MIN, |checkpoint| checkpoint.time_us)
+}

@@ -1,0 +1,409 @@
+//! A running job: its threads, and how to wait for it, stop it and inspect it.
+
+pub(crate) mod control;
+pub(crate) mod driver;
+pub(crate) mod gate;
+pub(crate) mod options;
+pub(crate) mod profile;
+pub(crate) mod progress;
+pub(crate) mod pulse;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use tiderace_protocol::{Outcome, StopReason, WORKERS_MAX};
+
+use self::control::{Control, IoThread};
+use self::driver::{Driver, Setup};
+use self::gate::Gate;
+use self::options::JobOptions;
+use self::profile::Profile;
+use self::progress::{
+    JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources, without_idle,
+};
+use self::pulse::Pulse;
+use crate::checkpoint::{CheckpointStats, Directory};
+use crate::cluster::{Monitor, NetworkStats, Peers, Placement, Seat, Worker};
+use crate::connect::ConnectorStatus;
+use crate::cores::alignment::Alignment;
+use crate::cores::state::BUDGET_BYTES_MIN;
+use crate::cores::thread::{CoreThread, cpus_for};
+use crate::error::{Code, Diagnostic, RefusedRecord, Result};
+use crate::exchange::{Credits, Links};
+use crate::graph::{Graph, Role};
+use crate::ids::{CoreId, Epoch};
+
+/// A running job, or one worker's share of one run of it. All methods may be called from any thread. Dropping it aborts what
+/// still runs.
+#[derive(Debug)]
+pub struct Job {
+    control: Arc<Control>,
+    graph: Arc<Graph>,
+    seat: Arc<Seat>,
+    /// Whether it was started by [`Self::start_as`], so that stops go through the log.
+    is_member: bool,
+    peers: Option<Arc<Peers>>,
+    cores: Mutex<Vec<JoinHandle<()>>>,
+    running: Arc<AtomicUsize>,
+    started: Instant,
+    /// The number of cores and sources that must open, and one for the start of the run.
+    to_open: usize,
+    keeps_checkpoints: bool,
+    /// Set when all threads are joined.
+    ended: Mutex<Option<Duration>>,
+}
+
+impl Job {
+    /// Starts the threads of a job, and returns when its state is loaded and its sources have begun. Errors, even immediate
+    /// ones, are returned by [`Self::wait`].
+    #[must_use]
+    pub fn start(graph: Graph, options: JobOptions) -> Self {
+        Self::launch(None, graph, options, None)
+    }
+
+    /// Like [`Self::start`], for a job that times its nodes and counts their keys, which makes it slower.
+    #[must_use]
+    pub fn start_profiled(graph: Graph, options: JobOptions) -> (Self, Arc<Profile>) {
+        let profile = Arc::<Profile>::default();
+        (Self::launch(None, graph, options, Some(profile.clone())), profile)
+    }
+
+    /// Joins the next run of a job as one of its workers, and returns at once. `graph` must be newly planned, for the cores of all
+    /// workers; `options` has this worker's cores, memory and directories.
+    ///
+    /// [`Self::wait`] fails with [`Code::RunInterrupted`] if another worker has ended the run. Join again then.
+    #[must_use]
+    pub fn start_as(worker: &Worker, graph: Graph, options: JobOptions) -> Self {
+        Self::launch(Some(worker), graph, options, None)
+    }
+
+    fn launch(worker: Option<&Worker>, mut graph: Graph, options: JobOptions, profile: Option<Arc<Profile>>) -> Self {
+        let alone = Placement::alone(options.cores.clamp(1, JobOptions::CORES_MAX));
+        let placement = worker.map_or(alone, |worker| Placement { worker: worker.index, workers: worker.workers, ..alone });
+        if placement.workers > 1 {
+            graph.route_for_workers();
+        }
+        let mut job = Self {
+            control: Arc::new(Control::new(&options.name, placement)),
+            seat: Arc::new(worker.map_or_else(Seat::alone, Worker::next_seat)),
+            is_member: worker.is_some(),
+            peers: None,
+            to_open: placement.cores_each * (1 + graph.sources().count()) + 1,
+            keeps_checkpoints: options.checkpoints.is_some(),
+            graph: Arc::new(graph),
+            cores: Mutex::new(Vec::new()),
+            running: Arc::new(AtomicUsize::new(0)),
+            started: Instant::now(),
+            ended: Mutex::new(None),
+        };
+        if let Err(failure) = job.spawn(worker, placement, options, profile) {
+            job.control.fail(failure);
+        }
+        job
+    }
+
+    fn spawn(
+        &mut self,
+        worker: Option<&Worker>,
+        placement: Placement,
+        options: JobOptions,
+        profile: Option<Arc<Profile>>,
+    ) -> Result<()> {
+        check(&options, placement)?;
+        let peer = worker.filter(|worker| worker.workers > 1);
+        if peer.is_some_and(|worker| !worker.shares_process) {
+            self.graph.check_workers()?;
+        }
+        let directory = self.open_checkpoints(&options, placement)?;
+        let (graph, control, seat) = (self.graph.clone(), self.control.clone(), self.seat.clone());
+        let credits = Arc::new(Credits::new(&graph, placement.cores()));
+        let alignment = Arc::new(Alignment::new(&graph, placement));
+        let remote = peer.map(|worker| {
+            Peers::new(&graph, placement, worker.network.clone(), control.clone(), credits.clone(), alignment.clone())
+        });
+        self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
+        let gate = Arc::<Gate>::default();
+        let mut cpus = cpus_for(&options).into_iter();
+        for links in Links::mesh(placement, &credits, &control, remote) {
+            let (control, gate, seat, running) = (control.clone(), gate.clone(), seat.clone(), self.running.clone());
+            let thread = CoreThread { control, gate, seat, running, cpu: cpus.next() }.spawn(&options.name, links)?;
+            self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
+        }
+        let io_thread =
+            |node: &str| IoThread { node: node.to_owned(), kind: "coordination", core: CoreId(placement.local().start as u16) };
+        if self.is_member {
+            let monitor = Monitor { seat: seat.clone(), peers: self.peers.clone() };
+            control.clone().spawn_io(io_thread("monitor"), move |control| {
+                monitor.run(control);
+                Ok(())
+            })?;
+        }
+        // With nobody to wait for, sources and sinks have begun when this returns.
+        let (begun, has_begun) = channel();
+        let begun = (!self.is_member).then_some(begun);
+        let setup = Setup {
+            graph,
+            options,
+            placement,
+            control: control.clone(),
+            seat,
+            gate,
+            peers: self.peers.clone(),
+            alignment,
+            profile,
+        };
+        let driver = Driver::new(setup, directory, begun);
+        control.spawn_io(io_thread("driver"), move |_| {
+            driver.run();
+            Ok(())
+        })?;
+        has_begun.iter().for_each(drop);
+        Ok(())
+    }
+
+    /// The directory of the job's checkpoints, if it keeps any.
+    fn open_checkpoints(&self, options: &JobOptions, placement: Placement) -> Result<Option<Directory>> {
+        let Some(checkpoints) = &options.checkpoints else { return Ok(None) };
+        let unsupported = |what: String| Diagnostic::new(Code::CheckpointUnsupported, what);
+        if options.state_directory.is_some() {
+            return Err(unsupported("a job with a state directory can't keep checkpoints yet".to_owned())
+                .hint("leave out the one or the other; give a job with checkpoints the memory for all of its state"));
+        }
+        if let Some((name, _)) = self.graph.sources().find(|(_, source)| !source.is_resumable()) {
+            return Err(unsupported(format!("source `{name}` can't go on from where it was, so the job can't keep checkpoints")));
+        }
+        Directory::open(checkpoints, placement, options.max_parallelism).map(Some)
+    }
+
+    /// Waits until the job has ended: bounded input is exhausted, a stop has drained, or something failed.
+    ///
+    /// # Errors
+    /// The first failure of any core or I/O thread; it names the node.
+    pub fn wait(&self) -> Result<JobReport> {
+        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let threads = std::mem::take(&mut *self.cores.lock().unwrap_or_else(PoisonError::into_inner));
+        for thread in threads {
+            // Panics are caught inside.
+            drop(thread.join());
+        }
+        self.control.join_io();
+        if ended.is_none() {
+            self.graph.sources().for_each(|(_, source)| source.end());
+            self.graph.sinks().iter().for_each(|(_, sink)| sink.end());
+        }
+        ended.get_or_insert_with(|| self.started.elapsed());
+        drop(ended);
+        match self.control.failure() {
+            Some(failure) => Err(failure),
+            None => Ok(JobReport { progress: self.progress() }),
+        }
+    }
+
+    /// The record that the job failed on, or the text of a panic that may quote rows. The error of [`Self::wait`] leaves them out, as
+    /// errors go to logs.
+    #[must_use]
+    pub fn refused_record(&self) -> Option<RefusedRecord> {
+        self.control.refused()
+    }
+
+    /// Stops the sources of all workers; all rows that were read reach the sinks, which then finish. Returns at once; see
+    /// [`Self::wait`].
+    pub fn stop(&self) {
+        self.request_stop(StopReason::Shutdown);
+    }
+
+    /// Like [`Self::stop`], and tells the other workers not to wait for another run.
+    pub fn stop_by_order(&self, id: &str) {
+        self.request_stop(StopReason::Order(id.to_owned()));
+    }
+
+    fn request_stop(&self, reason: StopReason) {
+        if self.is_member {
+            self.seat.stop_request.get_or_init(|| reason);
+        } else {
+            self.control.stop();
+        }
+    }
+
+    /// Whether a run of [`Self::start_as`] has finished or stopped on all workers. `None` while it runs, and if it has failed or
+    /// this worker has left it.
+    #[must_use]
+    pub fn outcome(&self) -> Option<Outcome> {
+        self.seat.outcome.get().cloned()
+    }
+
+    /// What this worker is waiting for, such as "workers 1, 2 to join".
+    #[must_use]
+    pub fn waiting_for(&self) -> Option<String> {
+        let peers = self.peers.as_ref()?;
+        self.seat.waiting_for().or_else(|| Some(format!("a connection to worker {}", peers.unconnected()?)))
+    }
+
+    /// Whether [`Self::wait`] has abandoned a thread in a blocking call. That thread may still write and holds the lock of the
+    /// checkpoint directory, so the process must exit instead of starting another run.
+    #[must_use]
+    pub fn has_stuck_threads(&self) -> bool {
+        self.control.has_stuck_threads()
+    }
+
+    /// Ends at once, whatever is in progress. [`Self::wait`] returns the first failure, or the counts so far.
+    pub fn abort(&self) {
+        self.control.abort();
+    }
+
+    /// Like [`Self::abort`], but doesn't wait for threads in a blocking call: for a process that is about to end.
+    pub fn abandon(self) {
+        self.abort();
+        self.ended.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| self.started.elapsed());
+    }
+
+    /// Whether all cores have ended, so that [`Self::wait`] returns soon.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.running.load(Ordering::Acquire) == 0
+    }
+
+    /// Whether sinks are done as well. After the cores have ended, a sink may wait for its target until the job is aborted.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.is_finished() && (self.control.is_aborted() || !self.control.has_io())
+    }
+
+    /// The connection status of each source and sink that reports one, by name.
+    #[must_use]
+    pub fn connectors(&self) -> Vec<(NodeKind, String, ConnectorStatus)> {
+        let sources = self.graph.sources().map(|(name, source)| (NodeKind::Source, name.to_owned(), source.status()));
+        let sinks = self.graph.sinks().into_iter().map(|(name, sink)| (NodeKind::Sink, name.to_owned(), sink.status()));
+        sources.chain(sinks).filter(|(.., status)| *status != ConnectorStatus::default()).collect()
+    }
+
+    /// The job's progress, as of each core's last mark.
+    #[must_use]
+    pub fn progress(&self) -> JobProgress {
+        let snapshots = without_idle(self.control.snapshots());
+        let mut nodes = Vec::with_capacity(self.graph.nodes.len());
+        for (at, node) in self.graph.nodes.iter().enumerate() {
+            let kind = match node.role {
+                Role::Source(_) => NodeKind::Source,
+                Role::Operator(_) | Role::Union => NodeKind::Operator,
+                Role::Sink(_) => NodeKind::Sink,
+            };
+            let unpublished = NodeProgress::new(node.id, &node.name, kind);
+            let mut per_core = snapshots.iter().map(|snapshot| snapshot.nodes.get(at).unwrap_or(&unpublished));
+            let mut sum = per_core.next().unwrap_or(&unpublished).clone();
+            per_core.for_each(|other| sum.merge(other));
+            nodes.push(sum);
+        }
+        let inputs = |at: usize| self.graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize);
+        measure_from_sources(&mut nodes, inputs);
+        let ended = self.ended.try_lock().ok().and_then(|ended| *ended);
+        JobProgress {
+            epoch: nodes.iter().filter(|node| node.kind != NodeKind::Source).map(|node| node.epoch).min().unwrap_or(Epoch(0)),
+            nodes,
+            cores: snapshots.into_iter().map(|snapshot| snapshot.core).collect(),
+            elapsed: ended.unwrap_or_else(|| self.started.elapsed()),
+            finished: self.is_finished(),
+        }
+    }
+}
+
+impl Job {
+    /// Whether the job is running: each core has loaded its state, and each source has answered once.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.control.opened() >= self.to_open
+    }
+
+    /// A number that grows while the job is opening, to show that loading a large state makes progress.
+    #[must_use]
+    pub fn opening_steps(&self) -> u64 {
+        self.control.opened() as u64 + self.control.blocks_read().load(Ordering::Relaxed)
+    }
+
+    /// The number of checkpoints completed since the start, and the time of the last one, µs since 1970; `None` without checkpoints.
+    #[must_use]
+    pub fn completed_checkpoints(&self) -> Option<(u64, Option<i64>)> {
+        self.checkpoint_stats().map(|stats| (stats.completed, stats.last_time_us))
+    }
+
+    /// The checkpoints since the start; `None` if the job keeps none.
+    #[must_use]
+    pub fn checkpoint_stats(&self) -> Option<CheckpointStats> {
+        self.keeps_checkpoints.then(|| self.control.checkpoints.stats(self.control.is_aborted()))
+    }
+
+    /// The traffic with other workers since the start.
+    #[must_use]
+    pub fn network_stats(&self) -> NetworkStats {
+        self.peers.as_ref().map(|peers| peers.stats()).unwrap_or_default()
+    }
+
+    /// A status handle that doesn't keep the job alive.
+    #[doc(hidden)]
+    pub fn pulse(&self) -> Pulse {
+        Pulse { control: self.control.clone(), running: self.running.clone() }
+    }
+
+    /// How many rows a source has ingested, and the epoch at whose end all of them have been processed.
+    #[doc(hidden)]
+    pub fn taken_in(&self, source: &str) -> (u64, Epoch) {
+        let snapshots = self.control.snapshots();
+        let of_source = snapshots.iter().flat_map(|snapshot| &snapshot.nodes).filter(|node| node.name == source);
+        of_source.fold((0, Epoch(0)), |(rows, epoch), node| {
+            let last = if node.ended { node.epoch } else { node.epoch.next() };
+            (rows + node.rows_in, epoch.max(last))
+        })
+    }
+
+    /// Whether all nodes downstream of sources have completed an epoch, or have nothing more to do.
+    #[doc(hidden)]
+    pub fn has_come_to(&self, epoch: Epoch) -> bool {
+        let has_come = |node: &NodeProgress| node.kind == NodeKind::Source || node.ended || node.epoch >= epoch;
+        self.control.snapshots().iter().all(|core| !core.nodes.is_empty() && core.nodes.iter().all(has_come))
+    }
+
+    /// Sources that have had no rows for some seconds while a downstream node waits for event time, so that windows stay open.
+    #[must_use]
+    pub fn silent_sources(&self) -> Vec<SilentSource> {
+        if self.is_finished() { Vec::new() } else { silent_sources(&without_idle(self.control.snapshots())) }
+    }
+
+    /// The queues of each core's nodes.
+    #[must_use]
+    pub fn queues(&self) -> Vec<QueueUse> {
+        self.control.snapshots().iter().map(|snapshot| snapshot.queue).collect()
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if self.ended.get_mut().unwrap_or_else(PoisonError::into_inner).is_none() {
+            self.abort();
+            drop(self.wait());
+        }
+    }
+}
+
+fn check(options: &JobOptions, placement: Placement) -> Result<()> {
+    let limits = [
+        ("workers", placement.workers as u64, placement.worker as u64 + 1, WORKERS_MAX as u64),
+        ("cores", options.cores as u64, 1, (JobOptions::CORES_MAX / placement.workers.max(1)) as u64),
+        ("max_parallelism", u64::from(options.max_parallelism), 1, 1 << 16),
+        ("interval_ms", options.interval_ms, 1, 3_600_000),
+        ("poll_rows", options.poll_rows as u64, 1, 1 << 24),
+    ];
+    if let Some((name, value, least, most)) = limits.iter().find(|(_, value, least, most)| value < least || value > most) {
+        return Err(Diagnostic::new(Code::InvalidConfig, format!("{name} is {value}, but must be between {least} and {most}")));
+    }
+    let budget_bytes = options.memory_bytes / options.cores;
+    if options.state_directory.is_some() && budget_bytes < BUDGET_BYTES_MIN {
+        let message = format!(
+            "memory is {budget_bytes} bytes a core, but with a state directory a core needs {BUDGET_BYTES_MIN} bytes at least"
+        );
+        return Err(Diagnostic::new(Code::InvalidConfig, message).hint("give the job more memory (`--memory`), or fewer cores"));
+    }
+    Ok(())
+}

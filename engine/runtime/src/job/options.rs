@@ -1,0 +1,106 @@
+//! How a job runs.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use tiderace_storage::PressureGauge;
+
+use crate::checkpoint::CheckpointOptions;
+use crate::cores::env::EnvFactory;
+
+/// How a job runs; [`Default`] is throughput mode on one core.
+#[derive(Clone)]
+pub struct JobOptions {
+    /// The job's name, in thread names and messages.
+    pub name: String,
+    /// Ring 0 threads in this process; 1 to 256 over all workers.
+    pub cores: usize,
+    /// Bytes that the state of all cores together may take. Queued rows share it: up to an eighth, less when state needs more.
+    pub memory_bytes: usize,
+    /// A directory for state larger than `memory_bytes`: each core writes pages of its tables there and loads them on demand. Scratch,
+    /// emptied at the start and the end. `None`: state that doesn't fit ends the job.
+    pub state_directory: Option<PathBuf>,
+    /// Where the job keeps checkpoints, and resumes from the last one; `None`: it always starts from scratch. Not yet supported
+    /// together with [`Self::state_directory`].
+    pub checkpoints: Option<CheckpointOptions>,
+    /// Whether to try io_uring for the state directory. If disabled or unavailable, I/O runs on threads.
+    pub io_uring: bool,
+    /// The memory pressure of the process. Under pressure, state with a directory keeps less in memory.
+    pub pressure: PressureGauge,
+    /// The length of an epoch, ms: 2–10 in latency mode, 100 by default.
+    pub interval_ms: u64,
+    /// Whether each core stays on one CPU. Without effect unless the process may use exactly as many CPUs as it has cores: other
+    /// CPUs may be shared with processes that would choose the same ones.
+    pub pin: bool,
+    /// The number of vnodes: how finely keys can be spread over cores, for the job's whole life. 1 to 65,536.
+    pub max_parallelism: u32,
+    /// Maximum bytes queued on one edge between two cores before the sender waits. The core's queue budget is divided among its
+    /// edges, so the total doesn't grow with their number.
+    pub edge_bytes_max: usize,
+    /// Rows requested from a source per poll.
+    pub poll_rows: usize,
+    /// Rows for one destination that are gathered before they are sent to another core (fewer when it is idle, and at each mark).
+    pub exchange_rows: usize,
+    /// How long a core without work polls before it sleeps, µs.
+    pub spin_us: u64,
+    /// The start of epoch 1, µs since 1970; `None`: now. When that is later than now the job's clock begins there too, and runs
+    /// at half speed until the machine's has caught up.
+    pub start_us: Option<i64>,
+    /// The environment of each core; `None`: the machine's clock.
+    pub env: Option<EnvFactory>,
+}
+
+impl JobOptions {
+    /// The maximum number of cores.
+    pub const CORES_MAX: usize = 256;
+
+    /// Small batches and epochs of 5 ms.
+    #[must_use]
+    pub fn latency() -> Self {
+        Self { interval_ms: 5, poll_rows: 1024, exchange_rows: 512, spin_us: 50, ..Self::default() }
+    }
+}
+
+impl Default for JobOptions {
+    fn default() -> Self {
+        Self {
+            name: "job".to_owned(),
+            cores: 1,
+            memory_bytes: 1 << 30,
+            state_directory: None,
+            checkpoints: None,
+            io_uring: true,
+            pressure: PressureGauge::default(),
+            interval_ms: 100,
+            pin: true,
+            max_parallelism: 256,
+            edge_bytes_max: 4 << 20,
+            poll_rows: 8192,
+            exchange_rows: 4096,
+            spin_us: 0,
+            start_us: None,
+            env: None,
+        }
+    }
+}
+
+impl fmt::Debug for JobOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobOptions")
+            .field("name", &self.name)
+            .field("cores", &self.cores)
+            .field("memory_bytes", &self.memory_bytes)
+            .field("state_directory", &self.state_directory)
+            .field("checkpoints", &self.checkpoints)
+            .field("io_uring", &self.io_uring)
+            .field("interval_ms", &self.interval_ms)
+            .field("pin", &self.pin)
+            .field("max_parallelism", &self.max_parallelism)
+            .field("edge_bytes_max", &self.edge_bytes_max)
+            .field("poll_rows", &self.poll_rows)
+            .field("exchange_rows", &self.exchange_rows)
+            .field("spin_us", &self.spin_us)
+            .field("start_us", &self.start_us)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,40 @@
+//! Job status for holders that must not keep the job alive: its own threads, and callers waiting for them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
+
+use crate::error::Diagnostic;
+use crate::job::control::Control;
+
+/// A status handle that doesn't keep the job alive.
+#[derive(Clone, Debug)]
+pub struct Pulse {
+    pub(crate) control: Arc<Control>,
+    pub(crate) running: Arc<AtomicUsize>,
+}
+
+impl Pulse {
+    /// Whether all threads of the job must exit immediately.
+    pub fn is_aborted(&self) -> bool {
+        self.control.is_aborted()
+    }
+
+    /// Whether all cores have ended. Writer threads may still have pending output.
+    pub fn is_finished(&self) -> bool {
+        self.running.load(Ordering::Acquire) == 0
+    }
+
+    /// The first failure.
+    pub fn failure(&self) -> Option<Diagnostic> {
+        self.control.failure()
+    }
+
+    /// Calls `waker` when the last core ends; at once if it has.
+    pub fn call_at_end(&self, waker: Waker) {
+        self.control.call_at_end(waker);
+        if self.is_finished() {
+            self.control.wake_at_end();
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Runs a [`graph::Graph`] as a [`Job`], in this process alone or as one [`Worker`] of several.
+
+pub use tiderace_protocol as protocol;
+pub use tiderace_protocol::{Outcome, StopReason};
+
+#[doc(hidden)]
+pub use crate::checkpoint::positions;
+pub use crate::checkpoint::{CheckpointOptions, CheckpointStats, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
+pub use crate::cluster::{NetworkStats, Worker};
+pub use crate::cores::env;
+pub use crate::exchange::scatter;
+#[doc(inline)]
+pub use crate::graph;
+pub use crate::job::Job;
+#[doc(hidden)]
+pub use crate::job::control::panicked;
+pub use crate::job::options::JobOptions;
+pub use crate::job::profile::{HotKey, NodeProfile, Profile};
+pub use crate::job::progress::{
+    CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo,
+};
+#[doc(hidden)]
+pub use crate::job::pulse::Pulse;
+#[allow(deprecated, reason = "released names")]
+pub use crate::legacy::*;
