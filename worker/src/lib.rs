@@ -9,37 +9,19 @@
 //! binary reads arguments, environment and signals once and passes them down as values.
 #![forbid(unsafe_code)]
 
-mod app;
-pub mod book;
-pub mod command;
-mod connectors;
-mod counters;
-mod device_probe;
-pub mod error_pages;
-pub mod exit;
-mod group;
+mod cli;
 mod inspect;
-pub mod job_file;
+mod job;
 mod job_test;
-mod left_out;
-pub mod listing;
-pub mod machine;
-mod plan_check;
-mod plan_picture;
-mod planning;
-mod pod_folders;
-pub mod progress;
+mod output;
 mod query;
-pub mod report;
-pub mod result_table;
+mod reference;
 mod run;
-mod secret_files;
 pub mod serve;
-mod slots;
-pub mod summary;
-mod termination;
-pub mod text_table;
 mod top;
 mod workers;
 
-pub use app::main_with_arguments;
+pub use cli::{args as command, exit, main_with_arguments};
+pub use job::{job_file, machine};
+pub use output::{progress, report, result_table, summary, text_table};
+pub use reference::{book, error_pages, listing};

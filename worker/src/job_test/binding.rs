@@ -21,7 +21,7 @@ use super::document::invalid;
 use super::job::{TestedJob, given_columns};
 use super::sink_rows::{SinkColumns, SinkRow};
 use super::test_file::{Case, Named, Row, Rows, Step, Wanted};
-use crate::app::Console;
+use crate::cli::Console;
 
 /// The limit on a case's input rows, and on its expected rows per sink.
 pub(super) const ROWS_MAX: usize = 100_000;

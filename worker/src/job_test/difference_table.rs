@@ -5,8 +5,8 @@ use tiderace_engine::connect::RowKind;
 use super::cells::for_people;
 use super::comparison::{Comparison, Difference};
 use super::sink_rows::{SinkColumns, SinkRow};
-use crate::progress::grouped;
-use crate::text_table::TextTable;
+use crate::output::progress::grouped;
+use crate::output::text_table::TextTable;
 
 /// The most rows that are shown; the rest is counted.
 const SHOWN_MAX: usize = 50;

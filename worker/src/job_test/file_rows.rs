@@ -13,7 +13,7 @@ use tiderace_engine::sql::closest_name;
 
 use super::document::invalid;
 use super::test_file::FileRows;
-use crate::app::Console;
+use crate::cli::Console;
 
 /// The number of rows requested per poll.
 const POLL_ROWS: usize = 8192;

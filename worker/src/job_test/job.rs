@@ -13,9 +13,9 @@ use tiderace_engine::plan::{JobPlan, JobTable};
 use tiderace_engine::runtime::graph::{NodeSpec, Role, SourceSpec};
 use tiderace_engine::sql::{self, StatementKind};
 
-use crate::job_file::JobFile;
-use crate::planning::{self, Given};
-use crate::report::Located;
+use crate::job::job_file::JobFile;
+use crate::job::planning::{self, Given};
+use crate::output::report::Located;
 
 /// The placeholder for variables that only a connector needs. It is valid as a path, a number or a name.
 const UNNEEDED: &str = "1";

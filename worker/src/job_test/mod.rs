@@ -42,11 +42,11 @@ use self::job::{Refusal, TestedJob};
 use self::outcome::{Outcome, Suite};
 use self::test_file::{Case, Count, Rows, TestFile};
 use self::update::Edit;
-use crate::app::Console;
-use crate::command::{LogFormat, TestArgs};
-use crate::exit::Exit;
-use crate::job_file::{SourceText, read_text};
-use crate::report::Located;
+use crate::cli::Console;
+use crate::cli::args::{LogFormat, TestArgs};
+use crate::cli::exit::Exit;
+use crate::job::job_file::{SourceText, read_text};
+use crate::output::report::Located;
 
 /// Runs the tests that `arguments` name.
 pub(crate) fn run(console: &Console, arguments: &TestArgs) -> Exit {

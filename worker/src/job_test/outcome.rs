@@ -6,7 +6,7 @@ use clap::builder::styling::{AnsiColor, Style};
 use serde_json::json;
 
 use super::difference_table::rows;
-use crate::command::LogFormat;
+use crate::cli::args::LogFormat;
 
 /// One case.
 #[derive(Debug)]

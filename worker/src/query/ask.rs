@@ -12,12 +12,12 @@ use super::interrupt::Interrupt;
 use super::output::Output;
 use super::target::Target;
 use super::waiting::Waiting;
-use crate::app::Console;
-use crate::command::AnswerFormat;
-use crate::exit::Exit;
-use crate::job_file::SourceText;
-use crate::machine;
-use crate::report::Located;
+use crate::cli::Console;
+use crate::cli::args::AnswerFormat;
+use crate::cli::exit::Exit;
+use crate::job::job_file::SourceText;
+use crate::job::machine;
+use crate::output::report::Located;
 
 /// The memory limit of queries when the available memory is unknown.
 const MEMORY_BYTES: u64 = 1 << 30;

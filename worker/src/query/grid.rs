@@ -12,10 +12,10 @@ use tiderace_engine::plan::batch::Answer;
 use tiderace_engine::time::Zone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-use crate::command::RowsShown;
-use crate::progress::grouped;
-use crate::result_table::to_local_time;
-use crate::text_table::shown;
+use crate::cli::args::RowsShown;
+use crate::output::progress::grouped;
+use crate::output::result_table::to_local_time;
+use crate::output::text_table::shown;
 
 /// Column widths come from this many leading rows; wider cells in later rows shift the rest of their line.
 const ALIGNED_ROWS: usize = 10_000;

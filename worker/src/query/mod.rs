@@ -26,10 +26,10 @@ use self::grid::Screen;
 use self::interrupt::Interrupt;
 use self::stdin::Input;
 use self::target::Target;
-use crate::app::Console;
-use crate::command::{AnswerFormat, QueryArgs, SchemaArgs, format_extension};
-use crate::exit::Exit;
-use crate::job_file::SourceText;
+use crate::cli::Console;
+use crate::cli::args::{AnswerFormat, QueryArgs, SchemaArgs, format_extension};
+use crate::cli::exit::Exit;
+use crate::job::job_file::SourceText;
 
 pub(crate) use shell::shell;
 

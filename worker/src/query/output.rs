@@ -16,9 +16,9 @@ use tiderace_engine::plan::batch::{Answer, Reply};
 use super::grid::{Grid, Screen};
 use super::target::Target;
 use super::waiting::Waiting;
-use crate::app::Console;
-use crate::command::AnswerFormat;
-use crate::text_table::TextTable;
+use crate::cli::Console;
+use crate::cli::args::AnswerFormat;
+use crate::output::text_table::TextTable;
 
 /// How one answer is written.
 pub struct Output {

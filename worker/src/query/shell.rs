@@ -14,10 +14,10 @@ use super::grid::Screen;
 use super::interrupt::Interrupt;
 use super::target::Target;
 use super::words::{COMMANDS, Words};
-use crate::app::Console;
-use crate::command::{AnswerFormat, SchemaArgs};
-use crate::exit::Exit;
-use crate::job_file::SourceText;
+use crate::cli::Console;
+use crate::cli::args::{AnswerFormat, SchemaArgs};
+use crate::cli::exit::Exit;
+use crate::job::job_file::SourceText;
 
 /// The maximum number of history entries.
 const HISTORY_MAX: usize = 10_000;

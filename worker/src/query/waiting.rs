@@ -8,9 +8,9 @@ use std::time::Duration;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tiderace_engine::plan::batch::Reading;
 
-use crate::app::Console;
-use crate::command::LogFormat;
-use crate::progress::grouped;
+use crate::cli::Console;
+use crate::cli::args::LogFormat;
+use crate::output::progress::grouped;
 
 /// Queries faster than this show no progress.
 const PATIENCE: Duration = Duration::from_millis(800);

@@ -19,7 +19,7 @@ use super::Requests;
 use super::answer::{self, Refusal};
 use super::host::Host;
 use super::listener::Caller;
-use crate::plan_check;
+use crate::job::plan_check;
 
 /// How long a request may take, its body included.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);

@@ -145,8 +145,10 @@ impl Exceptions {
             let node = progress.nodes.iter().find(|node| node.name == one.node);
             let message = match node.and_then(|node| node.last_rejected.iter().find(|last| last.code == one.code)) {
                 Some(last) => {
-                    let place =
-                        last.position.map(|line| format!(", {} {line}", crate::left_out::unit(&last.origin))).unwrap_or_default();
+                    let place = last
+                        .position
+                        .map(|line| format!(", {} {line}", crate::output::dropped_rows::unit(&last.origin)))
+                        .unwrap_or_default();
                     format!("`{}`: {}: {} ({}{place})", one.node, one.code.title(), last.message, last.origin)
                 }
                 None => format!("`{}`: {}", one.node, one.code.title()),

@@ -19,9 +19,9 @@ use super::exceptions::{Exceptions, Refused};
 use super::fence::{Fence, Stale};
 use super::notices::Notices;
 use super::tally::{Load, Tally};
-use crate::counters::without_state;
-use crate::group::{Group, Refusals, RunEnd};
-use crate::slots::Slots;
+use crate::job::counters::without_state;
+use crate::job::group::{Group, Refusals, RunEnd};
+use crate::job::slots::Slots;
 
 /// How often a job is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -80,7 +80,7 @@ pub(crate) struct Moment {
     pub planned: Option<Planned>,
     pub tally: Tally,
     pub silent: Vec<SilentSource>,
-    pub connectors: Vec<crate::connectors::ConnectorReport>,
+    pub connectors: Vec<crate::job::connectors::ConnectorReport>,
     pub slots: Vec<(String, Slot)>,
     pub queues: Vec<QueueUse>,
     pub exceptions_total: u64,
@@ -418,7 +418,7 @@ impl Host {
         .entered();
         let mut logged: Vec<(Refused, Instant)> = Vec::new();
         let opened = self.poll(group, &job, &mut logged);
-        self.warn(&crate::connectors::at_end(&job.connectors()));
+        self.warn(&crate::job::connectors::at_end(&job.connectors()));
         let end = group.end_of(&job, || self.is_asked_to_stop());
         self.observe(&job, &mut logged);
         self.write_exceptions(true);
@@ -458,8 +458,8 @@ impl Host {
         if let RunEnd::Failed(error) = &end {
             let told = refused.map_or_else(|| error.clone(), |record| record.told_with(error.clone()));
             let [problem, told] = [error.clone(), told].map(|error| match self.hidden.get() {
-                Some(secrets) => crate::plan_check::problem(&secrets.redact_diagnostic(error), None),
-                None => crate::plan_check::problem(&error, None),
+                Some(secrets) => crate::job::plan_check::problem(&secrets.redact_diagnostic(error), None),
+                None => crate::job::plan_check::problem(&error, None),
             });
             self.fail_with_details(problem, told);
         }
@@ -470,7 +470,7 @@ impl Host {
     fn poll(&self, group: &Group, job: &Job, logged: &mut Vec<(Refused, Instant)>) -> Option<Instant> {
         let mut opening = Some(tracing::info_span!("open", job = %self.job, epoch = self.epoch));
         let mut opened: Option<Instant> = None;
-        let mut waits = crate::connectors::Waits::default();
+        let mut waits = crate::job::connectors::Waits::default();
         let mut awaited = None;
         while !job.is_settled() {
             self.warn(&waits.news(&job.connectors()));
@@ -498,7 +498,7 @@ impl Host {
             return;
         }
         let refused = lock(&self.facts).refusals.news(&group.status());
-        for problem in refused.iter().map(|error| crate::plan_check::problem(error, None)) {
+        for problem in refused.iter().map(|error| crate::job::plan_check::problem(error, None)) {
             tracing::warn!(code = problem.code, hint = problem.hint, "{}", problem.message);
             lock(&self.exceptions).add(String::new(), problem, 1, now_ms());
         }
@@ -636,7 +636,7 @@ impl Host {
     /// The full response of `/v1/status`.
     pub fn full_status(&self) -> FullStatusReply {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
-        let mut reply = FullStatusReply::new(self.status(), silent.iter().map(crate::progress::silent_reply).collect());
+        let mut reply = FullStatusReply::new(self.status(), silent.iter().map(crate::output::progress::silent_reply).collect());
         let (checkpoints, mut partitions) = (self.tally().checkpoints, self.partitions());
         partitions.retain(|_, splits| !splits.is_empty());
         let facts = lock(&self.facts);

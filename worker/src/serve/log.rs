@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
-use crate::command::ServeArgs;
+use crate::cli::args::ServeArgs;
 
 /// The secrets to redact, set once they are known.
 pub(crate) type Hidden = Arc<OnceLock<Secrets>>;

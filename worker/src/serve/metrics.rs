@@ -15,9 +15,9 @@ use tiderace_engine::runtime::{JobProgress, NodeKind, SilentSource};
 use super::host::{Host, Kept, Moment, Planned, now_ms, watermark_us};
 use super::tally::Tally;
 use super::tls::CertificateCounts;
-use crate::connectors::ConnectorReport;
-use crate::group::Group;
-use crate::machine;
+use crate::job::connectors::ConnectorReport;
+use crate::job::group::Group;
+use crate::job::machine;
 
 /// Whether a value only grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,7 +233,7 @@ fn connectors(page: &Page, silent: &[SilentSource], told: &[ConnectorReport]) ->
         page.set(HELD, &[&silent.source, silent.split.as_deref().unwrap_or_default()], silent.time.as_secs_f64())?;
     }
     for (kind, name, status) in told {
-        let labels = [name.as_str(), crate::connectors::kind_name(*kind)];
+        let labels = [name.as_str(), crate::job::connectors::kind_name(*kind)];
         page.set(WAITING, &labels, f64::from(status.waits_for.is_some()))?;
         if let Some(behind) = status.behind {
             page.set(BEHIND, &labels, behind as f64)?;

@@ -28,6 +28,7 @@ mod peers;
 mod runs;
 mod start;
 mod tally;
+pub(crate) mod termination;
 mod tls;
 mod work_directory;
 
@@ -49,11 +50,11 @@ pub use metrics::{METRICS, MetricKind, MetricSpec, metrics_markdown};
 pub use openapi::{document_text as openapi_text, markdown as openapi_markdown};
 pub(crate) use work_directory::replace_file;
 
-use crate::app::Console;
-use crate::command::{ServeArgs, ServeFlags};
-use crate::exit::Exit;
-use crate::job_file::JobFile;
-use crate::{plan_check, termination};
+use crate::cli::Console;
+use crate::cli::args::{ServeArgs, ServeFlags};
+use crate::cli::exit::Exit;
+use crate::job::job_file::JobFile;
+use crate::job::plan_check;
 
 use self::health::Health;
 use self::host::Host;

@@ -8,7 +8,7 @@ use tiderace_crds::admin::Notice;
 use tiderace_engine::connect::Slot;
 use tiderace_engine::runtime::SilentSource;
 
-use crate::connectors::{ConnectorReport, kind_name};
+use crate::job::connectors::{ConnectorReport, kind_name};
 
 /// How long a silence or a wait lasts before it is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(30);

@@ -11,8 +11,8 @@ use tiderace_protocol::{Outcome, State, StopReason};
 
 use super::listener;
 use super::tls::Certificates;
-use crate::command::ServeFlags;
-use crate::group::Group;
+use crate::cli::args::ServeFlags;
+use crate::job::group::Group;
 
 /// Stands for a worker's ordinal in `--peers`.
 const PLACEHOLDER: &str = "{ordinal}";
@@ -148,7 +148,7 @@ mod tests {
     use clap::{CommandFactory, FromArgMatches};
 
     use super::*;
-    use crate::command::Cli;
+    use crate::cli::args::Cli;
 
     fn place(arguments: &str) -> Result<(usize, Vec<String>, u16), String> {
         let matches = Cli::command().get_matches_from(format!("tiderace serve {arguments}").split(' '));

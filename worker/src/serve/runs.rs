@@ -17,12 +17,12 @@ use super::peers::Membership;
 use super::start::Start;
 use super::work_directory::{WorkDirectory, remove_file};
 use super::{end_mark, exceptions, fence, owner};
-use crate::command::ServeArgs;
-use crate::group::{self, Backoff, Group, RunEnd};
-use crate::job_file::JobFile;
-use crate::planning::{self, Demand, Given};
-use crate::slots::Slots;
-use crate::{machine, plan_check, secret_files};
+use crate::cli::args::ServeArgs;
+use crate::job::group::{self, Backoff, Group, RunEnd};
+use crate::job::job_file::JobFile;
+use crate::job::planning::{self, Demand, Given};
+use crate::job::slots::Slots;
+use crate::job::{machine, plan_check, secret_files};
 
 /// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
 const STATE_MEMORY_PERCENT: u64 = 60;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_engine::runtime::{Job, JobProgress};
 
-use crate::counters;
+use crate::job::counters;
 
 /// The period over which the load of the cores is averaged.
 const LOAD_PERIOD: Duration = Duration::from_secs(5);

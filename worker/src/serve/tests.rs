@@ -24,9 +24,9 @@ use super::host::{Host, Planned};
 use super::listener::{self, Limits};
 use super::tls::Certificates;
 use super::{Requests, admin, answer};
-use crate::group::{self, Group, RunEnd};
-use crate::job_file::{JobFile, SourceText};
-use crate::planning::{self, Given};
+use crate::job::group::{self, Group, RunEnd};
+use crate::job::job_file::{JobFile, SourceText};
+use crate::job::planning::{self, Given};
 
 /// How long anything may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tiderace_engine::error::{Code, Diagnostic};
 use unicode_width::UnicodeWidthStr;
 
-use crate::app::Console;
-use crate::command::TopArgs;
-use crate::exit::Exit;
+use crate::cli::Console;
+use crate::cli::args::TopArgs;
+use crate::cli::exit::Exit;
 
 pub(crate) use sample::Sample;
 pub(crate) use socket::Socket;

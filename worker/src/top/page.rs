@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Sample;
-use crate::progress::{bytes, duration, grouped, short_count, timestamp};
-use crate::text_table::TextTable;
+use crate::output::progress::{bytes, duration, grouped, short_count, timestamp};
+use crate::output::text_table::TextTable;
 
 /// The width of a core's bar.
 const BAR_CHARS: usize = 20;

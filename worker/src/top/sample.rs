@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tiderace_engine::runtime::{Job, JobProgress, NodeKind};
 
-use crate::progress::silence_text;
+use crate::output::progress::silence_text;
 
 /// A core is the bottleneck when it works for more than this share of its time.
 const BUSY_SHARE: f64 = 0.85;

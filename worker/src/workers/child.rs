@@ -18,14 +18,15 @@ use tiderace_engine::runtime::{CheckpointOptions, Job, JobOptions, find_checkpoi
 use super::directory::WorkerDirectory;
 use super::messages::{self, Assignment, Counts, End, Order, Report};
 use super::results;
-use crate::connectors::{self, Waits};
-use crate::exit::Exit;
-use crate::group::{self, Backoff, Group, RunEnd};
-use crate::job_file::JobFile;
-use crate::planning::{self, Given};
-use crate::progress::Silences;
-use crate::slots::Slots;
-use crate::{run, secret_files};
+use crate::cli::exit::Exit;
+use crate::job::connectors::{self, Waits};
+use crate::job::group::{self, Backoff, Group, RunEnd};
+use crate::job::job_file::JobFile;
+use crate::job::planning::{self, Given};
+use crate::job::secret_files;
+use crate::job::slots::Slots;
+use crate::output::progress::Silences;
+use crate::run;
 
 /// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
 pub(crate) const COMMAND: &str = "run-worker";
@@ -157,7 +158,7 @@ impl Child {
             CheckpointOptions { reopens_finished: job.exports_views, ..checkpoint_options(&file, &given, &plan, &own) };
         let found = find_checkpoint(&checkpoints, all_cores, job.max_parallelism)?;
         let group = self.join(&own, found.map_or(0, |found| found.version))?;
-        let worker = group.worker(&crate::plan_check::plan_hash(&plan, &file), job.expects_checkpoint);
+        let worker = group.worker(&crate::job::plan_check::plan_hash(&plan, &file), job.expects_checkpoint);
         let options = JobOptions {
             name: job.name.clone(),
             cores: job.cores,

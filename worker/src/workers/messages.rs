@@ -13,8 +13,8 @@ use tiderace_engine::operators::{LastRejected, Watermark};
 use tiderace_engine::runtime::{CoreProgress, Job, JobProgress, NodeProgress};
 
 use super::certificates::Pem;
-use crate::job_file::JOB_BYTES_MAX;
-use crate::progress::silence_text;
+use crate::job::job_file::JOB_BYTES_MAX;
+use crate::output::progress::silence_text;
 
 /// Fits the largest job, with every character escaped.
 const MESSAGE_BYTES_MAX: u64 = 8 * JOB_BYTES_MAX;
@@ -182,7 +182,7 @@ impl Counts {
             sent_rows: network.sent_rows,
             sent_bytes: network.sent_bytes,
             is_open: job.is_open(),
-            memory_peak_bytes: crate::machine::memory_peak_bytes(),
+            memory_peak_bytes: crate::job::machine::memory_peak_bytes(),
             ..Self::default()
         }
     }

@@ -31,18 +31,18 @@ use self::certificates::Pem;
 use self::directory::{Directory, Record, Shape, WorkerDirectory};
 use self::messages::{Assignment, End};
 use self::supervisor::Supervisor;
-use crate::app::Console;
-use crate::command::{LogFormat, RunArgs};
-use crate::exit::Exit;
-use crate::job_file::JobFile;
-use crate::left_out::LeftOut;
-use crate::planning::{self, Demand, Given};
-use crate::progress::{bytes, grouped};
-use crate::report::Located;
+use crate::cli::Console;
+use crate::cli::args::{LogFormat, RunArgs};
+use crate::cli::exit::Exit;
+use crate::job::job_file::JobFile;
+use crate::job::planning::{self, Demand, Given};
+use crate::job::{machine, plan_check};
+use crate::output::dropped_rows::LeftOut;
+use crate::output::progress::{bytes, grouped};
+use crate::output::report::Located;
+use crate::output::summary::{Ending, Summary};
 use crate::run::{self, Screen, Totals};
-use crate::summary::{Ending, Summary};
 use crate::top::{self, Sample, Socket};
-use crate::{machine, plan_check};
 
 /// How often the progress is updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -16,8 +16,8 @@ use tiderace_engine::runtime::{CoreProgress, JobProgress, NodeKind, NodeProgress
 
 use super::messages::{Assignment, Counts, End, Report};
 use super::process::{Event, Process};
-use crate::connectors::ConnectorReport;
-use crate::counters;
+use crate::job::connectors::ConnectorReport;
+use crate::job::counters;
 
 /// How often workers are restarted without a new checkpoint in between, and in all.
 const RESTARTS_WITHOUT_CHECKPOINT_MAX: u32 = 10;

@@ -109,7 +109,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::UnsupportedSetting, Plan("SET 'table.exec.mini-batch.enabled' = 'true'; SELECT id FROM t")),
     (Code::UnsupportedJavaClass, Plan("CREATE FUNCTION f AS 'com.example.F'")),
     (Code::UnknownHint, Plan("SELECT /*+ BROADCASD(t) */ id FROM t")),
-    (Code::OtherInFlink, Elsewhere("worker/src/plan_check.rs", "what_means_something_else_in_flink_is_a_warning")),
+    (Code::OtherInFlink, Elsewhere("worker/src/job/plan_check.rs", "what_means_something_else_in_flink_is_a_warning")),
     (Code::InvalidTimeJoin, Plan("SELECT a.id FROM t a ASOF JOIN t b ON a.k = b.k")),
     (
         Code::QueryTooLarge,
@@ -142,7 +142,7 @@ const CASES: &[(Code, Reach)] = &[
             "CREATE TABLE f (id BIGINT, k STRING) WITH ('connector' = 'filesystem', 'path' = '${dir}/delete.json', 'format' = 'debezium-json'); SELECT k, count(*) AS n FROM f GROUP BY k",
         ),
     ),
-    (Code::LateRow, Elsewhere("worker/src/summary.rs", "people_read_every_count")),
+    (Code::LateRow, Elsewhere("worker/src/output/summary.rs", "people_read_every_count")),
     (
         Code::DuplicateKey,
         Run(
@@ -194,7 +194,7 @@ const CASES: &[(Code, Reach)] = &[
         ),
     ),
     (Code::NoColumns, Cli(&["query", "SELECT * FROM '/dev/null'"], "")),
-    (Code::OutputNotKept, Elsewhere("worker/src/plan_check.rs", "files_that_go_with_the_pod_are_a_warning")),
+    (Code::OutputNotKept, Elsewhere("worker/src/job/plan_check.rs", "files_that_go_with_the_pod_are_a_warning")),
     (Code::SinkPoisoned, Elsewhere("engine/connect/src/connect/filesystem/tests.rs", "Code::SinkPoisoned")),
     (Code::BadRecord, Run(concat!(file!("cut.json"), "SELECT id FROM f"))),
     (Code::BadUtf8, Run(concat!(file!("bytes.json"), "SELECT k FROM f"))),

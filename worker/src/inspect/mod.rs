@@ -1,5 +1,7 @@
 //! `tiderace inspect`: describes log and checkpoint files, as text or JSON, without changing them.
 
+mod device_probe;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -11,12 +13,11 @@ use tiderace_storage::inspect::{
 };
 use tiderace_storage::{FileDevice, Log, ReadOnlyDevice, RepairPolicy, RepairReport, Wal};
 
-use crate::app::Console;
-use crate::command::{InspectArgs, InspectKind, RepairKind};
-use crate::device_probe;
-use crate::exit::Exit;
+use crate::cli::Console;
+use crate::cli::args::{InspectArgs, InspectKind, RepairKind};
+use crate::cli::exit::Exit;
+use crate::output::text_table::TextTable;
 use crate::serve::exceptions;
-use crate::text_table::TextTable;
 
 /// The findings as text and as JSON, and whether anything is damaged.
 struct Answer {
@@ -580,6 +581,6 @@ mod tests {
         checkpoints.commit(1, &Image::of(&shard, 4), b"note").unwrap();
         drop(checkpoints);
         let shown = answer(&arguments(InspectKind::Kv, other.path())).unwrap();
-        assert!(shown.is_damaged && shown.text.contains("no table of sessions"), "{}", shown.text);
+        assert!(shown.is_damaged && shown.text.contains("not a valid table of sessions"), "{}", shown.text);
     }
 }

@@ -2,8 +2,9 @@
 
 use tiderace_engine::error::Code;
 
-use crate::command::ListFormat;
-use crate::{listing, serve};
+use crate::cli::args::ListFormat;
+use crate::reference::listing;
+use crate::serve;
 
 const SUMMARY: &str = "\
 # Summary
@@ -173,11 +174,11 @@ mod tests {
             .map(|page| page.strip_prefix(docs()).unwrap().display().to_string())
             .filter(|page| page != "SUMMARY.md" && !summary.contains(&format!("({page})")))
             .collect();
-        assert!(missing.is_empty(), "not in SUMMARY of worker/src/book.rs: {missing:?}");
+        assert!(missing.is_empty(), "not in SUMMARY of worker/src/reference/book.rs: {missing:?}");
         let mut links: Vec<_> = summary.split("](").skip(1).filter_map(|rest| rest.split(')').next()).collect();
         links.sort_unstable();
         let twice: Vec<_> = links.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
-        assert!(twice.is_empty(), "twice in SUMMARY of worker/src/book.rs: {twice:?}");
+        assert!(twice.is_empty(), "twice in SUMMARY of worker/src/reference/book.rs: {twice:?}");
     }
 
     /// Every relative link of a page leads to a file.

@@ -7,9 +7,9 @@ use tiderace_engine::error::{Diagnostic, Diagnostics};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
 
-use crate::command::{CheckArgs, JobArgs};
-use crate::job_file::{JobFile, SourceText};
-use crate::planning::{self, Given};
+use crate::cli::args::{CheckArgs, JobArgs};
+use crate::job::job_file::{JobFile, SourceText};
+use crate::job::planning::{self, Given};
 
 /// The maximum number of errors in a reply.
 pub(crate) const PROBLEMS_MAX: usize = 50;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::Serialize;
 use tiderace_engine::error::Code;
 
-use crate::command::LogFormat;
-use crate::progress::{bytes, duration, grouped, short_count};
+use crate::cli::args::LogFormat;
+use crate::output::progress::{bytes, duration, grouped, short_count};
 
 /// The totals of a job that has ended.
 #[derive(Clone, Debug, Default, PartialEq)]

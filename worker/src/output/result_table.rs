@@ -13,8 +13,8 @@ use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::{QueryResult, ViewQuery};
 use tiderace_engine::time::Zone;
 
-use crate::progress::grouped;
-use crate::text_table::TextTable;
+use crate::output::progress::grouped;
+use crate::output::text_table::TextTable;
 
 /// How long a view may take to answer when its job has ended.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -1,5 +1,8 @@
 //! The entry point: parses the arguments, dispatches the command and writes its output.
 
+pub mod args;
+pub mod exit;
+
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
@@ -8,15 +11,16 @@ use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
 
-use crate::command::{CheckArgs, CheckFormat, Cli, Command, ExplainArgs, JobArgs, LogFormat, PlanFormat, RunFlags, ServeFlags};
-use crate::exit::Exit;
-use crate::job_file::{JobFile, SourceText};
-use crate::planning::{self, Demand, Given};
-use crate::report::{self, Located, Style};
-use crate::{
-    error_pages, inspect, job_test, listing, machine, plan_check, plan_picture, query, run, serve, slots, termination, top,
-    workers,
-};
+use crate::cli::args::{CheckArgs, CheckFormat, Cli, Command, ExplainArgs, JobArgs, LogFormat, PlanFormat, RunFlags, ServeFlags};
+use crate::cli::exit::Exit;
+use crate::job::job_file::{JobFile, SourceText};
+use crate::job::planning::{self, Demand, Given};
+use crate::job::{machine, plan_check, slots};
+use crate::output::plan_picture;
+use crate::output::report::{self, Located, Style};
+use crate::reference::{error_pages, listing};
+use crate::serve::termination;
+use crate::{inspect, job_test, query, run, serve, top, workers};
 
 /// Runs the command that the process's arguments name.
 #[must_use]
@@ -33,7 +37,7 @@ pub fn main_with_arguments() -> Exit {
     {
         return exit;
     }
-    let parsed = Cli::command().try_get_matches_from(crate::command::process_arguments());
+    let parsed = Cli::command().try_get_matches_from(crate::cli::args::process_arguments());
     let ran = parsed.and_then(|matches| match matches.subcommand_matches(slots::COMMAND) {
         Some(own) => {
             let console = Console::new(own.get_one::<LogFormat>("log").copied().unwrap_or(LogFormat::Text));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tiderace_crds::admin::{PlanCheckReply, Problem};
 
-use crate::plan_check;
+use crate::job::plan_check;
 
 /// The kubelet reads this many bytes of the file.
 pub(crate) const TERMINATION_BYTES_MAX: usize = 4096;

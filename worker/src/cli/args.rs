@@ -33,7 +33,7 @@ Exit codes: 0 done, 1 the job is wrong, 2 the command line is wrong, 3 the job f
 /// Streaming SQL on pinned cores: runs a job from a file, to the end of its input or until Ctrl-C.
 #[derive(Debug, Parser)]
 #[command(name = "tiderace", version, after_help = EXAMPLES, styles = STYLES, arg_required_else_help = true, max_term_width = 120)]
-#[command(subcommands = [crate::slots::command()])]
+#[command(subcommands = [crate::job::slots::command()])]
 pub struct Cli {
     /// How errors, progress and the summary are written to stderr
     #[arg(long, value_enum, default_value_t = LogFormat::Text, global = true, env = "TIDERACE_LOG_FORMAT", hide_env = true)]

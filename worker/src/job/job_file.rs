@@ -9,7 +9,7 @@ use tiderace_crds::{Cores, Manifest, MemorySize};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::format::encoding::{text_of, with_plain_line_ends};
 
-use crate::pod_folders::PodFolders;
+use crate::job::pod_folders::PodFolders;
 
 /// The largest job file that is read.
 pub const JOB_BYTES_MAX: u64 = 16 << 20;

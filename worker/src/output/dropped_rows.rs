@@ -6,8 +6,8 @@ use tiderace_engine::error::Code;
 use tiderace_engine::operators::LastRejected;
 use tiderace_engine::runtime::{JobProgress, NodeProgress};
 
-use crate::command::LogFormat;
-use crate::progress::grouped;
+use crate::cli::args::LogFormat;
+use crate::output::progress::grouped;
 
 /// The nodes that left out more rows than they kept; never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, R
 use serde::Serialize;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
 
-use crate::command::LogFormat;
-use crate::job_file::{JobFile, SourceText};
+use crate::cli::args::LogFormat;
+use crate::job::job_file::{JobFile, SourceText};
 
 /// The most errors that are shown; the rest is counted.
 pub const ERRORS_SHOWN_MAX: usize = 50;

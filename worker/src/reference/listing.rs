@@ -9,17 +9,17 @@ use tiderace_engine::functions;
 use tiderace_engine::operators::aggregate::AggregateFunction;
 use tiderace_engine::plan::SETTINGS;
 
-use crate::command::ListFormat;
-use crate::text_table::TextTable;
+use crate::cli::args::ListFormat;
+use crate::output::text_table::TextTable;
 
 fn connectors() -> Vec<ConnectorSpec> {
-    crate::connectors::all().specs().copied().collect()
+    crate::job::connectors::all().specs().copied().collect()
 }
 
 /// The formats of files and of records, by name.
 fn formats() -> Vec<FormatSpec> {
     let mut all = format::formats().to_vec();
-    all.extend(crate::connectors::all().formats().map(|of| of.spec).filter(|spec| format::format(spec.name).is_none()));
+    all.extend(crate::job::connectors::all().formats().map(|of| of.spec).filter(|spec| format::format(spec.name).is_none()));
     all.sort_by_key(|spec| spec.name);
     all
 }
@@ -45,7 +45,7 @@ pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String,
             ListFormat::Markdown => format_markdown(spec),
         });
     }
-    let spec = crate::connectors::all().specs().find(|spec| spec.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
+    let spec = crate::job::connectors::all().specs().find(|spec| spec.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
         let names: Vec<_> = connectors().iter().map(|spec| spec.name).collect();
         let formats: Vec<_> = formats().iter().map(|spec| spec.name).collect();
         format!("the connectors are: {}; the formats are: {}", names.join(", "), formats.join(", "))

@@ -9,9 +9,9 @@ use tiderace_engine::runtime::JobOptions;
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_protocol::WORKERS_MAX;
 
-use crate::command::JobArgs;
-use crate::job_file::JobFile;
-use crate::secret_files;
+use crate::cli::args::JobArgs;
+use crate::job::job_file::JobFile;
+use crate::job::secret_files;
 
 /// The number of cores of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ pub(crate) fn plan_in(
     let config = config(file, given);
     let (variables, secrets) = (given.variables.clone(), given.secrets.clone());
     plan::plan_with(
-        &crate::connectors::all(),
+        &crate::job::connectors::all(),
         edition,
         &file.sql,
         &PlanOptions { variables, secrets, config, cores, collect_results },
@@ -150,7 +150,7 @@ pub(crate) fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> 
 
 /// The job's definition, with which checkpoints are compared: its statements, and values outside of them that change their meaning.
 pub(crate) fn definition(file: &JobFile, given: &Given) -> String {
-    plan::definition_with(&crate::connectors::all(), Edition::default(), &file.sql, &given.variables, &config(file, given))
+    plan::definition_with(&crate::job::connectors::all(), Edition::default(), &file.sql, &given.variables, &config(file, given))
 }
 
 /// How a job resumes from checkpoints of an earlier edition.
@@ -170,7 +170,7 @@ pub(crate) fn earlier(
     has: impl FnOnce(&str) -> bool,
 ) -> Result<Option<Earlier>, Diagnostics> {
     let definition =
-        plan::definition_with(&crate::connectors::all(), Edition::First, &file.sql, &given.variables, &config(file, given));
+        plan::definition_with(&crate::job::connectors::all(), Edition::First, &file.sql, &given.variables, &config(file, given));
     if !has(&definition) {
         return Ok(None);
     }
@@ -199,7 +199,7 @@ fn is_bounded(graph: &Graph) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::job_file::SourceText;
+    use crate::job::job_file::SourceText;
 
     fn manifest(cores: u16, max_parallelism: u32) -> JobFile {
         let text = format!(

@@ -5,11 +5,11 @@ use tiderace_engine::connect::{Slot, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::graph::Graph;
 
-use crate::app::Console;
-use crate::command::JobArgs;
-use crate::exit::Exit;
-use crate::planning::{self, Given};
-use crate::report::Located;
+use crate::cli::Console;
+use crate::cli::args::JobArgs;
+use crate::cli::exit::Exit;
+use crate::job::planning::{self, Given};
+use crate::output::report::Located;
 
 pub(crate) const COMMAND: &str = "drop-slots";
 

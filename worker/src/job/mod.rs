@@ -1,0 +1,12 @@
+//! What all commands need to read, plan and host a job.
+
+pub(crate) mod connectors;
+pub(crate) mod counters;
+pub(crate) mod group;
+pub mod job_file;
+pub mod machine;
+pub(crate) mod plan_check;
+pub(crate) mod planning;
+pub(crate) mod pod_folders;
+pub(crate) mod secret_files;
+pub(crate) mod slots;
