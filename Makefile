@@ -107,7 +107,7 @@ soak: services ## Stress storage and Kafka for hours with crashes, kills and thr
 
 miri: ## Run storage's in-memory tests under Miri; needs nightly Rust (rustup +nightly component add miri)
 	PROPTEST_CASES=$(or $(CASES),4) MIRIFLAGS="-Zmiri-disable-isolation -Zmiri-tree-borrows" CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/miri \
-	cargo +nightly miri test --locked -p tiderace-storage --lib -- point:: ordered:: raw:: page_store:: shard::
+	cargo +nightly miri test --locked -p tiderace-storage-core --lib -- point:: ordered:: raw:: page_store:: shard::
 
 update: ## Regenerate the CRDs, reference pages and deploy/tiderace.yaml
 	UPDATE=1 cargo test --workspace --locked --lib -- up_to_date

@@ -278,6 +278,14 @@ fn rounds() -> u64 {
     std::env::var("TIDERACE_KILL_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(12)
 }
 
+/// Rounds beyond [`rounds`], for disks so slow that too little was acknowledged by then.
+const EXTRA_ROUNDS_MAX: u64 = 10;
+
+/// How long a child runs: `usual_ms`, and a second more with each extra round.
+fn lifetime(round: u64, usual_ms: u64) -> Duration {
+    Duration::from_millis(usual_ms) + Duration::from_secs((round + 1).saturating_sub(rounds()))
+}
+
 fn acknowledged(lines: &[String]) -> Option<u64> {
     lines.iter().filter_map(|l| l.strip_prefix("acknowledged ")).next_back().map(|n| n.parse().unwrap())
 }
@@ -286,8 +294,11 @@ fn acknowledged(lines: &[String]) -> Option<u64> {
 fn a_log_keeps_what_it_acknowledged_however_often_its_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let mut last = None;
-    for round in 0..rounds() {
-        let lines = lines_until_killed(start("child_log", directory.path()), Some(Duration::from_millis(round * 37 % 160)));
+    for round in 0..rounds() + EXTRA_ROUNDS_MAX {
+        if round >= rounds() && last > Some(50) {
+            break;
+        }
+        let lines = lines_until_killed(start("child_log", directory.path()), Some(lifetime(round, round * 37 % 160)));
         last = acknowledged(&lines).max(last);
         let log = Log::open_directory(directory.path(), options(salt()), round % 2 == 0).unwrap();
         let run = run_of(&log_numbers(&log));
@@ -300,8 +311,11 @@ fn a_log_keeps_what_it_acknowledged_however_often_its_process_is_killed() {
 fn a_write_ahead_log_keeps_what_it_acknowledged_however_often_its_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let mut last = None;
-    for round in 0..rounds() {
-        let lines = lines_until_killed(start("child_wal", directory.path()), Some(Duration::from_millis(round * 41 % 150)));
+    for round in 0..rounds() + EXTRA_ROUNDS_MAX {
+        if round >= rounds() && last > Some(50) {
+            break;
+        }
+        let lines = lines_until_killed(start("child_wal", directory.path()), Some(lifetime(round, round * 41 % 150)));
         last = acknowledged(&lines).max(last);
         let (mut numbers, mut epochs) = (Vec::new(), Vec::new());
         let (device, _) = open_device(directory.path(), round % 2 == 0).unwrap();
@@ -322,8 +336,11 @@ fn a_write_ahead_log_keeps_what_it_acknowledged_however_often_its_process_is_kil
 fn a_store_keeps_each_acknowledged_checkpoint_however_often_its_process_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let mut last: (u64, Vec<(u64, u64)>) = (0, Vec::new());
-    for round in 0..rounds() {
-        let lines = lines_until_killed(start("child_kv", directory.path()), Some(Duration::from_millis(20 + round * 43 % 200)));
+    for round in 0..rounds() + EXTRA_ROUNDS_MAX {
+        if round >= rounds() && last.0 > 3 {
+            break;
+        }
+        let lines = lines_until_killed(start("child_kv", directory.path()), Some(lifetime(round, 20 + round * 43 % 200)));
         for line in lines.iter().filter_map(|l| l.strip_prefix("checkpoint ")) {
             let mut words = line.split(' ');
             let version = words.next().unwrap().parse().unwrap();

@@ -31,12 +31,6 @@ pub(crate) enum Bug {
     ChangesForgetRemovals,
     /// An incremental checkpoint is read without its predecessors.
     ForgetsBase,
-    /// A concurrent store's shards are cut when they are written, not at their sessions' cut.
-    ShardsCutLate,
-    /// A read-modify-write releases the lock between the read and the write.
-    RmwBetweenLocks,
-    /// A checkpoint waits for sessions that do nothing.
-    WaitsForIdle,
     /// A log reports records as durable as soon as they are appended.
     AcknowledgesEarly,
     /// A segment's name isn't made durable.

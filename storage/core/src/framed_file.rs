@@ -73,20 +73,20 @@ impl Frame {
     /// Like `open`, but also returns the format.
     pub(crate) fn open_any<'b>(&self, bytes: &'b [u8]) -> Result<(u32, &'b [u8]), FrameError> {
         let Some((header, body)) = bytes.split_at_checked(HEADER_BYTES) else {
-            return Err("it is shorter than a manifest's header".into());
+            return Err("the manifest header is truncated".into());
         };
         if header[..8] != self.magic {
-            return Err(FrameError::Damaged(format!("it doesn't begin as {} does", self.name)));
+            return Err(FrameError::Damaged(format!("not {} (wrong magic number)", self.name)));
         }
         let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
         if number(12) as usize != body.len() {
-            return Err(FrameError::Damaged(format!("its body has {} B instead of {}", body.len(), number(12))));
+            return Err(FrameError::Damaged(format!("the body is {} B long, expected {} B", body.len(), number(12))));
         }
         if crc32c_append(crc32c(&header[..16]), body) != number(16) {
-            return Err("its checksum is wrong".into());
+            return Err("checksum mismatch".into());
         }
         if !(self.oldest_format..=self.format).contains(&number(8)) {
-            return Err(FrameError::Unsupported(format!("format {} is not known to this version", number(8))));
+            return Err(FrameError::Unsupported(format!("format {} is not supported by this version", number(8))));
         }
         Ok((number(8), body))
     }

@@ -1,13 +1,13 @@
-//! State of a stream processor: devices, logs, tables, checkpoints. Independent of SQL and Arrow.
+//! The part of `tiderace-storage` that the engine uses: devices, logs, tables, checkpoints. Independent of SQL and Arrow.
 //!
 //! ```text
 //! operator ──▶ Shard (one a core, !Sync) ──▶ PointTable   key → fixed or variable value, batch calls first
 //!                                       └──▶ OrderedTable  key → value in key order
-//!                              └── Image ──▶ Checkpoints (data file, then manifest) ──┐
+//!                              └── Image ──▶ Checkpoints (data file, then manifest)
 //! Wal, Log ──▶ Device (FileDevice: pread/pwrite, UringDevice: io_uring, SimDevice: a disk in memory that can be switched off)
 //! ```
 //!
-//! Jobs don't use `Wal`, `Log` or `ShardedKv`; these are for programs that use this crate as a library.
+//! Other programs should depend on `tiderace-storage`, which re-exports this crate and adds a concurrent key-value store.
 #![deny(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
 
 mod bugs;
@@ -20,7 +20,6 @@ mod framed_file;
 pub mod inspect;
 #[doc(hidden)]
 pub mod key_order;
-mod kv;
 mod log;
 mod memory;
 mod ordered;
@@ -42,7 +41,6 @@ pub use device::{
     ReadOnlyDevice, SimDevice, ThreadsDevice, Token, UringDevice, open_device, open_device_with,
 };
 pub use durable_names::{create_directory, rename_new, sync_directory};
-pub use kv::{KvCheckpoint, KvError, KvKeys, KvOptions, KvSlot, Session, ShardedKv};
 pub use log::{ITERATOR_NAME_BYTES_MAX, ITERATORS_MAX, Log, LogRecord, LogScan, OpenForReading, OwnedLog, ReadOnlyLog};
 pub use ordered::{OrderedRange, OrderedTable};
 pub use page_store::{StoreCounts, StoreError, StoreOptions};

@@ -1,8 +1,7 @@
 //! Keys of a batch, and their grouping by shard.
 
+use tiderace_storage_core::{KeyBatch, vnode_of};
 use twox_hash::XxHash3_64;
-
-use crate::point::KeyBatch;
 
 /// Keys, with their hashes (xxh3-64, seed 0).
 #[derive(Clone, Debug)]
@@ -86,7 +85,7 @@ impl<K: AsRef<[u8]>> FromIterator<K> for KvKeys {
     fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
         let mut batch = Self::default();
         for key in keys {
-            assert!(batch.push(key.as_ref()), "the keys of a batch have less than 4 GiB together");
+            assert!(batch.push(key.as_ref()), "the keys of a batch must total less than 4 GiB");
         }
         batch
     }
@@ -116,7 +115,7 @@ impl Groups {
         self.starts.clear();
         self.starts.resize(shards as usize + 1, 0);
         self.shards.clear();
-        self.shards.extend(hashes.iter().map(|hash| crate::checkpoint::vnode_of(*hash, shards) as u16));
+        self.shards.extend(hashes.iter().map(|hash| vnode_of(*hash, shards) as u16));
         for shard in &self.shards {
             self.starts[usize::from(*shard) + 1] += 1;
         }
@@ -160,7 +159,7 @@ mod tests {
             for (shard, keys) in groups.iter() {
                 prop_assert!(!keys.is_empty() && keys.windows(2).all(|w| w[0] < w[1]));
                 for i in keys {
-                    prop_assert_eq!(crate::checkpoint::vnode_of(hashes[*i as usize], shards) as usize, shard);
+                    prop_assert_eq!(vnode_of(hashes[*i as usize], shards) as usize, shard);
                     prop_assert!(!std::mem::replace(&mut seen[*i as usize], true));
                 }
             }

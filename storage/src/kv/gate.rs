@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::bugs::{self, Bug};
+use super::bugs::{self, Bug};
 use crate::sync::{Arc, AtomicU64, Mutex, MutexGuard, Ordering, PoisonError, thread};
 
 /// No batch is running.

@@ -9,7 +9,9 @@
 //! which it records; batches are included atomically. After a recovery a session continues with the next serial.
 
 mod batch;
+mod bugs;
 mod gate;
+pub(crate) mod report;
 mod session;
 mod table;
 
@@ -17,15 +19,15 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 use hashbrown::HashSet;
+use tiderace_storage_core::{
+    CaptureKind, Checkpoint, CheckpointError, Checkpoints, Device, Part, Shard, ShardOptions, TableId, vnode_of,
+};
 
-use crate::bugs::{self, Bug};
-use crate::checkpoint::{Checkpoint, CheckpointError, Checkpoints, Part, vnode_of};
-use crate::device::Device;
-use crate::shard::{CaptureKind, Shard, ShardOptions, TableId};
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, MutexGuard, Ordering, PoisonError, TryLockError};
 
+use bugs::Bug;
 use gate::{Gate, Slot};
-pub(crate) use table::SessionTable;
+use table::SessionTable;
 
 pub use batch::{KvKeys, KvSlot};
 pub use session::Session;
@@ -80,7 +82,7 @@ impl KvOptions {
 #[non_exhaustive]
 pub enum KvError {
     /// The memory limit is reached.
-    #[error("the store holds {used_bytes} B, its budget is {budget_bytes} B")]
+    #[error("the store is full: {used_bytes} B used of a budget of {budget_bytes} B")]
     Full {
         /// The memory in use.
         used_bytes: usize,
@@ -88,7 +90,7 @@ pub enum KvError {
         budget_bytes: usize,
     },
     /// A key or a value is too long. Nothing was changed.
-    #[error("a {what} of {size_bytes} B is longer than {limit_bytes} B")]
+    #[error("a {what} of {size_bytes} B exceeds the limit of {limit_bytes} B")]
     TooLarge {
         /// `key` or `value`.
         what: &'static str,
@@ -98,19 +100,19 @@ pub enum KvError {
         limit_bytes: usize,
     },
     /// A thread panicked while it changed a shard. Open the last checkpoint.
-    #[error("a thread panicked while it changed the store")]
+    #[error("a thread panicked while modifying the store")]
     Poisoned,
     /// Another checkpoint is being taken.
-    #[error("a checkpoint is being taken")]
+    #[error("another checkpoint is in progress")]
     Busy,
     /// Earlier batches didn't end in time. The version stays raised; the next checkpoint includes all changes.
-    #[error("batches that began before have not ended after {waited_ms} ms")]
+    #[error("timed out after {waited_ms} ms waiting for earlier batches to finish")]
     Timeout {
         /// The time waited.
         waited_ms: u64,
     },
     /// There is no such session, or it was forgotten.
-    #[error("session {session} is not known")]
+    #[error("unknown session {session}")]
     UnknownSession {
         /// Its number.
         session: u64,
@@ -122,7 +124,7 @@ pub enum KvError {
         session: u64,
     },
     /// The serial would skip or repeat changes.
-    #[error("session {session} goes on with serial {expected}, not {got}")]
+    #[error("session {session}: expected serial {expected}, got {got}")]
     SerialGap {
         /// Its number.
         session: u64,
@@ -132,7 +134,7 @@ pub enum KvError {
         got: u64,
     },
     /// Too many sessions: forget some.
-    #[error("{limit} sessions are known, no more can be")]
+    #[error("the limit of {limit} sessions has been reached")]
     TooManySessions {
         /// The limit.
         limit: usize,
@@ -287,9 +289,11 @@ impl<D: Device> ShardedKv<D> {
         if let Some(checkpoint) = &newest {
             version = checkpoint.version();
             let foreign = |because: String| KvError::Foreign { version, because };
-            let found = SessionTable::decode(checkpoint.note()).map_err(|e| foreign(format!("its table of sessions: {e}")))?;
+            let found =
+                SessionTable::decode(checkpoint.note()).map_err(|e| foreign(format!("invalid table of sessions: {e}")))?;
             if found.value_bytes as usize != options.value_bytes {
-                let because = format!("its values have {} B, {} were asked for", found.value_bytes, options.value_bytes);
+                let because =
+                    format!("the stored value size is {} B, but {} B was requested", found.value_bytes, options.value_bytes);
                 return Err(foreign(because));
             }
             options.shards = checkpoint.vnode_count();
@@ -413,7 +417,7 @@ impl<D: Device> ShardedKv<D> {
         let next = inner.gate.version() + 1;
         inner.capturing.store(next, Ordering::SeqCst);
         let version = inner.gate.raise();
-        debug_assert_eq!(version, next, "versions are raised by checkpoints alone, one at a time");
+        debug_assert_eq!(version, next, "only checkpoints raise the version, one at a time");
         if !inner.gate.wait_drained(version, timeout) {
             return Err(KvError::Timeout { waited_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX) });
         }
@@ -424,7 +428,7 @@ impl<D: Device> ShardedKv<D> {
                 inner.cut(shard, &mut locked, version)?;
             }
             let Some(cut) = locked.cut.take().filter(|cut| cut.version == version) else {
-                unreachable!("each shard is cut for a version once, while that is captured")
+                unreachable!("each shard is cut once per version")
             };
             cuts.push(cut);
         }

@@ -1,12 +1,10 @@
 //! Checkpoints of a key-value store: those of shards, and the sessions in them.
 
 use serde::Serialize;
+use tiderace_storage_core::Device;
+use tiderace_storage_core::inspect::{CheckpointReport, InspectError, Problem, checkpoint_note, inspect_checkpoint};
 
-use super::checkpoints::{CheckpointReport, inspect_checkpoint};
-use super::{InspectError, Problem};
-use crate::checkpoint::describe;
-use crate::device::Device;
-use crate::kv::SessionTable;
+use super::SessionTable;
 
 /// A session in a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -35,15 +33,15 @@ pub fn inspect_kv(device: &mut (impl Device + ?Sized), version: Option<u64>, rea
     let checkpoint = inspect_checkpoint(device, version, reads_data)?;
     let mut report = KvReport { value_bytes: 0, next_session: 0, sessions: Vec::new(), checkpoint };
     // An unreadable manifest has already been reported as a problem.
-    if let Ok(described) = describe::manifest(device, report.checkpoint.version)? {
-        match SessionTable::decode(&described.note) {
+    if let Some(note) = checkpoint_note(device, report.checkpoint.version)? {
+        match SessionTable::decode(&note) {
             Ok(table) => {
                 (report.value_bytes, report.next_session) = (table.value_bytes, table.next_session);
                 report.sessions =
                     table.serials.iter().map(|(session, serial)| SessionReport { session: *session, serial: *serial }).collect();
             }
             Err(because) => {
-                let what = format!("its note is no table of sessions: {because}");
+                let what = format!("the note is not a valid table of sessions: {because}");
                 report.checkpoint.problems.push(Problem { file: report.checkpoint.file.clone(), offset: None, what });
             }
         }

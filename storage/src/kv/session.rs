@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::bugs::{self, Bug};
-use crate::point::{Entry, RecordRef};
+use tiderace_storage_core::{Entry, RecordRef};
+
 use crate::sync::{Arc, Ordering};
 
 use super::batch::{Groups, KvKeys, KvSlot, hash};
+use super::bugs::{self, Bug};
 use super::gate::{Batch, Slot};
 use super::{BATCH_WAIT_MAX, Inner, KvError, TABLE, check_key, check_value};
 

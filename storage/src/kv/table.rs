@@ -32,22 +32,22 @@ impl SessionTable {
 
     /// Decodes the table; the error describes the damage.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Err("it is too short".to_owned()) };
+        let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Err("truncated".to_owned()) };
         let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         if header[..8] != MAGIC || number(8) != VERSION {
-            return Err("it doesn't begin as one of this version".to_owned());
+            return Err("wrong magic number or version".to_owned());
         }
         if !rest.len().is_multiple_of(SESSION_BYTES) || rest.len() / SESSION_BYTES != number(24) as usize {
-            return Err("its length is not that of its sessions".to_owned());
+            return Err("the length does not match the number of sessions".to_owned());
         }
         let wide = |b: &[u8]| b.iter().rev().fold(0_u64, |n, byte| n << 8 | u64::from(*byte));
         let serials: Vec<_> = rest.chunks_exact(SESSION_BYTES).map(|s| (wide(&s[..8]), wide(&s[8..]))).collect();
         let table = Self { value_bytes: number(12), next_session: wide(&header[16..24]), serials };
         if !table.serials.windows(2).all(|pair| pair[0].0 < pair[1].0) {
-            return Err("a session stands there twice, or out of order".to_owned());
+            return Err("duplicate or out-of-order session".to_owned());
         }
         match table.serials.last() {
-            Some((session, _)) if *session >= table.next_session => Err(format!("session {session} was never given out")),
+            Some((session, _)) if *session >= table.next_session => Err(format!("session {session} was never allocated")),
             _ => Ok(table),
         }
     }

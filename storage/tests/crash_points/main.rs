@@ -17,7 +17,7 @@ mod ordered;
 mod shard;
 // The store's own tests once more: some bugs only show with several threads.
 #[cfg(feature = "bugs")]
-#[path = "../kv.rs"]
+#[path = "../it/kv.rs"]
 mod threads;
 mod wal;
 

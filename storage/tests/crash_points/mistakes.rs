@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// Timeout for tests with an injected bug; a hang counts as detection.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Each bug (see `src/bugs.rs`), and the tests that must each detect it.
+/// Each bug (see `core/src/bugs.rs` and `src/kv/bugs.rs`), and the tests that must each detect it.
 const NOTICED_BY: &[(&str, &[&str])] = &[
     ("EvictsUndurable", &["larger::a_shard_larger_than_its_memory"]),
     ("ForgetsTombstones", &["shard::checkpoints_of_pages"]),
@@ -28,12 +28,12 @@ const NOTICED_BY: &[(&str, &[&str])] = &[
     ),
     ("ChangesForgetRemovals", &["captures::changes_that_are_captured"]),
     ("ForgetsBase", &["captures::changes_that_are_captured"]),
-    ("ShardsCutLate", &["threads::each_checkpoint_under_load"]),
-    ("RmwBetweenLocks", &["threads::no_update_of_a_hot_key"]),
-    ("WaitsForIdle", &["threads::idle_dropped"]),
     ("AcknowledgesEarly", &["wal::acknowledged_records", "log::committed_records"]),
     ("ForgetsDirectory", &["wal::acknowledged_records", "log::committed_records"]),
     ("TrustsRecords", &["wal::damage_inside"]),
+    ("ShardsCutLate", &["threads::each_checkpoint_under_load"]),
+    ("RmwBetweenLocks", &["threads::no_update_of_a_hot_key"]),
+    ("WaitsForIdle", &["threads::idle_dropped"]),
 ];
 
 /// Returns whether the tests failed, and the names of the failed ones.
@@ -65,7 +65,7 @@ fn run(bug: &str, filters: &[&str]) -> (bool, Vec<String>) {
 
 #[test]
 fn each_mistake_is_named_here() {
-    let source = include_str!("../../src/bugs.rs");
+    let source = concat!(include_str!("../../core/src/bugs.rs"), include_str!("../../src/kv/bugs.rs"));
     let declared: Vec<&str> = source
         .lines()
         .filter_map(|l| l.trim().strip_suffix(',').filter(|w| w.chars().all(|c| c.is_ascii_alphanumeric())))

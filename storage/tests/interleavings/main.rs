@@ -4,15 +4,15 @@
 //! `TIDERACE_INTERLEAVINGS` chooses how many. A failure prints the schedule that reproduces it.
 #![allow(clippy::unwrap_used, dead_code, unused_imports, unreachable_pub, reason = "tests; the modules are used in part")]
 
-#[path = "../../src/bugs.rs"]
+#[path = "../../core/src/bugs.rs"]
 mod bugs;
-#[path = "../../src/directory_kind.rs"]
+#[path = "../../core/src/directory_kind.rs"]
 mod directory_kind;
 #[path = "../../src/kv/mod.rs"]
 mod kv;
-#[path = "../../src/log/mod.rs"]
+#[path = "../../core/src/log/mod.rs"]
 mod log;
-#[path = "../../src/segment/mod.rs"]
+#[path = "../../core/src/segment/mod.rs"]
 mod segment;
 
 mod sync {
@@ -21,20 +21,8 @@ mod sync {
     pub use shuttle::thread;
 }
 
-mod checkpoint {
-    pub use tiderace_storage::{Checkpoint, CheckpointError, Checkpoints, Image, Part, vnode_of};
-}
-
 mod device {
     pub use tiderace_storage::{Completion, Device, DeviceError, DeviceOp, Done, FileName, ReadOnlyDevice, Token, open_device};
-}
-
-mod point {
-    pub use tiderace_storage::{Entry, KeyBatch, RecordRef};
-}
-
-mod shard {
-    pub use tiderace_storage::{CaptureKind, Shard, ShardOptions, TableId};
 }
 
 use std::collections::BTreeMap;

@@ -1,5 +1,4 @@
 //! Shards with little memory: budgets below the minimum are rejected; with any other, workloads larger than memory make progress.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,6 +1,5 @@
 //! The contract of checkpoint stores, tested on a directory and in memory; and on an S3-compatible service that
 //! `TIDERACE_TEST_S3_URL` (`s3://bucket/prefix`) and the usual `AWS_…` variables name.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
 

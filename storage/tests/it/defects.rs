@@ -1,5 +1,4 @@
 //! Checks that every test cited on the page about other stores' defects exists.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
 
@@ -16,7 +15,7 @@ fn each_defect_of_other_stores_has_a_test_that_is_there() {
         for test in named.split(", ") {
             let (file, function) =
                 test.trim_matches('`').split_once(": ").unwrap_or_else(|| panic!("file: function, not {test}"));
-            let path = if file.starts_with("src/") { storage.join(file) } else { storage.join("tests").join(file) };
+            let path = if file.starts_with("src/") { storage.join("core").join(file) } else { storage.join("tests").join(file) };
             let source = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
             assert!(source.contains(&format!("fn {function}(")), "{file} has no test {function}");
             tests += 1;

@@ -1,5 +1,4 @@
 //! The device contract, on all devices; crash behaviour, on the simulated one; real devices alongside a second process.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! Directories in unexpected states: truncated files, foreign ones, links, folders and broken links in the place of files,
 //! formats of a newer version, another kind of directory, copies, a device that fails once while it is opened. Each yields a
 //! clear error or the right data, and never destroys existing data: once the cause is fixed, everything opens as before.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,7 +1,6 @@
 //! Checked-in files of the first format version, intact and damaged: they must always open, or be rejected, as they do now.
 //!
 //! `UPDATE=1` regenerates them; use it only when an unreleased format has changed.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

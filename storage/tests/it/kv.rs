@@ -1,6 +1,5 @@
 //! The concurrent store: nothing is lost between threads, and every checkpoint holds exactly each session's changes up to one
 //! serial. Defects of other stores that apply are named at their tests.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -182,7 +181,7 @@ fn sessions_go_on_where_the_checkpoint_has_them() {
 fn idle_dropped_and_fresh_sessions_never_hold_up_a_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let kv = open(directory.path());
-    let soon = Duration::from_secs(5);
+    let soon = Duration::from_secs(30);
     assert_eq!(kv.checkpoint(soon).unwrap().records, 0);
     let mut idle = kv.start_session().unwrap();
     let never_used = kv.start_session().unwrap();

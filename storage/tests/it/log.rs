@@ -1,5 +1,4 @@
 //! The log under concurrent appenders, waiters, scans and readers. Defects of other logs that apply are named at their tests.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::path::Path;

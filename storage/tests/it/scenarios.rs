@@ -2,7 +2,6 @@
 //! `BasicDiskFASTERTests`, `NeedCopyUpdateTests`, `LargeObjectTests`, `FasterLogTests`) and of oxifaster (`compaction`,
 //! `pending_io`, `index_growth`, `varlen`, `conditional_insert`, `recovery`), run against our store with every key checked.
 //! Shards hold a quarter or less of their records in memory, on a simulated disk and on a real one with every device.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -54,7 +54,7 @@ fn body(device: &mut (impl Device + ?Sized), version: u64) -> Result<Result<Mani
     let bytes = read(device, manifest_name(version), 0, MANIFEST_BYTES_MAX as usize)?;
     Ok(ManifestBody::decode(&bytes).and_then(|body| match body.version == version {
         true => Ok(body),
-        false => Err(FrameError::Damaged(format!("it is of version {}", body.version))),
+        false => Err(FrameError::Damaged(format!("the file belongs to version {}", body.version))),
     }))
 }
 
@@ -93,26 +93,26 @@ pub(crate) fn data(
     let Ok(body) = body(device, version)? else { return Ok(Vec::new()) };
     let mut problems = Vec::new();
     let mut parts: BTreeMap<Part, Vec<_>> = BTreeMap::new();
-    body.blocks.iter().for_each(|place| parts.entry(place.part).or_default().push(place));
+    body.blocks.iter().for_each(|location| parts.entry(location.part).or_default().push(location));
     let mut missing = BTreeSet::new();
-    for places in parts.values() {
+    for locations in parts.values() {
         // Later blocks replace earlier ones.
         let mut held: BTreeMap<(u64, bool), BTreeMap<Vec<u8>, Vec<u8>>> = BTreeMap::new();
-        for place in places {
-            let file = data_name(place.file);
-            if missing.contains(&place.file) {
+        for location in locations {
+            let file = data_name(location.file);
+            if missing.contains(&location.file) {
                 continue;
             }
-            let bytes = match read(device, file.clone(), place.offset, place.bytes as usize) {
+            let bytes = match read(device, file.clone(), location.offset, location.bytes as usize) {
                 Err(e @ DeviceError::NotFound { .. }) => {
                     problems.push((file, 0, e.to_string()));
-                    missing.insert(place.file);
+                    missing.insert(location.file);
                     continue;
                 }
                 other => other?,
             };
-            let Some(payload) = open_block(&bytes, place) else {
-                problems.push((file, place.offset, "a block doesn't fit its checksum".to_owned()));
+            let Some(payload) = open_block(&bytes, location) else {
+                problems.push((file, location.offset, "a block has a checksum mismatch".to_owned()));
                 continue;
             };
             let read = read_payload(payload, |r| {
@@ -124,7 +124,7 @@ pub(crate) fn data(
                 }
             });
             if read.is_none() {
-                problems.push((file, place.offset, "a block has invalid records".to_owned()));
+                problems.push((file, location.offset, "a block has invalid records".to_owned()));
             }
         }
         for ((table, is_point), records) in held {

@@ -234,7 +234,7 @@ pub(super) fn first_entry(mut payload: &[u8]) -> Option<(TableId, &[u8])> {
 
 /// The location of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BlockPlace {
+pub(super) struct BlockLocation {
     /// The version whose data file contains the block.
     pub(super) file: u64,
     pub(super) offset: u64,
@@ -257,7 +257,7 @@ fn block_crc(version: u64, offset: u64, part: u32, payload: &[u8]) -> u32 {
 }
 
 /// Appends a block to the bytes of a data file that begin at `base`.
-pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part, payload: &[u8]) -> BlockPlace {
+pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part, payload: &[u8]) -> BlockLocation {
     let offset = base + out.len() as u64;
     let number = part_number(part);
     let crc = block_crc(version, offset, number, payload);
@@ -265,15 +265,18 @@ pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part,
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&number.to_le_bytes());
     out.extend_from_slice(payload);
-    BlockPlace { file: version, offset, bytes: u32::from_le_bytes(length(payload.len() + BLOCK_HEADER_BYTES)), part, crc }
+    BlockLocation { file: version, offset, bytes: u32::from_le_bytes(length(payload.len() + BLOCK_HEADER_BYTES)), part, crc }
 }
 
 /// The payload of a block; `None` when it isn't the expected block.
-pub(super) fn open_block<'a>(bytes: &'a [u8], place: &BlockPlace) -> Option<&'a [u8]> {
+pub(super) fn open_block<'a>(bytes: &'a [u8], location: &BlockLocation) -> Option<&'a [u8]> {
     let mut rest = bytes;
     let (length, crc, part) = (take_u32(&mut rest)?, take_u32(&mut rest)?, take_u32(&mut rest)?);
-    let fits = length as usize == rest.len() && bytes.len() == place.bytes as usize;
-    (fits && part == part_number(place.part) && crc == place.crc && block_crc(place.file, place.offset, part, rest) == crc)
+    let fits = length as usize == rest.len() && bytes.len() == location.bytes as usize;
+    (fits
+        && part == part_number(location.part)
+        && crc == location.crc
+        && block_crc(location.file, location.offset, part, rest) == crc)
         .then_some(rest)
 }
 
@@ -294,7 +297,7 @@ pub(super) struct ManifestBody {
     /// By version, ascending.
     pub(super) files: Vec<DataFile>,
     /// The blocks of each part in reading order: later ones replace earlier ones.
-    pub(super) blocks: Vec<BlockPlace>,
+    pub(super) blocks: Vec<BlockLocation>,
 }
 
 impl ManifestBody {
@@ -330,7 +333,7 @@ impl ManifestBody {
     /// Decodes a manifest's file.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
         let (format, body) = FRAME.open_any(bytes)?;
-        Self::decode_body(format, body).ok_or_else(|| "its body makes no sense".into())
+        Self::decode_body(format, body).ok_or_else(|| "malformed body".into())
     }
 
     fn decode_body(format: u32, mut body: &[u8]) -> Option<Self> {
@@ -365,7 +368,7 @@ impl ManifestBody {
             if end > file.bytes || is_newer || matches!(part, Part::Vnode(v) if v >= vnode_count) {
                 return None;
             }
-            blocks.push(BlockPlace { file: file.version, offset, bytes: length, part, crc });
+            blocks.push(BlockLocation { file: file.version, offset, bytes: length, part, crc });
         }
         Some(Self { version, vnode_count, records, note, files, blocks })
     }
@@ -398,15 +401,15 @@ mod tests {
             let _ = read_payload(&bytes, |_| {});
             prop_assert!(ManifestBody::decode(&bytes).is_err());
             let _ = (ManifestBody::decode_body(1, &bytes), ManifestBody::decode_body(2, &bytes));
-            let place = BlockPlace { file: 1, offset: 0, bytes: bytes.len() as u32, part: Part::Ordered, crc: 0 };
-            let _ = open_block(&bytes, &place);
+            let location = BlockLocation { file: 1, offset: 0, bytes: bytes.len() as u32, part: Part::Ordered, crc: 0 };
+            let _ = open_block(&bytes, &location);
         }
 
         #[test]
         fn manifests_come_back_and_no_changed_one_does(
             note in prop::collection::vec(any::<u8>(), 0..50), count in 0_u32..20, bit in any::<prop::sample::Index>(), cut in any::<prop::sample::Index>(),
         ) {
-            let blocks = (0..count).map(|i| BlockPlace { file: 7 + 2 * u64::from(i % 2), offset: u64::from(i) * 10, bytes: 10, part: if i == 3 { Part::Ordered } else { Part::Vnode(i) }, crc: i }).collect();
+            let blocks = (0..count).map(|i| BlockLocation { file: 7 + 2 * u64::from(i % 2), offset: u64::from(i) * 10, bytes: 10, part: if i == 3 { Part::Ordered } else { Part::Vnode(i) }, crc: i }).collect();
             let files = vec![DataFile { version: 7, bytes: 200 }, DataFile { version: 9, bytes: 200 }];
             let manifest = ManifestBody { version: 9, vnode_count: 20, records: 5, note, files, blocks };
             let mut bytes = manifest.encode();

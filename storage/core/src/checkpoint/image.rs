@@ -229,9 +229,9 @@ impl<'p> Restorer<'p> {
         table.entries(&KeyBatch { bytes, offsets, hashes }, entries);
         let mut others = Vec::new();
         for (i, (entry, value)) in entries.iter().zip(&*values).enumerate() {
-            let place = table.value_mut(entry.record);
-            if place.len() == value.len() {
-                place.copy_from_slice(value);
+            let location = table.value_mut(entry.record);
+            if location.len() == value.len() {
+                location.copy_from_slice(value);
             } else {
                 others.push(i);
             }

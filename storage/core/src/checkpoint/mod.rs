@@ -29,7 +29,7 @@ use crate::framed_file::FrameError;
 use crate::shard::CaptureKind;
 use crate::shard::{Shard, TableId};
 pub(crate) use describe::Described;
-use format::{BlockPlace, ManifestBody, Role, data_name, manifest_name, open_block, read_payload, role};
+use format::{BlockLocation, ManifestBody, Role, data_name, manifest_name, open_block, read_payload, role};
 pub(crate) use format::{SectionKind, SectionWriter};
 pub use image::{Image, Part, vnode_of};
 pub use writer::CheckpointWriter;
@@ -54,7 +54,7 @@ pub enum CheckpointError {
         because: String,
     },
     /// The directory is of another kind.
-    #[error("{file}: the directory holds {holds}: open it as that, or name another")]
+    #[error("{file}: the directory holds {holds}; use a different directory")]
     Foreign {
         /// A file that identifies the kind.
         file: FileName,
@@ -70,7 +70,7 @@ pub enum CheckpointError {
         because: String,
     },
     /// A new checkpoint must have a higher version than all before.
-    #[error("version {version} is not above {newest}, the newest checkpoint's")]
+    #[error("version {version} must be greater than the latest checkpoint's version, {newest}")]
     NotNewer {
         /// The requested version.
         version: u64,
@@ -78,13 +78,13 @@ pub enum CheckpointError {
         newest: u64,
     },
     /// There is no checkpoint of this version.
-    #[error("there is no checkpoint of version {version}")]
+    #[error("checkpoint {version} not found")]
     NoSuchVersion {
         /// The requested version.
         version: u64,
     },
     /// The note is too long.
-    #[error("a note of {size_bytes} B is longer than {limit_bytes} B")]
+    #[error("a note of {size_bytes} B exceeds the limit of {limit_bytes} B")]
     NoteTooLong {
         /// Its length.
         size_bytes: usize,
@@ -92,7 +92,7 @@ pub enum CheckpointError {
         limit_bytes: usize,
     },
     /// Writing a checkpoint has failed, so it is unknown what is durable. Open the directory again.
-    #[error("checkpoints of this directory are stopped: {because}")]
+    #[error("checkpointing to this directory has stopped: {because}")]
     Poisoned {
         /// What failed.
         because: String,
@@ -110,16 +110,16 @@ pub enum CheckpointError {
         version: u64,
     },
     /// A shard can't be cut while operations are pending.
-    #[error("{count} operations are pending: complete them, then cut")]
+    #[error("{count} operations are pending; complete them before taking a checkpoint")]
     OperationsPending {
         /// The number of pending operations.
         count: usize,
     },
     /// The shard was created without a device for checkpoints.
-    #[error("the shard keeps no checkpoints: make it with Shard::open")]
+    #[error("the shard does not support checkpoints; create it with Shard::open")]
     NotDurable,
     /// The shard has a device, so its pages are its checkpoints: use `cut`.
-    #[error("the shard has a device, its own pages are its checkpoints: use Shard::cut")]
+    #[error("a shard with a device checkpoints its own pages; use Shard::cut")]
     HasDevice,
 }
 
@@ -292,10 +292,10 @@ impl<D: Device> Checkpoints<D> {
         let file = manifest_name(version);
         let damaged = |because: String| CheckpointError::Damaged { file: file.clone(), because };
         let read = DeviceOp::Read { file: file.clone(), offset: 0, len: MANIFEST_BYTES_MAX as usize };
-        let Done::Data(bytes) = self.device.execute(read)? else { return Err(damaged("it can't be read".to_owned())) };
+        let Done::Data(bytes) = self.device.execute(read)? else { return Err(damaged("read failed".to_owned())) };
         let body = ManifestBody::decode(&bytes).map_err(|e| CheckpointError::of_file(&file, e))?;
         if body.version != version {
-            return Err(damaged(format!("it is of version {}", body.version)));
+            return Err(damaged(format!("the file belongs to version {}", body.version)));
         }
         Ok(Checkpoint { body })
     }
@@ -346,17 +346,17 @@ impl<D: Device> Checkpoints<D> {
         keep_ordered: impl FnMut(TableId, &[u8]) -> bool,
     ) -> Result<u64, CheckpointError> {
         let body = &checkpoint.body;
-        let mut parts: BTreeMap<Part, Vec<BlockPlace>> = BTreeMap::new();
-        for place in &body.blocks {
-            if !matches!(place.part, Part::Vnode(v) if !vnodes.contains(&v)) {
-                parts.entry(place.part).or_default().push(*place);
+        let mut parts: BTreeMap<Part, Vec<BlockLocation>> = BTreeMap::new();
+        for location in &body.blocks {
+            if !matches!(location.part, Part::Vnode(v) if !vnodes.contains(&v)) {
+                parts.entry(location.part).or_default().push(*location);
             }
         }
         let mut restore = Restore::new(body.vnode_count, keep_ordered);
         let points = |shard: &Shard| shard.point_tables().iter().map(|(_, t)| t.len() as u64).sum::<u64>();
         let before = points(shard);
-        for places in parts.values() {
-            self.restore_part(places, shard, &mut restore)?;
+        for locations in parts.values() {
+            self.restore_part(locations, shard, &mut restore)?;
         }
         let point = points(shard) - before;
         let is_all = vnodes.start == 0 && vnodes.end >= body.vnode_count;
@@ -364,7 +364,7 @@ impl<D: Device> Checkpoints<D> {
             let found = point + restore.ordered_read;
             return Err(CheckpointError::Damaged {
                 file: manifest_name(body.version),
-                because: format!("its data hold {found} records instead of {}", body.records),
+                because: format!("found {found} records, expected {}", body.records),
             });
         }
         Ok(point + restore.ordered_kept)
@@ -373,46 +373,47 @@ impl<D: Device> Checkpoints<D> {
     /// Reads the blocks of one part, from all layers.
     fn restore_part<F: FnMut(TableId, &[u8]) -> bool>(
         &mut self,
-        places: &[BlockPlace],
+        locations: &[BlockLocation],
         shard: &mut Shard,
         restore: &mut Restore<F>,
     ) -> Result<(), CheckpointError> {
-        let is_layered = places.windows(2).any(|pair| pair[0].file != pair[1].file && pair[0].part != Part::Ordered);
+        let is_layered = locations.windows(2).any(|pair| pair[0].file != pair[1].file && pair[0].part != Part::Ordered);
         if !is_layered {
-            return self.read_blocks(places, |place, payload| restore.apply(shard, place, payload, &mut 0, &HashMap::new()));
+            return self
+                .read_blocks(locations, |location, payload| restore.apply(shard, location, payload, &mut 0, &HashMap::new()));
         }
-        let skipped = if bugs::is_on(Bug::ForgetsBase) { places.partition_point(|p| p.file == places[0].file) } else { 0 };
+        let skipped = if bugs::is_on(Bug::ForgetsBase) { locations.partition_point(|p| p.file == locations[0].file) } else { 0 };
         // A layer that clears a table invalidates its earlier records, so find the clears first.
-        let mut payloads = Vec::with_capacity(places.len());
+        let mut payloads = Vec::with_capacity(locations.len());
         let (mut at, mut cleared) = (0_u64, HashMap::new());
-        self.read_blocks(&places[skipped..], |place, payload| {
+        self.read_blocks(&locations[skipped..], |location, payload| {
             let read = read_payload(payload, |record| {
                 if record.kind == SectionKind::Cleared {
                     cleared.insert(record.table, at);
                 }
                 at += 1;
             });
-            payloads.push((*place, payload.to_vec()));
-            read.ok_or_else(|| damaged(place, "has invalid records"))
+            payloads.push((*location, payload.to_vec()));
+            read.ok_or_else(|| damaged(location, "has invalid records"))
         })?;
         at = 0;
-        payloads.iter().try_for_each(|(place, payload)| restore.apply(shard, place, payload, &mut at, &cleared))
+        payloads.iter().try_for_each(|(location, payload)| restore.apply(shard, location, payload, &mut at, &cleared))
     }
 
     /// Calls `f` with each block's payload, in order, reading ahead.
     fn read_blocks(
         &mut self,
-        places: &[BlockPlace],
-        mut f: impl FnMut(&BlockPlace, &[u8]) -> Result<(), CheckpointError>,
+        locations: &[BlockLocation],
+        mut f: impl FnMut(&BlockLocation, &[u8]) -> Result<(), CheckpointError>,
     ) -> Result<(), CheckpointError> {
         let mut asked: HashMap<Token, usize> = HashMap::new();
         let mut arrived: BTreeMap<usize, Vec<u8>> = BTreeMap::new();
         let (mut next_asked, mut next) = (0, 0);
         let mut result = Ok(());
-        while next < places.len() || !asked.is_empty() {
-            while result.is_ok() && next_asked < places.len() && next_asked < next + READS_MAX {
-                let place = &places[next_asked];
-                let op = DeviceOp::Read { file: data_name(place.file), offset: place.offset, len: place.bytes as usize };
+        while next < locations.len() || !asked.is_empty() {
+            while result.is_ok() && next_asked < locations.len() && next_asked < next + READS_MAX {
+                let location = &locations[next_asked];
+                let op = DeviceOp::Read { file: data_name(location.file), offset: location.offset, len: location.bytes as usize };
                 asked.insert(self.device.submit(op), next_asked);
                 next_asked += 1;
             }
@@ -425,17 +426,17 @@ impl<D: Device> Checkpoints<D> {
                 let Some(at) = asked.remove(&token) else { continue };
                 match read {
                     Ok(Done::Data(bytes)) => drop(arrived.insert(at, bytes)),
-                    Ok(_) => result = result.and(Err(damaged(&places[at], "can't be read"))),
+                    Ok(_) => result = result.and(Err(damaged(&locations[at], "cannot be read"))),
                     Err(e) => result = result.and(Err(e.into())),
                 }
             }
             while result.is_ok()
                 && let Some(bytes) = arrived.remove(&next)
             {
-                let place = &places[next];
-                result = match open_block(&bytes, place) {
-                    Some(payload) => f(place, payload),
-                    None => Err(damaged(place, "doesn't fit its checksum")),
+                let location = &locations[next];
+                result = match open_block(&bytes, location) {
+                    Some(payload) => f(location, payload),
+                    None => Err(damaged(location, "has a checksum mismatch")),
                 };
                 next += 1;
                 self.blocks_read.fetch_add(1, Ordering::Relaxed);
@@ -458,8 +459,11 @@ impl<D: Device> Checkpoints<D> {
     }
 }
 
-fn damaged(place: &BlockPlace, what: &str) -> CheckpointError {
-    CheckpointError::Damaged { file: data_name(place.file), because: format!("the block at offset {} {what}", place.offset) }
+fn damaged(location: &BlockLocation, what: &str) -> CheckpointError {
+    CheckpointError::Damaged {
+        file: data_name(location.file),
+        because: format!("the block at offset {} {what}", location.offset),
+    }
 }
 
 /// The shard that blocks are restored to.
@@ -482,7 +486,7 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
     fn apply(
         &mut self,
         shard: &mut Shard,
-        place: &BlockPlace,
+        location: &BlockLocation,
         payload: &[u8],
         at: &mut u64,
         cleared: &HashMap<TableId, u64>,
@@ -492,14 +496,14 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
         let read = read_payload(payload, |record| {
             *at += 1;
             if record.kind == SectionKind::Cleared || cleared.get(&record.table).is_some_and(|since| *at <= *since) {
-                consistent &= place.part != Part::Ordered;
+                consistent &= location.part != Part::Ordered;
                 return;
             }
             let is_ordered = record.kind == SectionKind::Ordered;
             let shape = (is_ordered, record.value_width);
             let known = *self.shapes.entry(record.table).or_insert(shape) == shape;
-            let here = place.part == Part::Ordered && is_ordered
-                || !is_ordered && place.part == Part::Vnode(vnode_of(record.hash, self.vnode_count));
+            let here = location.part == Part::Ordered && is_ordered
+                || !is_ordered && location.part == Part::Vnode(vnode_of(record.hash, self.vnode_count));
             consistent &= known && here;
             self.ordered_read += u64::from(is_ordered);
             if is_ordered {
@@ -512,7 +516,7 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
         });
         restorer.finish(shard);
         if read.is_none() || !consistent {
-            return Err(damaged(place, "has invalid records"));
+            return Err(damaged(location, "has invalid records"));
         }
         Ok(())
     }

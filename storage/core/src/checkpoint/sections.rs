@@ -53,7 +53,7 @@ impl OpenSections {
                     PageRecord::Removed { .. } => unreachable!("a table in memory has no tombstones"),
                 });
                 // A checkpoint that lacks records must not be written.
-                assert!(whole.is_some(), "what a capture gave is whole records");
+                assert!(whole.is_some(), "a capture yields complete records");
             }
         }
         result

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
 
-use super::format::{BlockPlace, DataFile, ManifestBody, data_name, first_entry, manifest_name, push_block, temporary_name};
+use super::format::{BlockLocation, DataFile, ManifestBody, data_name, first_entry, manifest_name, push_block, temporary_name};
 use super::image::{Image, Part};
 use super::sections::OpenSections;
 use super::{BlockKey, Checkpoint, CheckpointError, Checkpoints, FirstEntry, NOTE_BYTES_MAX, Restore, damaged};
@@ -35,7 +35,7 @@ pub struct CheckpointWriter<'c, D: Device> {
     /// Ranges of ordered tables whose old blocks stay valid: table, first and last key.
     kept: Vec<(TableId, Vec<u8>, Vec<u8>)>,
     /// Blocks of the previous checkpoint that stay valid, known once all blocks were pushed.
-    retained: Option<Vec<BlockPlace>>,
+    retained: Option<Vec<BlockLocation>>,
     open: OpenSections,
     out: DataOut,
 }
@@ -49,7 +49,7 @@ struct Layers {
 }
 
 impl Layers {
-    fn of(blocks: &[BlockPlace]) -> HashMap<Part, Self> {
+    fn of(blocks: &[BlockLocation]) -> HashMap<Part, Self> {
         let mut layers: HashMap<Part, Self> = HashMap::new();
         for block in blocks {
             let layer = layers.entry(block.part).or_insert(Self { first: block.file, whole_bytes: 0, change_bytes: 0 });
@@ -66,7 +66,7 @@ impl Layers {
 }
 
 /// Whether `blocks` use only a small share of `data_bytes`.
-fn is_sparse(blocks: &[BlockPlace], data_bytes: u64) -> bool {
+fn is_sparse(blocks: &[BlockLocation], data_bytes: u64) -> bool {
     let used: u64 = blocks.iter().map(|block| u64::from(block.bytes)).sum();
     data_bytes > 2 * used + WRITE_BYTES as u64
 }
@@ -75,7 +75,7 @@ fn is_sparse(blocks: &[BlockPlace], data_bytes: u64) -> bool {
 #[derive(Debug)]
 struct DataOut {
     version: u64,
-    blocks: Vec<BlockPlace>,
+    blocks: Vec<BlockLocation>,
     /// The first entry of each block of ordered tables.
     first_entries: Vec<(BlockKey, FirstEntry)>,
     is_created: bool,
@@ -132,13 +132,13 @@ impl<D: Device> Checkpoints<D> {
     }
 
     /// Reads the first entries of blocks of ordered tables that an earlier process wrote.
-    fn learn_first_entries(&mut self, places: &[BlockPlace]) -> Result<(), CheckpointError> {
-        let is_unknown = |place: &&BlockPlace| !self.first_entries.contains_key(&(place.file, place.offset));
-        let unknown: Vec<BlockPlace> = places.iter().filter(is_unknown).copied().collect();
+    fn learn_first_entries(&mut self, locations: &[BlockLocation]) -> Result<(), CheckpointError> {
+        let is_unknown = |location: &&BlockLocation| !self.first_entries.contains_key(&(location.file, location.offset));
+        let unknown: Vec<BlockLocation> = locations.iter().filter(is_unknown).copied().collect();
         let mut found = Vec::with_capacity(unknown.len());
-        self.read_blocks(&unknown, |place, payload| {
-            let (table, key) = first_entry(payload).ok_or_else(|| damaged(place, "has invalid records"))?;
-            found.push(((place.file, place.offset), (table, key.into())));
+        self.read_blocks(&unknown, |location, payload| {
+            let (table, key) = first_entry(payload).ok_or_else(|| damaged(location, "has invalid records"))?;
+            found.push(((location.file, location.offset), (table, key.into())));
             Ok(())
         })?;
         self.first_entries.extend(found);
@@ -150,7 +150,7 @@ impl<D: Device> Checkpoints<D> {
         self.first_entries.extend(new);
         if !self.first_entries.is_empty() {
             let named: HashSet<(u64, u64)> = body.blocks.iter().map(|block| (block.file, block.offset)).collect();
-            self.first_entries.retain(|place, _| named.contains(place));
+            self.first_entries.retain(|location, _| named.contains(location));
         }
     }
 
@@ -166,7 +166,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
     /// Declares whether a part's blocks will be a full copy, or changes to the previous checkpoint. Must be called forevery part,
     /// also for those without blocks.
     pub fn begin_part(&mut self, part: Part, kind: CaptureKind) {
-        assert!(kind == CaptureKind::Whole || self.base.is_some(), "changes need a checkpoint that they are changes to");
+        assert!(kind == CaptureKind::Whole || self.base.is_some(), "an incremental checkpoint needs a base checkpoint");
         self.kinds.insert(part, kind);
     }
 
@@ -180,7 +180,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
     /// of memory per vnode. May wait for the device.
     pub fn push(&mut self, block: &CapturedBlock) -> Result<(), CheckpointError> {
         if let CapturedContent::Kept { table, first, last } = &block.content {
-            assert!(self.base.is_some(), "what counts on needs a checkpoint that has it");
+            assert!(self.base.is_some(), "data that is carried over needs a base checkpoint");
             self.kept.push((*table, first.clone(), last.clone()));
         }
         let (out, device, kinds) = (&mut self.out, &mut self.of.device, &self.kinds);
@@ -198,7 +198,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
         self.finish_blocks()?;
         let Some(retained) = self.retained.clone().filter(|retained| !retained.is_empty()) else { return Ok(()) };
         let mut left = COMPACTED_BYTES_MIN.max(COMPACTION_FACTOR * self.out.written_bytes);
-        let all: Vec<BlockPlace> = retained.iter().chain(&self.out.blocks).copied().collect();
+        let all: Vec<BlockLocation> = retained.iter().chain(&self.out.blocks).copied().collect();
         let files: HashSet<u64> = retained.iter().map(|block| block.file).collect();
         let of_base = self.base.iter().flat_map(|base| &base.files).filter(|file| files.contains(&file.version));
         let data_bytes = of_base.map(|file| file.bytes).sum::<u64>() + self.out.written_bytes;
@@ -214,22 +214,22 @@ impl<D: Device> CheckpointWriter<'_, D> {
                 break;
             }
             left = left.saturating_sub(of.whole_bytes + of.change_bytes);
-            let places: Vec<BlockPlace> = all.iter().filter(|block| block.part == part).copied().collect();
-            self.merge_blocks(part, &places)?;
+            let locations: Vec<BlockLocation> = all.iter().filter(|block| block.part == part).copied().collect();
+            self.merge_blocks(part, &locations)?;
         }
-        let moved: Vec<BlockPlace> =
+        let moved: Vec<BlockLocation> =
             retained.iter().filter(|b| b.part == Part::Ordered && Some(b.file) == oldest).copied().collect();
         let (mut count, mut result) = (0, Ok(()));
-        for places in moved.chunks(MOVE_BATCH_BLOCKS) {
+        for locations in moved.chunks(MOVE_BATCH_BLOCKS) {
             if left == 0 {
                 break;
             }
-            left = left.saturating_sub(places.iter().map(|block| u64::from(block.bytes)).sum());
-            result = self.copy_blocks(places);
+            left = left.saturating_sub(locations.iter().map(|block| u64::from(block.bytes)).sum());
+            result = self.copy_blocks(locations);
             if result.is_err() {
                 break;
             }
-            count += places.len();
+            count += locations.len();
         }
         // No entry may appear in two blocks.
         let copied: HashSet<(u64, u64)> = moved[..count].iter().map(|block| (block.file, block.offset)).collect();
@@ -238,11 +238,11 @@ impl<D: Device> CheckpointWriter<'_, D> {
     }
 
     /// Merges these blocks of a vnode and writes the result.
-    fn merge_blocks(&mut self, part: Part, places: &[BlockPlace]) -> Result<(), CheckpointError> {
+    fn merge_blocks(&mut self, part: Part, locations: &[BlockLocation]) -> Result<(), CheckpointError> {
         self.await_writes()?;
         let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut restore = Restore::new(self.vnode_count, |_: TableId, _: &[u8]| true);
-        self.of.restore_part(places, &mut shard, &mut restore)?;
+        self.of.restore_part(locations, &mut shard, &mut restore)?;
         let image = Image::of(&shard, self.vnode_count);
         drop(shard);
         self.kinds.insert(part, CaptureKind::Whole);
@@ -252,10 +252,10 @@ impl<D: Device> CheckpointWriter<'_, D> {
     }
 
     /// Copies blocks of ordered tables into this checkpoint's data file.
-    fn copy_blocks(&mut self, places: &[BlockPlace]) -> Result<(), CheckpointError> {
+    fn copy_blocks(&mut self, locations: &[BlockLocation]) -> Result<(), CheckpointError> {
         self.await_writes()?;
-        let mut payloads = Vec::with_capacity(places.len());
-        self.of.read_blocks(places, |_, payload| {
+        let mut payloads = Vec::with_capacity(locations.len());
+        self.of.read_blocks(locations, |_, payload| {
             payloads.push(payload.to_vec());
             Ok(())
         })?;
@@ -281,7 +281,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
             return Ok(());
         }
         let of_base = self.base.as_ref().map_or(&[][..], |base| &base.blocks);
-        let (ordered, others): (Vec<BlockPlace>, Vec<BlockPlace>) =
+        let (ordered, others): (Vec<BlockLocation>, Vec<BlockLocation>) =
             of_base.iter().copied().partition(|block| block.part == Part::Ordered);
         let mut retained = others;
         retained.retain(|block| self.kinds.get(&block.part) == Some(&CaptureKind::Changes));
@@ -319,8 +319,8 @@ impl<D: Device> CheckpointWriter<'_, D> {
         if note.len() > NOTE_BYTES_MAX {
             return Err(CheckpointError::NoteTooLong { size_bytes: note.len(), limit_bytes: NOTE_BYTES_MAX });
         }
-        let told = (0..self.vnode_count).map(Part::Vnode).chain([Part::Ordered]).all(|part| self.kinds.contains_key(&part));
-        assert!(told, "each part is told, or what older checkpoints have of it would count or not by chance");
+        let all_begun = (0..self.vnode_count).map(Part::Vnode).chain([Part::Ordered]).all(|part| self.kinds.contains_key(&part));
+        assert!(all_begun, "begin_part must be called for every part before commit");
         self.finish_blocks()?;
         let result = self.write_rest(records, note);
         let body = self.poison(result)?;
@@ -372,14 +372,14 @@ impl DataOut {
         part: Part,
         payload: &[u8],
     ) -> Result<(), DeviceError> {
-        assert!(kinds.contains_key(&part), "begin_part is called first");
-        let place = push_block(&mut self.piece, self.written_bytes, self.version, part, payload);
+        assert!(kinds.contains_key(&part), "begin_part must be called first");
+        let location = push_block(&mut self.piece, self.written_bytes, self.version, part, payload);
         if part == Part::Ordered
             && let Some((table, key)) = first_entry(payload)
         {
-            self.first_entries.push(((place.file, place.offset), (table, key.into())));
+            self.first_entries.push(((location.file, location.offset), (table, key.into())));
         }
-        self.blocks.push(place);
+        self.blocks.push(location);
         if self.piece.len() >= WRITE_BYTES { self.flush(device) } else { Ok(()) }
     }
 

@@ -35,19 +35,19 @@ pub enum Created {
 #[non_exhaustive]
 pub enum CheckpointStoreError {
     /// Another process has created this file with different content.
-    #[error("{file}: it exists with other content: another process has made it")]
+    #[error("{file}: already exists with different content, written by another process")]
     Exists {
         /// The file.
         file: FileName,
     },
     /// No such file.
-    #[error("{file}: there is no such file")]
+    #[error("{file}: no such file")]
     NotFound {
         /// The file.
         file: FileName,
     },
     /// The file exceeds the store's or the caller's size limit.
-    #[error("{file} has {size_bytes} B, the limit is {limit_bytes} B")]
+    #[error("{file} is too large: {size_bytes} B exceeds the limit of {limit_bytes} B")]
     TooLarge {
         /// The file.
         file: FileName,

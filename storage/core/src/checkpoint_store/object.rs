@@ -41,10 +41,10 @@ impl ObjectCheckpointStore {
     /// (`aws_access_key_id`, `aws_endpoint`, `aws_allow_http`, …); unset values come from the environment.
     pub fn s3<'a>(url: &str, settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, CheckpointStoreError> {
         let invalid = |what: &str, because: String| CheckpointStoreError::Invalid { what: what.to_owned(), because };
-        let place = url.strip_prefix("s3://").ok_or_else(|| invalid(url, "it doesn't begin with s3://".to_owned()))?;
-        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let location = url.strip_prefix("s3://").ok_or_else(|| invalid(url, "the URL must start with s3://".to_owned()))?;
+        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         if bucket.is_empty() {
-            return Err(invalid(url, "it names no bucket".to_owned()));
+            return Err(invalid(url, "the URL has no bucket name".to_owned()));
         }
         let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_conditional_put(S3ConditionalPut::ETagMatch);
         for (name, value) in settings {
@@ -91,7 +91,7 @@ impl CheckpointStore for ObjectCheckpointStore {
             }
             Err(CheckpointStoreError::Failed {
                 what: format!("create {file}"),
-                because: format!("the service refused it {CONFLICTS_MAX} times as existing, though it doesn't exist"),
+                because: format!("the service reported a conflict {CONFLICTS_MAX} times, but the object does not exist"),
                 is_transient: true,
             })
         }

@@ -39,7 +39,7 @@ fn try_alignments(path: &Path) -> Result<usize, String> {
     let created = OpenOptions::new().create(true).truncate(true).write(true).open(path);
     created.map_err(|e| e.to_string())?;
     // tmpfs and others: EINVAL here.
-    let file = open(path).map_err(|e| format!("the file system refuses O_DIRECT: {e}"))?;
+    let file = open(path).map_err(|e| format!("the file system does not support O_DIRECT: {e}"))?;
     let mut last = String::new();
     for alignment in ALIGNMENTS {
         let mut buffer = Buffer::for_direct_io(2 * alignment);
@@ -53,13 +53,13 @@ fn try_alignments(path: &Path) -> Result<usize, String> {
                 if buffer.bytes()[..alignment].iter().all(|b| *b == 0xA5) {
                     return Ok(alignment);
                 }
-                return Err("what was written with O_DIRECT doesn't come back".to_owned());
+                return Err("data written with O_DIRECT could not be read back".to_owned());
             }
-            Ok(_) => last = format!("{alignment} B: short"),
+            Ok(_) => last = format!("{alignment} B: short read or write"),
             Err(e) => last = format!("{alignment} B: {e}"),
         }
     }
-    Err(format!("the file system refuses reads and writes with O_DIRECT: {last}"))
+    Err(format!("the file system rejects reads and writes with O_DIRECT: {last}"))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ const OPEN_FILES_MAX: usize = 256;
 pub struct FileDevice {
     directory: PathBuf,
     directory_file: Arc<File>,
-    _lock: File,
+    _lock: DirectoryLock,
     files: HashMap<FileName, Arc<File>>,
     /// The same files, opened for direct I/O.
     direct_files: HashMap<FileName, Arc<File>>,
@@ -34,6 +34,17 @@ pub struct FileDevice {
     direct_alignment_bytes: Option<usize>,
     next_token: u64,
     done: Vec<Completion>,
+}
+
+/// The locked lock file of a directory.
+#[derive(Debug)]
+struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing isn't enough: a child that another thread is starting holds a copy of the descriptor until it calls exec.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 /// A file for one operation.
@@ -57,6 +68,7 @@ impl FileDevice {
             Err(rustix::io::Errno::WOULDBLOCK) => return Err(DeviceError::Locked { directory: directory.display().to_string() }),
             Err(errno) => return Err(failed(&errno.into())),
         }
+        let lock = DirectoryLock(lock);
         let directory_file = Arc::new(File::open(directory).map_err(|e| failed(&e))?);
         Ok(Self {
             directory: directory.to_owned(),
@@ -127,7 +139,7 @@ impl FileDevice {
             DeviceOp::Write { file, offset, data } | DeviceOp::WriteSync { file, offset, data } => (file, *offset, data.len()),
             DeviceOp::Read { file, offset, len } => (file, *offset, *len),
             DeviceOp::Sync { file } => (file, 0, 0),
-            _ => unreachable!("asked for operations on open files alone"),
+            _ => unreachable!("only called for operations on open files"),
         };
         let file = self.file(name)?;
         let mut direct = None;
@@ -227,7 +239,7 @@ pub(super) fn perform_on(open: &OpenFile, op: &DeviceOp) -> io::Result<Done> {
         DeviceOp::Sync { .. } => open.file.sync_data()?,
         DeviceOp::SyncDir => synced(open.file.sync_all())?,
         DeviceOp::Remove { file } => unlinkat(&*open.file, file.as_str(), AtFlags::empty())?,
-        _ => unreachable!("asked for operations on open files alone"),
+        _ => unreachable!("only called for operations on open files"),
     }
     Ok(Done::Nothing)
 }
@@ -305,7 +317,22 @@ impl Device for FileDevice {
     fn write_sync(&mut self, file: FileName, offset: u64, data: Vec<u8>) -> (Result<(), DeviceError>, Vec<u8>) {
         let op = DeviceOp::WriteSync { file, offset, data };
         let result = self.perform(&op).map(|_| ());
-        let DeviceOp::WriteSync { data, .. } = op else { unreachable!("it was made so a moment ago") };
+        let DeviceOp::WriteSync { data, .. } = op else { unreachable!("opened above") };
         (result, data)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_lock_descriptor_does_not_keep_the_directory_locked() {
+        let directory = tempfile::tempdir().unwrap();
+        let device = FileDevice::open(directory.path()).unwrap();
+        let _inherited = device._lock.0.try_clone().unwrap();
+        drop(device);
+        FileDevice::open(directory.path()).unwrap();
     }
 }

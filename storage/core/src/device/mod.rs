@@ -160,13 +160,13 @@ pub struct Completion {
 #[non_exhaustive]
 pub enum DeviceError {
     /// No such file.
-    #[error("{file}: there is no such file")]
+    #[error("{file}: no such file")]
     NotFound {
         /// The file.
         file: FileName,
     },
     /// `Create` of a file that already exists.
-    #[error("{file}: the file exists")]
+    #[error("{file}: file already exists")]
     Exists {
         /// The file.
         file: FileName,
@@ -192,7 +192,7 @@ pub enum DeviceError {
         message: String,
     },
     /// A simulated machine is off.
-    #[error("the device is gone")]
+    #[error("the device is no longer available")]
     Gone,
 }
 
@@ -214,7 +214,7 @@ pub trait Device: fmt::Debug {
         loop {
             self.poll(&mut done);
             if let Some(at) = done.iter().position(|c| c.token == token) {
-                assert_eq!(done.len(), 1, "execute is for devices with nothing else on its way");
+                assert_eq!(done.len(), 1, "execute requires a device with no other operation in flight");
                 return done.swap_remove(at).result;
             }
             self.wait(Duration::from_millis(100));

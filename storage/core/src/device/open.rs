@@ -84,7 +84,7 @@ pub fn open_device_with(directory: &Path, options: &DeviceOptions) -> Result<Ope
         match files.allow_direct() {
             Ok(alignment_bytes) => DirectIo::On { alignment_bytes },
             Err(because) => {
-                tracing::warn!(directory = %shown, because, "reads and writes go through the system's cache");
+                tracing::warn!(directory = %shown, because, "direct I/O is unavailable; using the page cache");
                 DirectIo::Refused { because }
             }
         }
@@ -97,12 +97,12 @@ pub fn open_device_with(directory: &Path, options: &DeviceOptions) -> Result<Ope
                 let device = UringDevice::new(files, ring);
                 let without = device.refused().to_vec();
                 if !without.is_empty() {
-                    tracing::info!(directory = %shown, ?without, "io_uring is used without some of its parts");
+                    tracing::info!(directory = %shown, ?without, "using io_uring without some optional features");
                 }
                 return Ok(Opened { device: Box::new(device), backend: Backend::IoUring { without }, direct_io });
             }
             Err(e) => {
-                tracing::warn!(directory = %shown, because = %e, "io_uring isn't available: threads read and write instead");
+                tracing::warn!(directory = %shown, because = %e, "io_uring is unavailable; using I/O threads");
                 e.to_string()
             }
         }

@@ -24,7 +24,7 @@ impl ReadOnlyDevice {
         let failed = |message: String| DeviceError::Io { what: format!("open {}", directory.display()), message };
         let metadata = fs::metadata(directory).map_err(|e| failed(e.to_string()))?;
         if !metadata.is_dir() {
-            return Err(failed("it is no directory".to_owned()));
+            return Err(failed("not a directory".to_owned()));
         }
         Ok(Self { directory: directory.to_owned(), open: None, next_token: 0, done: Vec::new() })
     }
@@ -78,7 +78,7 @@ impl Device for ReadOnlyDevice {
                 self.open = None;
                 self.list().map(Done::Files).map_err(|e| super::files::error(&op, &e))
             }
-            _ => Err(DeviceError::Io { what: op.describe(), message: "the directory is open for reading only".to_owned() }),
+            _ => Err(DeviceError::Io { what: op.describe(), message: "the directory is open read-only".to_owned() }),
         };
         self.done.push(Completion { token, result });
         token

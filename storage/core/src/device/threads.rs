@@ -81,7 +81,7 @@ impl ThreadsDevice {
             match std::thread::Builder::new().name("storage-io".to_owned()).spawn(move || own.work()) {
                 Ok(thread) => started.push(thread),
                 Err(e) if started.is_empty() => {
-                    return Err(DeviceError::Io { what: "start a thread for I/O".to_owned(), message: e.to_string() });
+                    return Err(DeviceError::Io { what: "start an I/O thread".to_owned(), message: e.to_string() });
                 }
                 Err(_) => break,
             }

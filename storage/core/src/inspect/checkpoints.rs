@@ -83,6 +83,11 @@ pub fn inspect_checkpoint(
     report(device, version, reads_data)
 }
 
+/// The note that the owner stored with the checkpoint of `version`; `None` if its manifest is damaged or of a newer format.
+pub fn checkpoint_note(device: &mut (impl Device + ?Sized), version: u64) -> Result<Option<Vec<u8>>, InspectError> {
+    Ok(describe::manifest(device, version)?.ok().map(|described| described.note))
+}
+
 fn versions(device: &mut (impl Device + ?Sized)) -> Result<Vec<u64>, InspectError> {
     let Done::Files(files) = device.execute(DeviceOp::List)? else { return Ok(Vec::new()) };
     let mut versions: Vec<u64> = files.iter().filter_map(|(name, _)| describe::manifest_version(name)).collect();
@@ -144,7 +149,7 @@ fn report(device: &mut (impl Device + ?Sized), version: u64, reads_data: bool) -
             |(file, offset, what): describe::DataProblem| Problem { file: file.as_str().to_owned(), offset: Some(offset), what };
         report.problems.extend(problems.into_iter().map(problem));
         if report.problems.is_empty() && read != report.records {
-            let what = format!("it holds {read} records, the manifest says {}", report.records);
+            let what = format!("found {read} records, but the manifest lists {}", report.records);
             report.problems.push(Problem { file: data_file.as_str().to_owned(), offset: None, what });
         }
         report.tables = tables.into_values().collect();

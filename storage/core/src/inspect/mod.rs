@@ -3,7 +3,6 @@
 //! Reports are plain values that serialize to JSON; field names and meanings are stable.
 
 mod checkpoints;
-mod kv;
 mod pages;
 mod repair;
 mod segments;
@@ -12,8 +11,7 @@ use serde::Serialize;
 
 use crate::device::DeviceError;
 
-pub use checkpoints::{CheckpointReport, TableReport, inspect_checkpoint, inspect_checkpoints};
-pub use kv::{KvReport, SessionReport, inspect_kv};
+pub use checkpoints::{CheckpointReport, TableReport, checkpoint_note, inspect_checkpoint, inspect_checkpoints};
 pub use pages::{PagesManifestReport, PagesReport, PagesSegmentReport, PagesTableReport, inspect_pages};
 pub use repair::{SetAsideReport, set_damaged_checkpoints_aside, set_damaged_pages_aside};
 pub use segments::{CommitReport, EntryReport, SegmentReport, SegmentsReport, inspect_log, inspect_wal};
@@ -34,7 +32,7 @@ pub struct Problem {
 #[non_exhaustive]
 pub enum InspectError {
     /// The directory has nothing of the requested kind.
-    #[error("there is no {what} here")]
+    #[error("no {what} found")]
     Nothing {
         /// What was looked for.
         what: String,

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{InspectError, Problem};
 use crate::device::{Device, DeviceError, DeviceOp, Done, FileName};
 use crate::ordered::{NO_ENTRIES, count_entries};
-use crate::page_store::{FrameLabel, FramePlace, open_frame, segment_name, segment_number};
+use crate::page_store::{FrameLabel, FrameLocation, open_frame, segment_name, segment_number};
 use crate::point::{PageRecord, read_page};
 use crate::shard::manifest::{MANIFEST_BYTES_MAX, PagesManifest, TableKind, TablePages, manifest_name, manifest_version};
 
@@ -105,7 +105,7 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
         let manifest = match PagesManifest::decode(&bytes) {
             Ok(manifest) if manifest.version == version => manifest,
             Ok(other) => {
-                let what = format!("it is of version {}", other.version);
+                let what = format!("the file belongs to version {}", other.version);
                 report.problems.push(Problem { file: file.as_str().to_owned(), offset: None, what });
                 continue;
             }
@@ -116,16 +116,16 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
         };
         for (segment, end) in manifest.segments() {
             named.entry(segment).or_default().0 += 1;
-            let needed = FramePlace { segment, sector: end, sectors: 0, crc: 0 }.offset();
+            let needed = FrameLocation { segment, sector: end, sectors: 0, crc: 0 }.offset();
             let what = match lengths.get(&segment) {
-                None => "a manifest names it, but it isn't there".to_owned(),
-                Some(len) if *len < needed => format!("it has {len} B, version {version} needs {needed}"),
+                None => "the file is listed in a manifest but is missing".to_owned(),
+                Some(len) if *len < needed => format!("the file is {len} B long, but version {version} needs {needed} B"),
                 Some(_) => continue,
             };
             report.problems.push(Problem { file: segment_name(segment).as_str().to_owned(), offset: None, what });
         }
         for page in manifest.tables.iter().flat_map(|t| &t.pages) {
-            named.entry(page.place.segment).or_default().1.insert(page.place.sector, page.place.sectors);
+            named.entry(page.location.segment).or_default().1.insert(page.location.sector, page.location.sectors);
         }
         let mut tables = Vec::new();
         for table in &manifest.tables {
@@ -172,7 +172,7 @@ fn table_report(
         kind: if is_point { "point" } else { "ordered" },
         value_width: table.value_width,
         pages: table.pages.len() as u64,
-        bytes: table.pages.iter().map(|p| p.place.bytes() as u64).sum(),
+        bytes: table.pages.iter().map(|p| p.location.bytes() as u64).sum(),
         live_records: None,
         written_records: None,
         tombstones: None,
@@ -184,18 +184,18 @@ fn table_report(
     let mut live: HashMap<Vec<u8>, u64> = HashMap::new();
     let (mut written, mut tombstones) = (0, 0);
     for page in &table.pages {
-        let file = segment_name(page.place.segment);
+        let file = segment_name(page.location.segment);
         let mut problem = |what: String| {
-            problems.push(Problem { file: file.as_str().to_owned(), offset: Some(page.place.offset()), what });
+            problems.push(Problem { file: file.as_str().to_owned(), offset: Some(page.location.offset()), what });
         };
-        let bytes = match read(device, file.clone(), page.place.offset(), page.place.bytes()) {
+        let bytes = match read(device, file.clone(), page.location.offset(), page.location.bytes()) {
             Ok(bytes) => bytes,
             // Reported with the manifest.
             Err(DeviceError::NotFound { .. }) => continue,
             Err(e) => return Err(e.into()),
         };
         let label = FrameLabel { shard: manifest.shard, table: table.id, page: page.number };
-        let bytes = match open_frame(bytes, &label, &page.place) {
+        let bytes = match open_frame(bytes, &label, &page.location) {
             Ok(bytes) => bytes,
             Err(because) => {
                 problem(format!("page {} of table {}: {because}", page.number, table.id.0));

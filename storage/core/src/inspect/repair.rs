@@ -72,7 +72,7 @@ pub fn set_damaged_pages_aside(device: &mut (impl Device + ?Sized)) -> Result<Se
             Some(what) => damaged.push((*version, what)),
         }
     }
-    set_aside(device, whole, damaged, pages::manifest_name, "manifest of pages")
+    set_aside(device, whole, damaged, pages::manifest_name, "page manifest")
 }
 
 /// A newer format isn't damage.
@@ -88,11 +88,11 @@ fn damage_of(
 ) -> Result<Option<String>, InspectError> {
     let read = DeviceOp::Read { file: pages::manifest_name(version), offset: 0, len: pages::MANIFEST_BYTES_MAX };
     let Done::Data(bytes) = device.execute(read)? else { return Ok(None) };
-    let Ok(manifest) = pages::PagesManifest::decode(&bytes) else { return Ok(Some("it can't be read".to_owned())) };
+    let Ok(manifest) = pages::PagesManifest::decode(&bytes) else { return Ok(Some("read failed".to_owned())) };
     let named = |problem: &super::Problem| {
         manifest.tables.iter().flat_map(|t| &t.pages).any(|page| {
-            let file = crate::page_store::segment_name(page.place.segment);
-            problem.file == file.as_str() && problem.offset.is_none_or(|offset| offset == page.place.offset())
+            let file = crate::page_store::segment_name(page.location.segment);
+            problem.file == file.as_str() && problem.offset.is_none_or(|offset| offset == page.location.offset())
         })
     };
     Ok(report.problems.iter().find(|p| named(p)).map(|p| format!("{}: {}", p.file, p.what)))
@@ -115,7 +115,7 @@ fn set_aside(
     manifest_file: impl Fn(u64) -> FileName,
     what: &str,
 ) -> Result<SetAsideReport, InspectError> {
-    let Some(kept) = whole else { return Err(InspectError::Nothing { what: format!("{what} that is whole") }) };
+    let Some(kept) = whole else { return Err(InspectError::Nothing { what: format!("intact {what}") }) };
     let mut copies = Vec::new();
     // The newest first: if this is interrupted, the newest manifest is still one that existed before.
     for (version, _) in &damaged {
@@ -138,6 +138,6 @@ fn free_name(device: &mut (impl Device + ?Sized), file: &FileName) -> Result<Fil
 }
 
 fn taken(file: &FileName) -> InspectError {
-    let message = format!("there are {COPIES_MAX} copies of it already, or the name gets too long");
+    let message = format!("{COPIES_MAX} backup copies already exist, or the name is too long");
     DeviceError::Io { what: format!("copy {file}"), message }.into()
 }

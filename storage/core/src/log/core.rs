@@ -30,7 +30,7 @@ impl LogCore {
         let first = recovered.segments.first().map_or(0, |s| s.header.base);
         if let Some(lsn) = unknown {
             let base = recovered.segments.iter().rev().find(|s| s.header.base <= lsn.0).map_or(0, |s| s.header.base);
-            let because = format!("the control record at position {} is of an unknown kind", lsn.0);
+            let because = format!("unknown control record type at position {}", lsn.0);
             return Err(LogError::Unsupported { file: SegmentKind::Log.name(base), because });
         }
         let mut state = state.unwrap_or_default();

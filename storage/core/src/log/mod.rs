@@ -196,7 +196,7 @@ impl Drop for Log {
     /// Like [`Log::close`], but ignores the result.
     fn drop(&mut self) {
         if let Err(error) = self.end() {
-            tracing::error!(%error, "a log was dropped and could not make its end durable");
+            tracing::error!(%error, "failed to flush a log that was dropped");
         }
     }
 }
@@ -243,18 +243,18 @@ impl LogScan {
         let end = self.durable(lsn)?.0;
         let mut position = self.position;
         if !self.aligned {
-            position = self.reader.align(position, end).map_err(|e| self.truncated_meanwhile(lsn, e))?;
+            position = self.reader.align(position, end).map_err(|e| self.check_truncated(lsn, e))?;
             self.aligned = position < end;
         }
         let found = self.reader.next(&mut position, end, &mut self.lost_bytes);
-        let found = found.map_err(|e| self.truncated_meanwhile(lsn, e))?;
+        let found = found.map_err(|e| self.check_truncated(lsn, e))?;
         self.position = position;
         self.found = found;
         Ok(self.found.as_ref().map(|_| ()))
     }
 
     /// A file that disappears while it is read was truncated, not damaged.
-    fn truncated_meanwhile(&self, lsn: Lsn, error: LogError) -> LogError {
+    fn check_truncated(&self, lsn: Lsn, error: LogError) -> LogError {
         match self.durable(lsn) {
             Err(truncated @ LogError::Truncated { .. }) => truncated,
             _ => error,
@@ -281,7 +281,7 @@ impl LogScan {
         if lsn >= end {
             return Err(LogError::BeyondEnd { lsn, end });
         }
-        match self.reader.step(lsn.0).map_err(|e| self.truncated_meanwhile(lsn, e))? {
+        match self.reader.step(lsn.0).map_err(|e| self.check_truncated(lsn, e))? {
             Some(step) if !step.is_control && !step.is_filler => Ok(self.reader.payload(&step.payload).to_vec()),
             _ => Err(LogError::NoRecord { lsn }),
         }

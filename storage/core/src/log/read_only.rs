@@ -63,9 +63,9 @@ impl<D: Device> ReadOnlyLog<D> {
         let (mut position, mut found, mut pending) = (self.end, false, None);
         while let Some(step) = self.reader.step(position)? {
             if step.is_control {
-                let (file, _) = self.reader.place(position);
+                let (file, _) = self.reader.location(position);
                 let Some(state) = LogState::decode(self.reader.payload(&step.payload)) else {
-                    let because = format!("the control record at position {position} is of an unknown kind");
+                    let because = format!("unknown control record type at position {position}");
                     return Err(LogError::Unsupported { file, because });
                 };
                 pending = Some(state);
@@ -141,12 +141,12 @@ impl<D: Device> ReadOnlyLog<D> {
         self.check(*cursor)?;
         let mut position = self.reader.align(cursor.0, self.end)?;
         let found = self.reader.next(&mut position, self.end, &mut self.lost_bytes);
-        let found = found.map_err(|e| self.truncated_meanwhile(*cursor, e))?;
+        let found = found.map_err(|e| self.check_truncated(*cursor, e))?;
         *cursor = Lsn(position);
         Ok(found.map(|(lsn, range)| LogRecord { lsn, payload: self.reader.payload(&range) }))
     }
 
-    fn truncated_meanwhile(&mut self, lsn: Lsn, error: LogError) -> LogError {
+    fn check_truncated(&mut self, lsn: Lsn, error: LogError) -> LogError {
         if self.refresh().is_ok() && lsn < self.begin() { LogError::Truncated { lsn, begin: self.begin() } } else { error }
     }
 

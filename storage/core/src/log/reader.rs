@@ -111,7 +111,7 @@ impl<D: Device> Reader<D> {
     }
 
     /// File and offset of a position, for messages.
-    pub(super) fn place(&self, position: u64) -> (FileName, u64) {
+    pub(super) fn location(&self, position: u64) -> (FileName, u64) {
         match &self.segment {
             Some(s) => (s.file.clone(), HEADER_BYTES as u64 + position.saturating_sub(s.header.base)),
             None => (SegmentKind::Log.name(position), 0),
@@ -173,8 +173,8 @@ impl<D: Device> Reader<D> {
     }
 
     pub(super) fn damaged(&self, position: u64) -> LogError {
-        let (file, offset) = self.place(position);
-        LogError::Damaged { file, offset, because: format!("no valid record is at position {position}") }
+        let (file, offset) = self.location(position);
+        LogError::Damaged { file, offset, because: format!("no valid record at position {position}") }
     }
 
     /// The next user record at or after `position` and before `end`; advances the position past it. Adds bytes that a repair has

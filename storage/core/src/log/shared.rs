@@ -43,7 +43,7 @@ impl Shared {
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, Inner>, LogError> {
-        self.inner.lock().map_err(|_| LogError::Poisoned { because: "a thread panicked while it changed the log".to_owned() })
+        self.inner.lock().map_err(|_| LogError::Poisoned { because: "a thread panicked while modifying the log".to_owned() })
     }
 
     fn now_us(&self) -> u64 {
@@ -131,7 +131,7 @@ impl Shared {
             if left.is_zero() {
                 return Err(LogError::Timeout { lsn, waited_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX) });
             }
-            let because = || LogError::Poisoned { because: "a thread panicked while it changed the log".to_owned() };
+            let because = || LogError::Poisoned { because: "a thread panicked while modifying the log".to_owned() };
             inner = self.progress.wait_timeout(inner, left).map_err(|_| because())?.0;
         }
     }
@@ -147,7 +147,7 @@ impl Shared {
                 return Ok(now);
             }
             inner.core.writer().check()?;
-            let because = || LogError::Poisoned { because: "a thread panicked while it changed the log".to_owned() };
+            let because = || LogError::Poisoned { because: "a thread panicked while modifying the log".to_owned() };
             inner = self.progress.wait_timeout(inner, left).map_err(|_| because())?.0;
         }
     }
@@ -211,7 +211,7 @@ impl Shared {
             }
             inner.sleeps = true;
             let due_us = inner.core.writer().due_us().map(|due| due.saturating_sub(self.now_us()).max(1));
-            let because = || LogError::Poisoned { because: "a thread panicked while it changed the log".to_owned() };
+            let because = || LogError::Poisoned { because: "a thread panicked while modifying the log".to_owned() };
             let mut inner = match due_us {
                 Some(due_us) => self.work.wait_timeout(inner, Duration::from_micros(due_us)).map_err(|_| because())?.0,
                 None => self.work.wait(inner).map_err(|_| because())?,

@@ -30,12 +30,12 @@ impl LogState {
     pub(super) fn with_iterator(&self, name: &str, position: Lsn) -> Result<Self, LogError> {
         let refused = |because: String| Err(LogError::Iterator { name: name.to_owned(), because });
         if name.is_empty() || name.len() > ITERATOR_NAME_BYTES_MAX {
-            return refused(format!("a name has 1 to {ITERATOR_NAME_BYTES_MAX} bytes"));
+            return refused(format!("the name must be 1 to {ITERATOR_NAME_BYTES_MAX} bytes long"));
         }
         let mut state = self.clone();
         state.iterators.insert(name.to_owned(), position.0);
         if state.iterators.len() > ITERATORS_MAX {
-            return refused(format!("a log has {ITERATORS_MAX} iterators at most: remove one first"));
+            return refused(format!("a log can have at most {ITERATORS_MAX} iterators; remove one first"));
         }
         Ok(state)
     }

@@ -12,12 +12,12 @@ use std::sync::{Arc, OnceLock};
 use super::block_memory::BlockMemory;
 use super::body::{Body, entry_bytes};
 use crate::bugs::{self, Bug};
-use crate::page_store::FramePlace;
+use crate::page_store::FrameLocation;
 
 /// The place on the device that a block was written to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlockFrame {
-    pub(super) place: FramePlace,
+    pub(super) location: FrameLocation,
     pub(super) number: u64,
     /// It is durable once this batch is.
     pub(super) batch: u64,
@@ -165,7 +165,7 @@ impl Block {
 
     #[cold]
     fn load(&self) -> &Body {
-        let read = self.frame.get().and_then(|frame| self.memory.read_now(frame.number, frame.place));
+        let read = self.frame.get().and_then(|frame| self.memory.read_now(frame.number, frame.location));
         self.install(read.unwrap_or_default())
     }
 
@@ -224,7 +224,7 @@ impl Block {
 
     fn release(&self, frame: &BlockFrame) {
         if let Some((store, _)) = self.memory.store() {
-            store.lock().release(&frame.place);
+            store.lock().release(&frame.location);
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::body::Body;
-use crate::page_store::{FramePlace, StoreHandle};
+use crate::page_store::{FrameLocation, StoreHandle};
 use crate::shard::TableId;
 
 /// Shared by all blocks of a table and by checkpoints' copies of them: a block counts until its last copy is dropped.
@@ -69,14 +69,14 @@ impl BlockMemory {
     }
 
     /// Reads a block and waits for it. On failure the page store records the error.
-    pub(super) fn read_now(&self, number: u64, place: FramePlace) -> Option<Body> {
+    pub(super) fn read_now(&self, number: u64, location: FrameLocation) -> Option<Body> {
         let (store, table) = self.store.as_ref()?;
         let mut store = store.lock();
-        match store.read_now(*table, number, place) {
+        match store.read_now(*table, number, location) {
             Ok(bytes) => {
                 let body = Body::decode(bytes);
                 if body.is_none() {
-                    store.fail_page(&place, NO_ENTRIES);
+                    store.fail_page(&location, NO_ENTRIES);
                 }
                 body
             }
@@ -89,4 +89,4 @@ impl BlockMemory {
 }
 
 /// The message for a block with a valid checksum and invalid content.
-pub(crate) const NO_ENTRIES: &str = "its entries are invalid";
+pub(crate) const NO_ENTRIES: &str = "invalid entries";

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::block::{Block, BlockFrame};
 use super::body::{Body, entry_bytes};
 use super::{OrderedTable, SPARE_BYTES};
-use crate::page_store::{FramePlace, frame_bytes};
+use crate::page_store::{FrameLocation, frame_bytes};
 
 /// Maximum number of blocks that a hand passes in a call.
 const STEPS: usize = 2048;
@@ -20,7 +20,7 @@ pub(crate) struct EvictedBlock {
     /// Its first key.
     pub(crate) first: Box<[u8]>,
     pub(crate) number: u64,
-    pub(crate) place: FramePlace,
+    pub(crate) location: FrameLocation,
 }
 
 /// What [`OrderedTable::mark_blocks_of`] found.
@@ -141,8 +141,8 @@ impl OrderedTable {
                     }
                     let number = *next_number;
                     *next_number += 1;
-                    let (place, batch) = store.lock().append(table, number, &body.encode());
-                    block.written(BlockFrame { place, number, batch });
+                    let (location, batch) = store.lock().append(table, number, &body.encode());
+                    block.written(BlockFrame { location, number, batch });
                 }
                 (at, steps) = (at + 1, steps + 1);
             }
@@ -229,7 +229,7 @@ impl OrderedTable {
                 continue;
             }
             let block = &blocks.list[at];
-            if block.frame().is_some_and(|frame| segments.binary_search(&frame.place.segment).is_ok()) {
+            if block.frame().is_some_and(|frame| segments.binary_search(&frame.location.segment).is_ok()) {
                 if !block.is_resident() {
                     found.evicted.extend(evicted_block(block));
                 } else if let Some(block) = Arc::get_mut(blocks).and_then(|blocks| Arc::get_mut(&mut blocks.list[at])) {
@@ -245,14 +245,14 @@ impl OrderedTable {
         found
     }
 
-    /// Appends a block that recovery has found at `place`, which was written as `number`; returns its last key. `None` when the
+    /// Appends a block that recovery has found at `location`, which was written as `number`; returns its last key. `None` when the
     /// bytes aren't a valid block, or begin at or below `above`, the last key of the block before. `stays`: keeps the block in
     /// memory.
     pub(crate) fn adopt(
         &mut self,
         bytes: Vec<u8>,
         number: u64,
-        place: FramePlace,
+        location: FrameLocation,
         above: Option<&[u8]>,
         stays: bool,
     ) -> Option<Vec<u8>> {
@@ -263,9 +263,9 @@ impl OrderedTable {
         let last = body.key(body.len() - 1).to_vec();
         self.len += body.len();
         if let Some((store, _)) = self.memory.store() {
-            store.lock().adopt(&place);
+            store.lock().adopt(&location);
         }
-        let mut block = Block::adopted(&self.memory, body, BlockFrame { place, number, batch: 0 });
+        let mut block = Block::adopted(&self.memory, body, BlockFrame { location, number, batch: 0 });
         if !stays {
             block.evict();
         }
@@ -281,12 +281,12 @@ impl OrderedTable {
     /// Calls `f` with all entries in order. Evicted blocks are read one at a time, and not kept.
     pub(crate) fn for_each(&self, mut f: impl FnMut(&[u8], &[u8])) {
         for block in self.chunks.iter().flat_map(|blocks| &blocks.list) {
-            let mut tell = |body: &Body| (0..body.len()).map(|slot| body.entry(slot)).for_each(|(key, value)| f(key, value));
+            let mut visit = |body: &Body| (0..body.len()).map(|slot| body.entry(slot)).for_each(|(key, value)| f(key, value));
             match (block.resident_body(), block.frame()) {
-                (Some(body), _) => tell(body),
+                (Some(body), _) => visit(body),
                 (None, Some(frame)) => {
-                    if let Some(body) = self.memory.read_now(frame.number, frame.place) {
-                        tell(&body);
+                    if let Some(body) = self.memory.read_now(frame.number, frame.location) {
+                        visit(&body);
                     }
                 }
                 (None, None) => {}
@@ -296,5 +296,5 @@ impl OrderedTable {
 }
 
 fn evicted_block(block: &Block) -> Option<EvictedBlock> {
-    block.frame().map(|frame| EvictedBlock { first: block.first_key().into(), number: frame.number, place: frame.place })
+    block.frame().map(|frame| EvictedBlock { first: block.first_key().into(), number: frame.number, location: frame.location })
 }

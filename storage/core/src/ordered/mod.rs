@@ -88,7 +88,7 @@ pub struct OrderedTable {
 
 /// An entry's position: chunk, block, slot. One past a block's last slot is the next block's first; the end is (number of chunks,
 /// 0, 0).
-type Place = (usize, usize, usize);
+type Location = (usize, usize, usize);
 
 impl Default for OrderedTable {
     /// A table outside of any shard.
@@ -346,7 +346,7 @@ impl OrderedTable {
     }
 
     /// The position of the first entry at or above `key` (above it, if `above`).
-    fn place_of(&self, key: &[u8], above: bool) -> Place {
+    fn location_of(&self, key: &[u8], above: bool) -> Location {
         if self.chunks.is_empty() {
             return (0, 0, 0);
         }
@@ -371,13 +371,13 @@ impl OrderedTable {
     /// returned.
     pub fn range<'s>(&'s self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> OrderedRange<'s> {
         let front = match from {
-            Bound::Included(key) => self.place_of(key, false),
-            Bound::Excluded(key) => self.place_of(key, true),
+            Bound::Included(key) => self.location_of(key, false),
+            Bound::Excluded(key) => self.location_of(key, true),
             Bound::Unbounded => (0, 0, 0),
         };
         let back = match to {
-            Bound::Included(key) => self.place_of(key, true),
-            Bound::Excluded(key) => self.place_of(key, false),
+            Bound::Included(key) => self.location_of(key, true),
+            Bound::Excluded(key) => self.location_of(key, false),
             Bound::Unbounded => (self.chunks.len(), 0, 0),
         };
         OrderedRange::new(self, front, back)
@@ -401,7 +401,7 @@ impl OrderedTable {
         if self.chunks.is_empty() {
             return 0;
         }
-        let (chunk, block, slot) = self.place_of(end, false);
+        let (chunk, block, slot) = self.location_of(end, false);
         let mut gone = slot;
         for blocks in &self.chunks[..chunk] {
             self.list_bytes -= blocks.list.capacity() * size_of::<Arc<Block>>();

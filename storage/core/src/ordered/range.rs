@@ -1,18 +1,18 @@
 //! Iteration over an ordered table from either end.
 
-use super::{OrderedTable, Place};
+use super::{Location, OrderedTable};
 
 /// Entries of an [`OrderedTable`] in order; see [`OrderedTable::range`]. Evicted blocks are read, one at a time.
 #[derive(Clone, Debug)]
 pub struct OrderedRange<'s> {
     table: &'s OrderedTable,
-    front: Place,
+    front: Location,
     /// One past the last entry.
-    back: Place,
+    back: Location,
 }
 
 impl<'s> OrderedRange<'s> {
-    pub(super) fn new(table: &'s OrderedTable, front: Place, back: Place) -> Self {
+    pub(super) fn new(table: &'s OrderedTable, front: Location, back: Location) -> Self {
         Self { table, front, back }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Chunk;
 use super::block::BlockFrame;
-use crate::page_store::{FramePlace, StoreHandle};
+use crate::page_store::{FrameLocation, StoreHandle};
 
 /// Maximum number of blocks that are skipped in one call.
 const SKIPPED_MAX: usize = 4096;
@@ -18,7 +18,7 @@ pub(crate) struct OrderedSnapshot {
     chunk: usize,
     block: usize,
     /// The device locations of the processed blocks, in order.
-    places: Vec<(u64, FramePlace)>,
+    locations: Vec<(u64, FrameLocation)>,
     store: Option<StoreHandle>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) enum NextBlock {
 
 impl OrderedSnapshot {
     pub(super) fn new(chunks: Vec<Chunk>, store: Option<StoreHandle>) -> Self {
-        Self { chunks, kept: Vec::new(), chunk: 0, block: 0, places: Vec::new(), store }
+        Self { chunks, kept: Vec::new(), chunk: 0, block: 0, locations: Vec::new(), store }
     }
 
     /// Unchanged chunks for [`next_kept`](Self::next_kept).
@@ -93,9 +93,9 @@ impl OrderedSnapshot {
                 (Some(frame), _) => {
                     // The table may change the block at any time, and free its space.
                     if let Some(store) = &self.store {
-                        store.lock().adopt(&frame.place);
+                        store.lock().adopt(&frame.location);
                     }
-                    self.places.push((frame.number, frame.place));
+                    self.locations.push((frame.number, frame.location));
                     self.block += 1;
                 }
                 (None, Some(body)) => return NextBlock::Unwritten(body.encode()),
@@ -107,15 +107,15 @@ impl OrderedSnapshot {
     }
 
     /// Sets where the block of `next_unwritten` was written to.
-    pub(crate) fn written(&mut self, place: FramePlace, number: u64, batch: u64) {
+    pub(crate) fn written(&mut self, location: FrameLocation, number: u64, batch: u64) {
         if let Some(block) = self.chunks.get(self.chunk).and_then(|blocks| blocks.list.get(self.block)) {
-            block.written(BlockFrame { place, number, batch });
+            block.written(BlockFrame { location, number, batch });
         }
     }
 
     /// The device locations of all blocks, in order. All must be written.
-    pub(crate) fn places(&self) -> &[(u64, FramePlace)] {
-        &self.places
+    pub(crate) fn locations(&self) -> &[(u64, FrameLocation)] {
+        &self.locations
     }
 }
 
@@ -123,7 +123,7 @@ impl Drop for OrderedSnapshot {
     fn drop(&mut self) {
         if let Some(store) = &self.store {
             let mut store = store.lock();
-            self.places.iter().for_each(|(_, place)| store.release(place));
+            self.locations.iter().for_each(|(_, location)| store.release(location));
         }
     }
 }

@@ -23,14 +23,14 @@ const FORMAT: u32 = 1;
 
 /// A frame's location and checksum, which detects a lost, misdirected or replaced frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FramePlace {
+pub(crate) struct FrameLocation {
     pub(crate) segment: u32,
     pub(crate) sector: u32,
     pub(crate) sectors: u32,
     pub(crate) crc: u32,
 }
 
-impl FramePlace {
+impl FrameLocation {
     pub(crate) fn offset(&self) -> u64 {
         u64::from(self.sector) * SECTOR_BYTES as u64
     }
@@ -64,7 +64,7 @@ pub(crate) fn frame_bytes(used: usize) -> usize {
 }
 
 /// Appends the frame of a page to `out`, to be written at `sector` of `segment`.
-pub(crate) fn push_frame(out: &mut Vec<u8>, label: &FrameLabel, page: &[u8], segment: u32, sector: u32) -> FramePlace {
+pub(crate) fn push_frame(out: &mut Vec<u8>, label: &FrameLabel, page: &[u8], segment: u32, sector: u32) -> FrameLocation {
     let start = out.len();
     let bytes = frame_bytes(page.len());
     let sectors = u32::try_from(bytes / SECTOR_BYTES).expect("a record is shorter than 5 GiB");
@@ -82,35 +82,35 @@ pub(crate) fn push_frame(out: &mut Vec<u8>, label: &FrameLabel, page: &[u8], seg
     out.extend_from_slice(&[0; 8]);
     let crc = crc32c(&out[start..]);
     out.extend_from_slice(&crc.to_le_bytes());
-    FramePlace { segment, sector, sectors, crc }
+    FrameLocation { segment, sector, sectors, crc }
 }
 
 /// Checks a frame and reduces it to the page's bytes; an error says why it isn't the expected one.
-pub(crate) fn open_frame(mut bytes: Vec<u8>, label: &FrameLabel, place: &FramePlace) -> Result<Vec<u8>, String> {
-    if bytes.len() != place.bytes() {
-        return Err(format!("it has {} B instead of {}", bytes.len(), place.bytes()));
+pub(crate) fn open_frame(mut bytes: Vec<u8>, label: &FrameLabel, location: &FrameLocation) -> Result<Vec<u8>, String> {
+    if bytes.len() != location.bytes() {
+        return Err(format!("the frame is {} B long, expected {} B", bytes.len(), location.bytes()));
     }
-    let trailer: [u8; TRAILER_BYTES] = *bytes.last_chunk().ok_or_else(|| "it is shorter than a trailer".to_owned())?;
+    let trailer: [u8; TRAILER_BYTES] = *bytes.last_chunk().ok_or_else(|| "the page trailer is truncated".to_owned())?;
     let u32_at = |at: usize| u32::from_le_bytes(trailer[at..at + 4].try_into().expect("four bytes"));
     let u64_at = |at: usize| u64::from_le_bytes(trailer[at..at + 8].try_into().expect("eight bytes"));
     if trailer[..8] != MAGIC {
-        return Err("it has no trailer of a page".to_owned());
+        return Err("the page trailer is missing".to_owned());
     }
     if bugs::is_on(Bug::TrustsPages) {
         // The checksum isn't compared.
-    } else if u32_at(60) != place.crc || crc32c(&bytes[..bytes.len() - 4]) != place.crc {
-        return Err("its checksum is wrong".to_owned());
+    } else if u32_at(60) != location.crc || crc32c(&bytes[..bytes.len() - 4]) != location.crc {
+        return Err("checksum mismatch".to_owned());
     }
     if u32_at(8) != FORMAT {
-        return Err(format!("format {} is not known to this version", u32_at(8)));
+        return Err(format!("format {} is not supported by this version", u32_at(8)));
     }
-    let told = FrameLabel { shard: u32_at(12), table: TableId(u64_at(16)), page: u64_at(24) };
-    if told != *label || (u32_at(44), u32_at(48), u32_at(40)) != (place.segment, place.sector, place.sectors) {
-        return Err(format!("it is {told:?}, not {label:?}"));
+    let found = FrameLabel { shard: u32_at(12), table: TableId(u64_at(16)), page: u64_at(24) };
+    if found != *label || (u32_at(44), u32_at(48), u32_at(40)) != (location.segment, location.sector, location.sectors) {
+        return Err(format!("expected {label:?}, found {found:?}"));
     }
     let used = usize::try_from(u64_at(32)).unwrap_or(usize::MAX);
     if used > bytes.len() - TRAILER_BYTES {
-        return Err("its page is longer than itself".to_owned());
+        return Err("the page length exceeds the frame length".to_owned());
     }
     bytes.truncate(used);
     Ok(bytes)
@@ -131,23 +131,23 @@ mod tests {
             page in prop::collection::vec(any::<u8>(), 0..2000), bit in any::<prop::sample::Index>(), cut in any::<prop::sample::Index>(),
         ) {
             let mut bytes = Vec::new();
-            let place = push_frame(&mut bytes, &LABEL, &page, 5, 40);
-            prop_assert_eq!(bytes.len(), place.bytes());
+            let location = push_frame(&mut bytes, &LABEL, &page, 5, 40);
+            prop_assert_eq!(bytes.len(), location.bytes());
             prop_assert!(bytes.len().is_multiple_of(SECTOR_BYTES));
-            prop_assert_eq!(open_frame(bytes.clone(), &LABEL, &place), Ok(page));
-            let (other_page, other_sector) = (FrameLabel { page: 78, ..LABEL }, FramePlace { sector: 41, ..place });
-            prop_assert!(open_frame(bytes.clone(), &other_page, &place).is_err());
+            prop_assert_eq!(open_frame(bytes.clone(), &LABEL, &location), Ok(page));
+            let (other_page, other_sector) = (FrameLabel { page: 78, ..LABEL }, FrameLocation { sector: 41, ..location });
+            prop_assert!(open_frame(bytes.clone(), &other_page, &location).is_err());
             prop_assert!(open_frame(bytes.clone(), &LABEL, &other_sector).is_err());
-            prop_assert!(open_frame(bytes[..cut.index(bytes.len())].to_vec(), &LABEL, &place).is_err());
+            prop_assert!(open_frame(bytes[..cut.index(bytes.len())].to_vec(), &LABEL, &location).is_err());
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(open_frame(bytes, &LABEL, &place).is_err());
+            prop_assert!(open_frame(bytes, &LABEL, &location).is_err());
         }
 
         #[test]
         fn anything_opens_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..1200), crc in any::<u32>()) {
-            let place = FramePlace { segment: 0, sector: 0, sectors: (bytes.len() / SECTOR_BYTES) as u32, crc };
-            prop_assert!(open_frame(bytes, &LABEL, &place).is_err());
+            let location = FrameLocation { segment: 0, sector: 0, sectors: (bytes.len() / SECTOR_BYTES) as u32, crc };
+            prop_assert!(open_frame(bytes, &LABEL, &location).is_err());
         }
     }
 
@@ -158,16 +158,16 @@ mod tests {
         page[..8].copy_from_slice(b"firstone");
         page[8..16].copy_from_slice(b"secondly");
         let mut bytes = Vec::new();
-        let place = push_frame(&mut bytes, &LABEL, &page, 0, 0);
+        let location = push_frame(&mut bytes, &LABEL, &page, 0, 0);
         let mut swapped = bytes.clone();
         swapped.copy_within(0..8, 16);
         swapped.copy_within(8..16, 0);
         swapped[8..16].copy_from_slice(b"firstone");
         swapped[16..24].copy_from_slice(&[0xAB; 8]);
         assert_eq!(swapped[..8], *b"secondly");
-        assert!(open_frame(swapped, &LABEL, &place).is_err());
+        assert!(open_frame(swapped, &LABEL, &location).is_err());
         bytes[512..4096].fill(0);
-        assert!(open_frame(bytes, &LABEL, &place).is_err());
+        assert!(open_frame(bytes, &LABEL, &location).is_err());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use hashbrown::{HashMap, HashSet};
 
 use crate::device::{Completion, Device, DeviceError, DeviceOp, Done, FileName, Token};
 use crate::memory::Account;
-pub(crate) use frame::{FrameLabel, FramePlace, frame_bytes, open_frame, segment_name, segment_number};
+pub(crate) use frame::{FrameLabel, FrameLocation, frame_bytes, open_frame, segment_name, segment_number};
 use frame::{SECTOR_BYTES, push_frame};
 
 /// How long a caller that needs a page waits for an unresponsive device.
@@ -52,7 +52,7 @@ impl Default for StoreOptions {
 #[non_exhaustive]
 pub enum StoreError {
     /// A page is corrupt.
-    #[error("{file} at {offset}: the page there is damaged: {because}")]
+    #[error("{file}: the page at offset {offset} is damaged: {because}")]
     Damaged {
         /// The file.
         file: FileName,
@@ -63,7 +63,8 @@ pub enum StoreError {
     },
     /// The shard was written with larger pages than this layout has.
     #[error(
-        "{file} at {offset}: the page there is longer than those of this layout: open the shard with page_bits of {page_bits} or more"
+        "{file}: the page at offset {offset} exceeds the configured page size; open the shard with page_bits of \
+             {page_bits} or more"
     )]
     PagesTooLong {
         /// The file.
@@ -77,7 +78,7 @@ pub enum StoreError {
     #[error(transparent)]
     Device(#[from] DeviceError),
     /// The budget of a shard with a device is too small for the pages it needs at once.
-    #[error("a budget of {budget_bytes} B is too small for a shard with a device: it needs {least_bytes} B at least")]
+    #[error("a budget of {budget_bytes} B is too small for a shard on disk: at least {least_bytes} B are required")]
     BudgetTooSmall {
         /// The configured budget.
         budget_bytes: usize,
@@ -85,7 +86,7 @@ pub enum StoreError {
         least_bytes: usize,
     },
     /// The directory is of another kind.
-    #[error("{file}: the directory holds {holds}: open it as that, or name another")]
+    #[error("{file}: the directory holds {holds}; use a different directory")]
     Foreign {
         /// A file that identifies the kind.
         file: FileName,
@@ -96,7 +97,7 @@ pub enum StoreError {
     #[error(transparent)]
     BudgetShortfall(#[from] crate::shard::BudgetShortfall),
     /// The device hasn't answered for a minute.
-    #[error("the device hasn't answered for {seconds} s")]
+    #[error("the device has not responded for {seconds} s")]
     Silent {
         /// The time waited.
         seconds: u64,
@@ -198,7 +199,7 @@ pub(crate) struct PageStore {
     /// Steps of a manifest, independent of pages.
     side: Option<Batch>,
     durable_batch: u64,
-    reads: HashMap<Token, (FramePlace, FrameLabel)>,
+    reads: HashMap<Token, (FrameLocation, FrameLabel)>,
     arrived: HashMap<Token, Result<Vec<u8>, StoreError>>,
     removals: HashSet<Token>,
     failed: Option<StoreError>,
@@ -289,7 +290,7 @@ impl PageStore {
 
     fn settle(&mut self) {
         let writing = self.writing.as_ref().map_or(0, |b| b.bytes);
-        let reading: usize = self.reads.values().map(|(place, _)| place.bytes()).sum();
+        let reading: usize = self.reads.values().map(|(location, _)| location.bytes()).sum();
         self.account.settle(self.gathered_bytes + writing + reading + self.arrived_bytes);
     }
 
@@ -301,7 +302,7 @@ impl PageStore {
     // === writing pages
 
     /// Adds a page to the current batch; returns its location and the batch number.
-    pub(crate) fn append(&mut self, table: crate::shard::TableId, page_number: u64, page: &[u8]) -> (FramePlace, u64) {
+    pub(crate) fn append(&mut self, table: crate::shard::TableId, page_number: u64, page: &[u8]) -> (FrameLocation, u64) {
         let sectors_max = (self.options.segment_bytes / SECTOR_BYTES as u64).min(u64::from(u32::MAX / 2)) as u32;
         let tail = match self.tail {
             Some(tail) if self.segments.get(&tail).is_some_and(|s| s.sectors < sectors_max) => tail,
@@ -327,15 +328,15 @@ impl PageStore {
         let Some((_, bytes)) = pieces.last_mut() else { unreachable!("there is one: the last that was pushed") };
         let before = bytes.len();
         let label = FrameLabel { shard: self.options.shard, table, page: page_number };
-        let place = push_frame(bytes, &label, page, tail, sector);
+        let location = push_frame(bytes, &label, page, tail, sector);
         let added = bytes.len() - before;
-        segment.sectors += place.sectors;
-        segment.live_sectors += u64::from(place.sectors);
+        segment.sectors += location.sectors;
+        segment.live_sectors += u64::from(location.sectors);
         self.gathered_bytes += added;
         self.counts.pages_written += 1;
         self.counts.bytes_written += added as u64;
         self.settle();
-        (place, self.batch_number)
+        (location, self.batch_number)
     }
 
     /// All batches up to this number are durable.
@@ -344,17 +345,17 @@ impl PageStore {
     }
 
     /// Releases a page that the tables no longer need.
-    pub(crate) fn release(&mut self, place: &FramePlace) {
-        if let Some(segment) = self.segments.get_mut(&place.segment) {
-            segment.live_sectors = segment.live_sectors.saturating_sub(u64::from(place.sectors));
+    pub(crate) fn release(&mut self, location: &FrameLocation) {
+        if let Some(segment) = self.segments.get_mut(&location.segment) {
+            segment.live_sectors = segment.live_sectors.saturating_sub(u64::from(location.sectors));
         }
     }
 
     /// Counts a page that recovery has found as live.
-    pub(crate) fn adopt(&mut self, place: &FramePlace) {
-        let segment = self.segments.entry(place.segment).or_default();
-        segment.live_sectors += u64::from(place.sectors);
-        segment.sectors = segment.sectors.max(place.sector + place.sectors);
+    pub(crate) fn adopt(&mut self, location: &FrameLocation) {
+        let segment = self.segments.entry(location.segment).or_default();
+        segment.live_sectors += u64::from(location.sectors);
+        segment.sectors = segment.sectors.max(location.sector + location.sectors);
     }
 
     /// Pins segments that a manifest references.
@@ -446,8 +447,8 @@ impl PageStore {
     }
 
     /// Records the failure of a page with a valid checksum but invalid content.
-    pub(crate) fn fail_page(&mut self, place: &FramePlace, because: &str) {
-        self.fail(damaged(place, because.to_owned()));
+    pub(crate) fn fail_page(&mut self, location: &FrameLocation, because: &str) {
+        self.fail(damaged(location, because.to_owned()));
     }
 
     /// Processes completions and submits more; never blocks. `all`: also starts a batch that isn't full.
@@ -465,13 +466,13 @@ impl PageStore {
         let mut done = Vec::new();
         self.device.poll(&mut done);
         for Completion { token, result } in done {
-            if let Some((place, label)) = self.reads.remove(&token) {
-                if let Some(segment) = self.segments.get_mut(&place.segment) {
+            if let Some((location, label)) = self.reads.remove(&token) {
+                if let Some(segment) = self.segments.get_mut(&location.segment) {
                     segment.reads = segment.reads.saturating_sub(1);
                 }
                 let page = match result {
-                    Ok(Done::Data(bytes)) => open_frame(bytes, &label, &place).map_err(|because| damaged(&place, because)),
-                    Ok(_) => Err(damaged(&place, "it can't be read".to_owned())),
+                    Ok(Done::Data(bytes)) => open_frame(bytes, &label, &location).map_err(|because| damaged(&location, because)),
+                    Ok(_) => Err(damaged(&location, "read failed".to_owned())),
                     Err(e) => Err(e.into()),
                 };
                 self.arrived_bytes += page.as_ref().map_or(0, Vec::len);
@@ -556,20 +557,20 @@ impl PageStore {
     // === reading pages
 
     /// Begins to read a page; `None` when too many reads are in flight.
-    pub(crate) fn start_read(&mut self, table: crate::shard::TableId, page: u64, place: FramePlace) -> Option<ReadTicket> {
+    pub(crate) fn start_read(&mut self, table: crate::shard::TableId, page: u64, location: FrameLocation) -> Option<ReadTicket> {
         if self.reads.len() >= READS_MAX {
             return None;
         }
-        Some(self.submit_read(table, page, place))
+        Some(self.submit_read(table, page, location))
     }
 
-    fn submit_read(&mut self, table: crate::shard::TableId, page: u64, place: FramePlace) -> ReadTicket {
-        let file = segment_name(place.segment);
-        let token = self.device.submit(DeviceOp::Read { file, offset: place.offset(), len: place.bytes() });
-        if let Some(segment) = self.segments.get_mut(&place.segment) {
+    fn submit_read(&mut self, table: crate::shard::TableId, page: u64, location: FrameLocation) -> ReadTicket {
+        let file = segment_name(location.segment);
+        let token = self.device.submit(DeviceOp::Read { file, offset: location.offset(), len: location.bytes() });
+        if let Some(segment) = self.segments.get_mut(&location.segment) {
             segment.reads += 1;
         }
-        self.reads.insert(token, (place, FrameLabel { shard: self.options.shard, table, page }));
+        self.reads.insert(token, (location, FrameLabel { shard: self.options.shard, table, page }));
         self.counts.pages_read += 1;
         self.settle();
         ReadTicket(token)
@@ -584,11 +585,16 @@ impl PageStore {
     }
 
     /// Reads a page and waits for it.
-    pub(crate) fn read_now(&mut self, table: crate::shard::TableId, page: u64, place: FramePlace) -> Result<Vec<u8>, StoreError> {
+    pub(crate) fn read_now(
+        &mut self,
+        table: crate::shard::TableId,
+        page: u64,
+        location: FrameLocation,
+    ) -> Result<Vec<u8>, StoreError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let ticket = self.submit_read(table, page, place);
+        let ticket = self.submit_read(table, page, location);
         self.counts.pages_waited_for += 1;
         let since = Instant::now();
         loop {
@@ -603,6 +609,6 @@ impl PageStore {
     }
 }
 
-fn damaged(place: &FramePlace, because: String) -> StoreError {
-    StoreError::Damaged { file: segment_name(place.segment), offset: place.offset(), because }
+fn damaged(location: &FrameLocation, because: String) -> StoreError {
+    StoreError::Damaged { file: segment_name(location.segment), offset: location.offset(), because }
 }

@@ -35,9 +35,9 @@ const RUN_BYTES: usize = 16 << 10;
 
 /// A record's location: address (40 bits) and the number of its page (56 bits), as slots are reused.
 #[derive(Clone, Copy, Debug)]
-struct Noted([u32; 3]);
+struct ChangedRecord([u32; 3]);
 
-impl Noted {
+impl ChangedRecord {
     fn new(address: u64, number: u64) -> Self {
         Self([address as u32, ((address >> 32) as u32 & 0xFF) | (number as u32) << 8, (number >> 24) as u32])
     }
@@ -88,7 +88,7 @@ pub(crate) fn read_removals(mut bytes: &[u8], mut f: impl FnMut(u64, &[u8])) {
         f(hash, key);
         bytes = &bytes[REMOVAL_BYTES + key.len()..];
     }
-    assert!(bytes.is_empty(), "what a capture gave is whole keys");
+    assert!(bytes.is_empty(), "a capture yields complete keys");
 }
 
 /// The records at the front of `bytes`, up to `limit`.
@@ -106,7 +106,7 @@ fn run_of_records(bytes: &[u8], limit: usize) -> &[u8] {
 #[derive(Debug)]
 pub(super) struct Track {
     /// Records changed in the current interval.
-    changed: Stack<Noted>,
+    changed: Stack<ChangedRecord>,
     removed: Removals,
     /// Lists that aren't needed any more; they are freed piece by piece.
     stale: Stale,
@@ -119,7 +119,7 @@ pub(super) struct Track {
 
 #[derive(Debug, Default)]
 struct Stale {
-    changed: Stack<Noted>,
+    changed: Stack<ChangedRecord>,
     removed: Removals,
 }
 
@@ -143,7 +143,7 @@ impl Track {
         if self.is_overflowed {
             return;
         }
-        self.changed.push(Noted::new(address, number));
+        self.changed.push(ChangedRecord::new(address, number));
         if self.changed.len() > LISTED_MIN + live_bytes / BYTES_PER_LISTED_CHANGE || number >> 56 != 0 {
             self.is_overflowed = true;
             self.forget_lists();
@@ -153,10 +153,10 @@ impl Track {
     /// Called before a record is changed, moved or freed for the first time since the cut: saves its bytes if the capture still needs them.
     /// `record` begins with the record. Returns its new flags.
     #[inline(always)]
-    fn save_if_wanted(&mut self, record: &mut [u8], touch: u64, place: (usize, usize), number: u64) -> u64 {
+    fn save_if_needed(&mut self, record: &mut [u8], touch: u64, location: (usize, usize), number: u64) -> u64 {
         let word = Log::word(record, 0);
         if let Some(capture) = &mut self.capture
-            && capture.wants(word, touch, place, number)
+            && capture.wants(word, touch, location, number)
         {
             let record = &mut record[..Lengths::of(word).size()];
             // The saved copy belongs to the cut; its interval bits have no meaning.
@@ -183,7 +183,7 @@ struct Capture {
     below: u64,
     /// Position of the walk over the pages: slot and offset.
     cursor: (usize, usize),
-    changed: Stack<Noted>,
+    changed: Stack<ChangedRecord>,
     removed: Removals,
     is_cleared: bool,
     /// Old versions of records that were changed after the cut.
@@ -205,12 +205,12 @@ pub(crate) enum Captured<'a> {
 
 impl Capture {
     /// Whether the capture needs the record with this header and location in its current state.
-    fn wants(&self, word: u64, touch: u64, place: (usize, usize), number: u64) -> bool {
+    fn wants(&self, word: u64, touch: u64, location: (usize, usize), number: u64) -> bool {
         if bugs::is_on(Bug::CaptureSavesNothing) {
             return false;
         }
         let of_cut = number < self.below && self.cleared.is_none();
-        of_cut && if self.is_whole { place >= self.cursor && word & touch == 0 } else { word & (CHANGED ^ touch) != 0 }
+        of_cut && if self.is_whole { location >= self.cursor && word & touch == 0 } else { word & (CHANGED ^ touch) != 0 }
     }
 }
 
@@ -260,7 +260,7 @@ impl Log {
 
     /// Memory of lists and of saved records.
     pub(super) fn track_bytes(&self) -> usize {
-        let lists = |changed: &Stack<Noted>, removed: &Removals| changed.allocated_bytes() + removed.0.allocated_bytes();
+        let lists = |changed: &Stack<ChangedRecord>, removed: &Removals| changed.allocated_bytes() + removed.0.allocated_bytes();
         let of = |t: &Track| {
             let capture = t.capture.as_ref().map_or(0, |c| {
                 let cleared = c.cleared.as_ref().map_or(0, |l| l.allocated_bytes());
@@ -274,12 +274,12 @@ impl Log {
     // === called by the log
 
     /// Saves a record for the capture, if it is needed, before it is moved or freed; returns its new flags.
-    fn save_if_wanted(&mut self, track: &mut Track, address: u64) -> u64 {
+    fn save_if_needed(&mut self, track: &mut Track, address: u64) -> u64 {
         let (slot, offset) = self.split(address);
         let touch = self.touch;
         let page = &mut self.pages[slot];
         let Some(buffer) = page.buffer.get_mut() else { unreachable!("pages of a table without a store are in memory") };
-        track.save_if_wanted(&mut buffer.bytes_mut()[offset..], touch, (slot, offset), page.number)
+        track.save_if_needed(&mut buffer.bytes_mut()[offset..], touch, (slot, offset), page.number)
     }
 
     fn list_change(&self, track: &mut Track, address: u64) {
@@ -295,7 +295,7 @@ impl Log {
         let (Some(track), page) = (self.track.as_deref_mut(), &mut self.pages[slot]) else { return };
         let Some(buffer) = page.buffer.get_mut() else { unreachable!("pages of a table without a store are in memory") };
         let record = &mut buffer.bytes_mut()[offset..];
-        let word = track.save_if_wanted(record, touch, (slot, offset), page.number);
+        let word = track.save_if_needed(record, touch, (slot, offset), page.number);
         Self::set_word(record, 0, word | touch);
         track.list_change(address, page.number, live_bytes);
     }
@@ -310,7 +310,7 @@ impl Log {
     /// The record will be freed.
     pub(super) fn note_removal(&mut self, address: u64) {
         let Some(mut track) = self.track.take() else { return };
-        self.save_if_wanted(&mut track, address);
+        self.save_if_needed(&mut track, address);
         if !track.is_overflowed && !bugs::is_on(Bug::ChangesForgetRemovals) {
             track.removed.push(self.hash(address), self.key(address));
             // When removed keys take as many bytes as the records, a full capture is better.
@@ -325,10 +325,10 @@ impl Log {
     /// The record will be moved, with its header.
     pub(super) fn note_move(&mut self, from: u64) {
         let Some(mut track) = self.track.take() else { return };
-        let place = self.split(from);
-        let (word, number) = (self.lengths(from).word(), self.pages[place.0].number);
-        if track.capture.as_ref().is_some_and(|c| c.wants(word, self.touch, place, number)) {
-            self.save_if_wanted(&mut track, from);
+        let location = self.split(from);
+        let (word, number) = (self.lengths(from).word(), self.pages[location.0].number);
+        if track.capture.as_ref().is_some_and(|c| c.wants(word, self.touch, location, number)) {
+            self.save_if_needed(&mut track, from);
             // The walk may not have reached the new place yet.
             self.set_flags(from, self.lengths(from).word() | self.touch);
         }
@@ -500,7 +500,7 @@ mod tests {
     #[test]
     fn places_of_records_come_back() {
         for (address, number) in [(0, 0), (1, 1), ((1 << 40) - 1, (1 << 56) - 1), (0x12_3456_789A, 0x00AB_CDEF_0123_4567)] {
-            assert_eq!(Noted::new(address, number).parts(), (address, number));
+            assert_eq!(ChangedRecord::new(address, number).parts(), (address, number));
         }
     }
 }

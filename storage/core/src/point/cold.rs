@@ -18,14 +18,14 @@ use super::expiry::latest_stamp;
 use super::log::{LINKED, Lengths, Log, Page, RECORD_BYTES_MIN};
 use super::merging::{MemoryUse, Merging};
 use crate::bugs::{self, Bug};
-use crate::page_store::{FramePlace, ReadTicket, StoreHandle, frame_bytes};
+use crate::page_store::{FrameLocation, ReadTicket, StoreHandle, frame_bytes};
 use crate::raw::Buffer;
 use crate::shard::TableId;
 
 /// Where a sealed page was written to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame {
-    pub(super) place: FramePlace,
+    pub(super) location: FrameLocation,
     /// It is durable once this batch is.
     batch: u64,
 }
@@ -39,7 +39,7 @@ pub(crate) struct PageImage {
     /// Its number.
     pub(crate) number: u64,
     /// Its location on the device.
-    pub(crate) place: FramePlace,
+    pub(crate) location: FrameLocation,
 }
 
 /// Progress of listing a checkpoint's pages: they are gathered slot by slot, then listed by number.
@@ -47,7 +47,7 @@ pub(crate) struct PageImage {
 struct PageListing {
     slot: usize,
     is_gathered: bool,
-    gathered: BTreeMap<u64, FramePlace>,
+    gathered: BTreeMap<u64, FrameLocation>,
 }
 
 /// Additional state of a log with a device.
@@ -211,7 +211,7 @@ impl Drop for Cold {
     fn drop(&mut self) {
         let mut store = self.store.lock();
         for frame in self.frames.iter().flatten().chain(self.cleared_pages.iter().map(|(_, frame)| frame)) {
-            store.release(&frame.place);
+            store.release(&frame.location);
         }
     }
 }
@@ -354,8 +354,8 @@ impl Log {
         let Some((number, slot)) = cold.unwritten.pop_front() else { return };
         let page = &self.pages[slot];
         let Some(buffer) = page.buffer.get() else { return };
-        let (place, batch) = cold.store.lock().append(cold.table, number, &buffer.bytes()[..page.used]);
-        cold.frames[slot] = Some(Frame { place, batch });
+        let (location, batch) = cold.store.lock().append(cold.table, number, &buffer.bytes()[..page.used]);
+        cold.frames[slot] = Some(Frame { location, batch });
         push_without_doubling(&mut cold.evictable, (number, slot));
     }
 
@@ -429,7 +429,7 @@ impl Log {
             cold.fresh_used = cold.fresh_used.saturating_sub(page.used);
         }
         if let Some(frame) = cold.frames[slot].take() {
-            cold.store.lock().release(&frame.place);
+            cold.store.lock().release(&frame.location);
         }
         if self.pages[slot].buffer.get().is_none() {
             cold.evicted.set(cold.evicted.get() - 1);
@@ -557,7 +557,7 @@ impl Log {
             return &UNREADABLE;
         };
         let mut store = cold.store.lock();
-        match store.read_now(cold.table, page.number, frame.place) {
+        match store.read_now(cold.table, page.number, frame.location) {
             Ok(bytes) if bytes.len() == page.used => {
                 let mut buffer = Buffer::zeroed(bytes.len());
                 buffer.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
@@ -584,10 +584,10 @@ impl Log {
     /// Finds a mostly dead sealed page, if the sealed pages overall are mostly dead; examines a few pages per call. Pages fully
     /// expired at `now_us` always qualify.
     pub(super) fn find_victim(&mut self, now_us: Option<i64>, memory: MemoryUse) -> Option<PageId> {
-        let (page_bytes, is_wasteful) = (self.page_bytes_wanted(), self.sealed_needs_compaction());
+        let (page_bytes, is_wasteful) = (self.target_page_bytes(), self.sealed_needs_compaction());
         let records = self.records_written;
         let is_scattered =
-            self.is_scattered() && self.cold.as_mut().is_some_and(|cold| !cold.merging.rests(records, page_bytes, memory));
+            self.is_scattered() && self.cold.as_mut().is_some_and(|cold| !cold.merging.backs_off(records, page_bytes, memory));
         let cold = self.cold.as_mut()?;
         if self.floor.get() > 0 || !(is_wasteful || is_scattered || now_us.is_some()) {
             return None;
@@ -619,19 +619,19 @@ impl Log {
 
     /// Whether many pages were sealed mostly empty, by eviction or by a checkpoint: each costs memory for its directory entry.
     fn is_scattered(&self) -> bool {
-        let (page_bytes, pages) = (self.page_bytes_wanted(), self.page_count());
+        let (page_bytes, pages) = (self.target_page_bytes(), self.page_count());
         let used = self.cold.as_ref().map_or(0, |cold| cold.sealed_used) + self.page_bytes;
         pages > 16 && pages * (page_bytes / 4) > used + 8 * page_bytes
     }
 
     /// Whether a page is worth merging with others.
     pub(super) fn is_small(&self, (_, slot): PageId) -> bool {
-        self.pages.get(slot).is_some_and(|page| is_small(page, self.page_bytes_wanted()))
+        self.pages.get(slot).is_some_and(|page| is_small(page, self.target_page_bytes()))
     }
 
     /// Memory of the directory entries of all pages, resident or not, unless compaction may reduce it.
     pub(super) fn settled_places_bytes(&self) -> usize {
-        let merges = self.is_scattered() && self.cold.as_ref().is_some_and(|cold| !cold.merging.is_resting());
+        let merges = self.is_scattered() && self.cold.as_ref().is_some_and(|cold| !cold.merging.is_backing_off());
         if merges || self.sealed_needs_compaction() || self.floor.get() > 0 {
             return 0;
         }
@@ -683,7 +683,7 @@ impl Log {
             let slot = listing.slot;
             let Some(page) = self.pages.get(slot) else {
                 // Pages of a table that was cleared meanwhile; some may be in the list already.
-                listing.gathered.extend(cold.cleared_pages.iter().map(|(number, frame)| (*number, frame.place)));
+                listing.gathered.extend(cold.cleared_pages.iter().map(|(number, frame)| (*number, frame.location)));
                 listing.is_gathered = true;
                 break;
             };
@@ -691,13 +691,13 @@ impl Log {
                 && page.in_use
                 && page.number < cold.capture_below
             {
-                listing.gathered.insert(page.number, frame.place);
+                listing.gathered.insert(page.number, frame.location);
             }
             listing.slot += 1;
         }
         while *steps > 0 {
-            let Some((number, place)) = listing.gathered.pop_first() else { return false };
-            f(&PageImage { number, place });
+            let Some((number, location)) = listing.gathered.pop_first() else { return false };
+            f(&PageImage { number, location });
             *steps -= 1;
         }
         !listing.gathered.is_empty()
@@ -711,7 +711,7 @@ impl Log {
         cold.listing = None;
         cold.sweeping = Some((below, 0));
         for (_, frame) in cold.cleared_pages.drain(..) {
-            cold.store.lock().release(&frame.place);
+            cold.store.lock().release(&frame.location);
         }
     }
 
@@ -750,7 +750,7 @@ impl Log {
         let (slot, offset) = self.split(address);
         let Some((cold, frame)) = self.cold.as_ref().and_then(|c| Some((c, c.frames.get(slot)?.as_ref()?))) else { return 0 };
         let mut store = cold.store.lock();
-        match store.read_now(cold.table, self.pages[slot].number, frame.place) {
+        match store.read_now(cold.table, self.pages[slot].number, frame.location) {
             Ok(page) if page.len() >= offset + 16 => Self::word(&page, offset + 8),
             Ok(_) => 0,
             Err(error) => {
@@ -766,7 +766,7 @@ impl Log {
         let cold = self.cold.as_ref()?;
         let frame = cold.frames.get(slot)?.as_ref()?;
         let number = self.pages[slot].number;
-        let ticket = cold.store.lock().start_read(cold.table, number, frame.place)?;
+        let ticket = cold.store.lock().start_read(cold.table, number, frame.location)?;
         Some((ticket, (number, slot)))
     }
 
@@ -808,14 +808,14 @@ impl Log {
         self.next_number = self.next_number.max(image.number + 1);
         self.sealed_below = self.next_number;
         if let Some(cold) = &mut self.cold {
-            *frame_of(&mut cold.frames, slot) = Some(Frame { place: image.place, batch: 0 });
+            *frame_of(&mut cold.frames, slot) = Some(Frame { location: image.location, batch: 0 });
             cold.sealed_used += bytes.len();
             if keep_in_memory {
                 cold.evictable.push_back((image.number, slot));
             } else {
                 cold.evicted.set(cold.evicted.get() + 1);
             }
-            cold.store.lock().adopt(&image.place);
+            cold.store.lock().adopt(&image.location);
         }
         slot
     }

@@ -40,7 +40,7 @@ impl Expiry {
     }
 
     fn stamp(&self) -> i64 {
-        debug_assert!(self.now_us > i64::MIN, "the time is told before the first record is made");
+        debug_assert!(self.now_us > i64::MIN, "the time must be set before the first record is inserted");
         self.now_us.saturating_add_unsigned(self.rule.ttl_us)
     }
 }
@@ -363,7 +363,7 @@ impl PointTable {
         let found = self.locate(hash, key);
         let old_stamp = found.and_then(|at| self.live_stamp(self.log.value(at)));
         self.count_expired(u64::from(found.is_some() && old_stamp.is_none() && self.expiry.is_some()));
-        let address = self.place_for(hash, key, stored, found);
+        let address = self.address_for(hash, key, stored, found);
         self.set_value(address, value, old_stamp);
         self.settle();
         address
@@ -523,7 +523,7 @@ mod tests {
             self.shard.expiring(TABLE, WIDTH, self.rule)
         }
 
-        fn patiently<T>(&mut self, mut call: impl FnMut(&mut Shard) -> Result<T, NoRoom>) -> T {
+        fn retrying<T>(&mut self, mut call: impl FnMut(&mut Shard) -> Result<T, NoRoom>) -> T {
             for _ in 0..2000 {
                 if let Ok(done) = call(&mut self.shard) {
                     return done;
@@ -617,7 +617,7 @@ mod tests {
                             Answer::Done { existed: before.is_some() }
                         }
                     };
-                    let submitted = self.patiently(|shard| {
+                    let submitted = self.retrying(|shard| {
                         let operation = match what {
                             0 => Operation::Read,
                             1 => Operation::Upsert(vec![byte; 12]),

@@ -133,7 +133,7 @@ impl Buckets {
     }
 
     #[inline(always)]
-    fn place(&self, id: usize) -> (usize, usize) {
+    fn location(&self, id: usize) -> (usize, usize) {
         let large = id >> self.segment_bits;
         if large > 0 {
             (self.small_segments + large, id & self.segment_mask)
@@ -157,33 +157,33 @@ impl Buckets {
 
     #[inline(always)]
     fn get(&self, id: usize) -> &Bucket {
-        let (segment, at) = self.place(id);
+        let (segment, at) = self.location(id);
         &self.segments[segment].bytes().as_chunks::<BUCKET_BYTES>().0[at]
     }
 
     /// `None` when there is no such bucket.
     #[inline(always)]
     fn find(&self, id: usize) -> Option<&Bucket> {
-        let (segment, at) = self.place(id);
+        let (segment, at) = self.location(id);
         self.segments.get(segment)?.bytes().as_chunks::<BUCKET_BYTES>().0.get(at)
     }
 
     #[inline(always)]
     fn get_mut(&mut self, id: usize) -> &mut Bucket {
-        let (segment, at) = self.place(id);
+        let (segment, at) = self.location(id);
         &mut self.segments[segment].bytes_mut().as_chunks_mut::<BUCKET_BYTES>().0[at]
     }
 
     #[inline(always)]
     fn prefetch(&self, id: usize) {
-        let (segment, at) = self.place(id);
+        let (segment, at) = self.location(id);
         self.segments[segment].prefetch(at * BUCKET_BYTES);
     }
 
     /// Adds an empty bucket; returns its number.
     fn push(&mut self) -> usize {
         let id = self.len;
-        let (segment, _) = self.place(id);
+        let (segment, _) = self.location(id);
         if segment == self.segments.len() {
             let directory = self.segments.capacity();
             let buffer = Buffer::zeroed(self.segment_len(segment) * BUCKET_BYTES);
@@ -199,7 +199,7 @@ impl Buckets {
 
     /// An upper bound on the memory of this many more buckets.
     fn room_for(&self, more: usize) -> usize {
-        let (last, _) = self.place(self.len + more);
+        let (last, _) = self.location(self.len + more);
         let new: usize = (self.segments.len()..=last).map(|s| self.segment_len(s) * BUCKET_BYTES).sum();
         let more = (last + 1).saturating_sub(self.segments.len());
         let directory =
@@ -210,7 +210,7 @@ impl Buckets {
     /// Removes the last bucket, and its segment if that becomes empty.
     fn pop(&mut self) {
         self.len -= 1;
-        let (segment, at) = self.place(self.len);
+        let (segment, at) = self.location(self.len);
         if at == 0
             && segment + 1 == self.segments.len()
             && let Some(buffer) = self.segments.pop()
@@ -365,7 +365,7 @@ impl Index {
             self.buckets.push();
         }
         let word = self.tagged(hash) | address;
-        self.place(self.bucket_of(hash), word);
+        self.put_word(self.bucket_of(hash), word);
         self.len += 1;
         if self.grows_at(self.len) {
             for _ in 0..STEPS {
@@ -388,7 +388,7 @@ impl Index {
     }
 
     /// Puts a word into the first empty slot of a bucket's chain.
-    fn place(&mut self, id: usize, word: u64) {
+    fn put_word(&mut self, id: usize, word: u64) {
         let bucket = self.buckets.get_mut(id);
         if put_into(bucket, word) {
             return;
@@ -450,7 +450,7 @@ impl Index {
             let (id, filled) =
                 if goes_up != bugs::is_on(Bug::SplitsWrong) { (to, &mut filled_to) } else { (from, &mut filled_from) };
             match *filled {
-                SLOTS => self.place(id, word),
+                SLOTS => self.put_word(id, word),
                 slot => {
                     set_word(self.buckets.get_mut(id), slot, word);
                     *filled += 1;
@@ -478,7 +478,7 @@ impl Index {
         self.drain(self.split + (1 << self.level), &mut words);
         self.buckets.pop();
         for word in words {
-            self.place(self.split, word);
+            self.put_word(self.split, word);
         }
     }
 
@@ -657,7 +657,7 @@ mod tests {
             let (mut expected_segment, mut expected_at) = (0, 0);
             for id in 0..300 {
                 assert_eq!(buckets.push(), id);
-                assert_eq!(buckets.place(id), (expected_segment, expected_at), "bucket {id} of {first}, {segment}");
+                assert_eq!(buckets.location(id), (expected_segment, expected_at), "bucket {id} of {first}, {segment}");
                 expected_at += 1;
                 if expected_at == buckets.segment_len(expected_segment) {
                     (expected_segment, expected_at) = (expected_segment + 1, 0);

@@ -125,7 +125,7 @@ impl Lengths {
 
 /// The layout of the usual record: a key of 8 bytes and a value of the table's width.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Usual {
+pub(super) struct CommonLayout {
     /// Its first word without flags.
     lengths: u64,
     /// 32 bits each, so sums with an offset can't overflow.
@@ -133,7 +133,7 @@ pub(super) struct Usual {
     padded_bytes: u32,
 }
 
-impl Usual {
+impl CommonLayout {
     /// For values of this length.
     pub(super) fn of(value_len: usize) -> Self {
         match (u32::try_from(value_len), u32::try_from(pad(value_len))) {
@@ -385,7 +385,7 @@ impl Log {
     /// the record and few separate two operations, so the processor can overlap many lookups. The hash isn't compared: equal keys
     /// have equal hashes.
     #[inline(always)]
-    pub(super) fn usual_value(&self, address: u64, key: u64, usual: &Usual) -> Option<&[u8]> {
+    pub(super) fn usual_value(&self, address: u64, key: u64, usual: &CommonLayout) -> Option<&[u8]> {
         let offset = self.offset(address) as usize;
         let page = self.pages.get((address >> self.unit_bits) as usize)?;
         let (value_end, end) = usual.ends();
@@ -399,7 +399,7 @@ impl Log {
     /// Like `usual_value`, but mutable, if no copy or change tracking is needed: the record isn't sealed, and no capture needs
     /// it.
     #[inline(always)]
-    pub(super) fn usual_value_in_place(&mut self, address: u64, key: u64, usual: &Usual) -> Option<&mut [u8]> {
+    pub(super) fn usual_value_in_place(&mut self, address: u64, key: u64, usual: &CommonLayout) -> Option<&mut [u8]> {
         let offset = self.offset(address) as usize;
         let (touch, sealed_below) = (self.touch, self.sealed_below);
         let page = self.pages.get_mut((address >> self.unit_bits) as usize)?;
@@ -600,7 +600,7 @@ impl Log {
     }
 
     /// The size of the next page for small records.
-    pub(super) fn page_bytes_wanted(&self) -> usize {
+    pub(super) fn target_page_bytes(&self) -> usize {
         (self.total_live_bytes() / 2).max(PAGE_BYTES_MIN).next_power_of_two().min(self.page_bytes_max)
     }
 

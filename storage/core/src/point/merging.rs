@@ -55,7 +55,7 @@ impl Merging {
     }
 
     /// Whether merging is paused. `records`: all records ever written; `page_bytes`: length of a full page.
-    pub(super) fn rests(&mut self, records: u64, page_bytes: usize, memory: MemoryUse) -> bool {
+    pub(super) fn backs_off(&mut self, records: u64, page_bytes: usize, memory: MemoryUse) -> bool {
         let others_records = records.saturating_sub(self.own_records);
         let has_changed = others_records != self.others_records
             || self.rest.is_some_and(|(before_page_bytes, before_used_bytes)| {
@@ -70,7 +70,7 @@ impl Merging {
     }
 
     /// Whether it paused at the last check.
-    pub(super) fn is_resting(&self) -> bool {
+    pub(super) fn is_backing_off(&self) -> bool {
         self.rest.is_some()
     }
 }
@@ -85,7 +85,7 @@ mod tests {
     /// pages visited.
     fn merge(mut pages: usize, fill_one: usize) -> (usize, usize, Merging, u64) {
         let (mut merging, mut records, mut looked_at, mut filled) = (Merging::default(), pages as u64, 0, 0);
-        while pages > 1 && !merging.rests(records, 4096, MEMORY) {
+        while pages > 1 && !merging.backs_off(records, 4096, MEMORY) {
             let begun = u64::from(filled == 0);
             filled = (filled + 1) % fill_one;
             pages = pages - 1 + begun as usize;
@@ -107,17 +107,17 @@ mod tests {
     #[test]
     fn what_gains_nothing_ends_soon_and_is_tried_again_when_others_have_written_or_memory_was_given_back() {
         let (left, looked_at, mut merging, records) = merge(100, 1);
-        assert_eq!((left, looked_at, merging.is_resting()), (100, CREDIT_MAX as usize, true));
-        assert!((0..1000).all(|_| merging.rests(records, 4096, MEMORY)));
+        assert_eq!((left, looked_at, merging.is_backing_off()), (100, CREDIT_MAX as usize, true));
+        assert!((0..1000).all(|_| merging.backs_off(records, 4096, MEMORY)));
         // Compaction's own writes don't end the pause.
         merging.note(Compacted { is_small: false, records: 50, pages: 1, ended: Some(true) });
-        assert!(merging.rests(records + 50, 4096, MEMORY));
-        assert!(!merging.rests(records + 51, 4096, MEMORY) && !merging.is_resting());
+        assert!(merging.backs_off(records + 50, 4096, MEMORY));
+        assert!(!merging.backs_off(records + 51, 4096, MEMORY) && !merging.is_backing_off());
         let (_, _, mut merging, records) = merge(100, 1);
         let freed = |bytes: usize| MemoryUse { used_bytes: MEMORY.used_bytes - bytes, ..MEMORY };
-        assert!(merging.rests(records, 4096, freed((1 << 16) - 1)));
-        assert!(!merging.rests(records, 4096, freed(1 << 16)));
+        assert!(merging.backs_off(records, 4096, freed((1 << 16) - 1)));
+        assert!(!merging.backs_off(records, 4096, freed(1 << 16)));
         let (_, _, mut merging, records) = merge(100, 1);
-        assert!(!merging.rests(records, 8192, MEMORY));
+        assert!(!merging.backs_off(records, 8192, MEMORY));
     }
 }

@@ -21,7 +21,7 @@ pub(crate) use cold::PageImage;
 pub use expiry::{ExpiringTable, TimeToLive};
 pub(crate) use expiry::{STAMP_BYTES, SWEEP_RECORDS_PER_TURN};
 use index::{ADDRESS_BITS, Index, SELF_SUFFICIENT_BITS};
-use log::{HAS_OLDER, KEY_BYTES_MAX, LIVE, Log, TOMBSTONE, Usual, VALUE_BYTES_MAX};
+use log::{CommonLayout, HAS_OLDER, KEY_BYTES_MAX, LIVE, Log, TOMBSTONE, VALUE_BYTES_MAX};
 pub(crate) use merging::MemoryUse;
 pub(crate) use page::{PageRecord, read_page};
 pub(crate) use pending::{Located, PageRead};
@@ -127,7 +127,7 @@ impl Default for TableLayout {
 pub struct PointTable {
     value_width: usize,
     /// The layout of records with values of the table's width.
-    usual: Usual,
+    usual: CommonLayout,
     index: Index,
     log: Log,
     account: Account,
@@ -153,7 +153,7 @@ impl PointTable {
         assert!(value_width <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
         let mut table = Self {
             value_width,
-            usual: Usual::of(value_width),
+            usual: CommonLayout::of(value_width),
             index: Index::new(layout),
             log: Log::new(layout),
             account,
@@ -403,12 +403,12 @@ impl PointTable {
         if value.len() == self.value_width
             && let Ok(eight) = <[u8; 8]>::try_from(key)
             && let Some(first) = self.index.first(hash)
-            && let Some(place) = self.log.usual_value_in_place(first, u64::from_ne_bytes(eight), &self.usual)
+            && let Some(location) = self.log.usual_value_in_place(first, u64::from_ne_bytes(eight), &self.usual)
         {
-            match (<&mut [u8; 8]>::try_from(&mut *place), <[u8; 8]>::try_from(value)) {
+            match (<&mut [u8; 8]>::try_from(&mut *location), <[u8; 8]>::try_from(value)) {
                 // One store instead of a call.
-                (Ok(place), Ok(eight)) => *place = eight,
-                _ => place.copy_from_slice(value),
+                (Ok(location), Ok(eight)) => *location = eight,
+                _ => location.copy_from_slice(value),
             }
             return RecordRef(first);
         }
@@ -426,8 +426,8 @@ impl PointTable {
                 at
             }
             found => {
-                let flags = LIVE | self.make_way(hash, found);
-                let address = self.log.append_with(hash, key, value.len(), flags, |place| place.copy_from_slice(value));
+                let flags = LIVE | self.supersede(hash, found);
+                let address = self.log.append_with(hash, key, value.len(), flags, |location| location.copy_from_slice(value));
                 self.index_new(hash, address);
                 address
             }
@@ -438,12 +438,12 @@ impl PointTable {
 
     /// A writable record of the key with room for a value of exactly this length: the one that was found, or a new one.
     #[inline(always)]
-    fn place_for(&mut self, hash: u64, key: &[u8], value_len: usize, found: Option<u64>) -> u64 {
+    fn address_for(&mut self, hash: u64, key: &[u8], value_len: usize, found: Option<u64>) -> u64 {
         assert!(value_len <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
         match found {
             Some(at) if self.can_update_in_place(at, value_len) => at,
             _ => {
-                let flags = self.make_way(hash, found);
+                let flags = self.supersede(hash, found);
                 self.add(hash, key, value_len, flags)
             }
         }
@@ -456,7 +456,7 @@ impl PointTable {
 
     /// Frees the found record, if any, and returns the flags for its replacement.
     #[inline]
-    fn make_way(&mut self, hash: u64, found: Option<u64>) -> u64 {
+    fn supersede(&mut self, hash: u64, found: Option<u64>) -> u64 {
         let Some(at) = found else { return 0 };
         let flags = if self.has_older(at) { HAS_OLDER } else { 0 };
         self.index.remove(hash, at);

@@ -134,7 +134,7 @@ impl PointTable {
         let old_stamp = self.stored_value(located, read).and_then(|old| self.live_stamp(old));
         let stored = value.len() + self.stamp_bytes();
         let address = match located {
-            Located::At(at) => self.place_for(hash, key, stored, Some(at)),
+            Located::At(at) => self.address_for(hash, key, stored, Some(at)),
             Located::Read(at) => {
                 self.take_read_record(hash, at, read);
                 self.add(hash, key, stored, HAS_OLDER)
@@ -411,7 +411,7 @@ impl PointTable {
     /// Restores a page that a manifest references, in ascending order. On failure the page store records the error.
     pub(crate) fn adopt(&mut self, image: PageImage, keep_in_memory: bool) -> bool {
         let Some((store, id)) = self.log.cold.as_ref().map(|c| (c.store.clone(), c.table)) else { return false };
-        let read = store.lock().read_now(id, image.number, image.place);
+        let read = store.lock().read_now(id, image.number, image.location);
         let page = match read {
             Ok(page) => page,
             Err(error) => {
@@ -432,8 +432,8 @@ impl PointTable {
         let last = records.last().map_or(0, |(offset, ..)| *offset);
         if !self.log.has_address_for(last) {
             store.lock().fail(StoreError::PagesTooLong {
-                file: segment_name(image.place.segment),
-                offset: image.place.offset(),
+                file: segment_name(image.location.segment),
+                offset: image.location.offset(),
                 page_bits: (last + 1).next_power_of_two().ilog2(),
             });
             return false;
@@ -446,7 +446,7 @@ impl PointTable {
             whole = whole && self.adopt_record(slot, *offset, *lengths, record);
         }
         if !whole {
-            store.lock().fail_page(&image.place, "it has invalid records");
+            store.lock().fail_page(&image.location, "invalid records");
             return false;
         }
         self.log.adopted(slot);

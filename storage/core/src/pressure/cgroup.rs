@@ -91,7 +91,7 @@ impl Group {
 }
 
 fn invalid_content(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{}: it holds no number", path.display()))
+    io::Error::new(io::ErrorKind::InvalidData, format!("{}: expected a number", path.display()))
 }
 
 fn read(path: &Path) -> io::Result<String> {

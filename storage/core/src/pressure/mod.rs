@@ -147,54 +147,54 @@ impl PressureGauge {
         vec![
             PressureMetric {
                 name: "tiderace_storage_memory_relief_permille",
-                help: "Thousandths of their budgets that shards give up because the process is short of memory",
+                help: "Reduction of shard budgets due to memory pressure, in thousandths",
                 is_counter: false,
                 value: self.relief_permille().into(),
             },
             PressureMetric {
                 name: "tiderace_storage_memory_is_watched",
-                help: "1 where the system tells of the memory of the process's group",
+                help: "1 if the cgroup's memory usage can be read, otherwise 0",
                 is_counter: false,
                 value: s.is_watching.load(Ordering::Relaxed).into(),
             },
             of(
                 "tiderace_storage_memory_working_bytes",
-                "Memory of the process's group without idle file pages",
+                "Memory usage of the cgroup, excluding inactive file pages",
                 false,
                 &s.working_bytes,
             ),
             of(
                 "tiderace_storage_memory_limit_bytes",
-                "memory.high or memory.max of the group, the lower; 0 for none",
+                "The lower of the cgroup's memory.high and memory.max; 0 if unlimited",
                 false,
                 &s.limit_bytes,
             ),
             of(
                 "tiderace_storage_memory_stalled_permille",
-                "Thousandths of the last ten seconds in which threads waited for memory",
+                "Share of the last ten seconds in which threads stalled on memory, in thousandths",
                 false,
                 &s.stalled_permille,
             ),
-            of("tiderace_storage_memory_samples_total", "How often the system was asked", true, &s.samples),
-            of("tiderace_storage_memory_samples_failed_total", "How often it gave no answer", true, &s.samples_failed),
+            of("tiderace_storage_memory_samples_total", "Samples of the cgroup's memory usage", true, &s.samples),
+            of(
+                "tiderace_storage_memory_samples_failed_total",
+                "Failed samples of the cgroup's memory usage",
+                true,
+                &s.samples_failed,
+            ),
             of(
                 "tiderace_storage_memory_relieved_turns_total",
-                "Turns of shards in which memory had to be made free",
+                "Shard maintenance steps that had to free memory",
                 true,
                 &s.relieved_turns,
             ),
             of(
                 "tiderace_storage_memory_written_bytes_total",
-                "Bytes of pages given to the device to make memory free",
+                "Bytes of pages written to disk to free memory",
                 true,
                 &s.written_bytes,
             ),
-            of(
-                "tiderace_storage_memory_evicted_bytes_total",
-                "Bytes of pages whose memory was made free",
-                true,
-                &s.evicted_bytes,
-            ),
+            of("tiderace_storage_memory_evicted_bytes_total", "Bytes of pages evicted from memory", true, &s.evicted_bytes),
         ]
     }
 
@@ -232,7 +232,7 @@ impl PressureWorker {
     pub fn start(options: PressureOptions) -> Self {
         let (gauge, stop) = (PressureGauge::default(), Arc::new((Mutex::new(false), Condvar::new())));
         let Some(group) = Group::find(&options.cgroup_root, &options.membership) else {
-            tracing::info!(root = %options.cgroup_root.display(), "no memory controller: shards go by their budgets alone");
+            tracing::info!(root = %options.cgroup_root.display(), "no cgroup memory controller found; only the configured memory budget applies");
             return Self { gauge, stop, thread: None };
         };
         gauge.sample(&group, &options);
@@ -255,7 +255,7 @@ impl PressureWorker {
                 Self { gauge, stop, thread: Some(thread) }
             }
             Err(e) => {
-                tracing::warn!(because = %e, "no thread to watch memory: shards go by their budgets alone");
+                tracing::warn!(because = %e, "cannot start the memory monitor thread; only the configured memory budget applies");
                 gauge.set_relief_permille(0);
                 Self { gauge, stop, thread: None }
             }

@@ -284,7 +284,7 @@ fn missing_feature(keeps_completions: bool, waits_with_timeout: bool) -> Option<
         Some("the kernel's io_uring may drop completions")
     } else if !waits_with_timeout {
         // On Linux 5.6 to 5.10 `wait` would return at once, and waiting would take a whole core.
-        Some("the kernel's io_uring can't wait for a limited time (Linux 5.11 can)")
+        Some("the kernel's io_uring does not support wait timeouts (requires Linux 5.11)")
     } else {
         None
     }

@@ -69,7 +69,7 @@ impl std::fmt::Display for HeaderError {
         match self {
             Self::Damaged(because) => f.write_str(because),
             Self::Unsupported { version, must_know } => {
-                write!(f, "format {version} with features {must_know:#x} is not known to this version")
+                write!(f, "format {version} with features {must_know:#x} is not supported by this version")
             }
         }
     }
@@ -112,10 +112,10 @@ impl SegmentHeader {
         let damaged = |because: &str| Err(HeaderError::Damaged(because.to_owned()));
         let Some(bytes) = bytes.get(at..at + HEADER_USED_BYTES) else { return damaged("the file is shorter than its header") };
         if bytes[..8] != *kind.magic() {
-            return damaged("it doesn't begin as a segment does");
+            return damaged("not a log segment (wrong magic number)");
         }
         if crc32c(&bytes[..60]) != u32_at(bytes, 60) {
-            return damaged("the header's checksum is wrong");
+            return damaged("header checksum mismatch");
         }
         let (version, must_know) = (u32_at(bytes, 8), u32_at(bytes, 16));
         if version != VERSION || must_know != 0 {
@@ -128,7 +128,7 @@ impl SegmentHeader {
             may_ignore: u32_at(bytes, 12),
         };
         if header.base >= POSITION_MAX || !header.base.is_multiple_of(8) {
-            return damaged("no segment begins at such a position");
+            return damaged("invalid segment start position");
         }
         Ok(header)
     }
@@ -152,33 +152,33 @@ pub(crate) fn push_record(out: &mut Vec<u8>, payload: &[u8], flags: u32) {
 }
 
 /// The initial checksum value, derived from salt and position.
-fn place_crc(salt: u64, position: u64) -> u32 {
-    let mut place = [0; 16];
-    place[..8].copy_from_slice(&salt.to_le_bytes());
-    place[8..].copy_from_slice(&position.to_le_bytes());
-    crc32c(&place)
+fn position_crc(salt: u64, position: u64) -> u32 {
+    let mut location = [0; 16];
+    location[..8].copy_from_slice(&salt.to_le_bytes());
+    location[8..].copy_from_slice(&position.to_le_bytes());
+    crc32c(&location)
 }
 
-fn header_check(place: u32, record: &[u8], flags: u32) -> u32 {
+fn header_check(location: u32, record: &[u8], flags: u32) -> u32 {
     let mut fields = [0; 12];
     fields[..4].copy_from_slice(&record[..4]);
     fields[4..8].copy_from_slice(&record[8..12]);
     fields[8..].copy_from_slice(&flags.to_le_bytes());
-    crc32c_append(place, &fields) & !FLAGS_MASK
+    crc32c_append(location, &fields) & !FLAGS_MASK
 }
 
-fn checksum(place: u32, record: &[u8], length: usize) -> u32 {
-    crc32c_append(crc32c_append(place, &record[..4]), &record[8..8 + length])
+fn checksum(location: u32, record: &[u8], length: usize) -> u32 {
+    crc32c_append(crc32c_append(location, &record[..4]), &record[8..8 + length])
 }
 
 fn seal_one(record: &mut [u8], salt: u64, position: u64, distance: u32) -> usize {
     let length = u32_at(record, 0) as usize;
     let flags = u32_at(record, 12) & FLAGS_MASK;
-    let place = place_crc(salt, position);
+    let location = position_crc(salt, position);
     record[8..12].copy_from_slice(&distance.to_le_bytes());
-    let check = header_check(place, record, flags);
+    let check = header_check(location, record, flags);
     record[12..16].copy_from_slice(&(flags | check).to_le_bytes());
-    let crc = checksum(place, record, length);
+    let crc = checksum(location, record, length);
     record[4..8].copy_from_slice(&crc.to_le_bytes());
     record_bytes(length - 8)
 }
@@ -221,14 +221,14 @@ pub(crate) fn length_at(record: &[u8], salt: u64, position: u64) -> Option<usize
     let header = record.get(..RECORD_HEADER_BYTES)?;
     let (length, flags) = (u32_at(header, 0) as usize, u32_at(header, 12));
     let known = flags & FLAGS_MASK & !FLAGS_KNOWN == 0;
-    (length >= 8 && known && header_check(place_crc(salt, position), header, flags & FLAGS_MASK) == flags & !FLAGS_MASK)
+    (length >= 8 && known && header_check(position_crc(salt, position), header, flags & FLAGS_MASK) == flags & !FLAGS_MASK)
         .then_some(length)
 }
 
 /// The record at the beginning of `record`, which is at `position`, if it is valid.
 pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<Record<'_>> {
     let length = length_at(record, salt, position)?;
-    let fits = |record: &[u8]| checksum(place_crc(salt, position), record, length) == u32_at(record, 4);
+    let fits = |record: &[u8]| checksum(position_crc(salt, position), record, length) == u32_at(record, 4);
     if length > record.len() - 8 || !(fits(record) || bugs::is_on(Bug::TrustsRecords)) {
         return None;
     }

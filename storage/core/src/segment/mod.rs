@@ -94,7 +94,7 @@ impl LogOptions {
 #[non_exhaustive]
 pub enum LogError {
     /// Too many bytes wait to become durable: commit, then try again.
-    #[error("the log has {pending_bytes} B waiting to become durable, its limit is {limit_bytes} B")]
+    #[error("the log buffer is full: {pending_bytes} B are waiting to be flushed, and the limit is {limit_bytes} B")]
     Full {
         /// The bytes pending.
         pending_bytes: usize,
@@ -102,7 +102,7 @@ pub enum LogError {
         limit_bytes: usize,
     },
     /// A record, or a group of records, is longer than a segment.
-    #[error("{size_bytes} B can't be appended at once, the limit is {limit_bytes} B")]
+    #[error("an append of {size_bytes} B exceeds the limit of {limit_bytes} B")]
     TooLarge {
         /// The size, including headers.
         size_bytes: usize,
@@ -110,7 +110,7 @@ pub enum LogError {
         limit_bytes: usize,
     },
     /// A write or a sync has failed. The log rejects further writes: open it again.
-    #[error("the log is stopped: {because}")]
+    #[error("the log has stopped: {because}")]
     Poisoned {
         /// What failed.
         because: String,
@@ -134,7 +134,7 @@ pub enum LogError {
         because: String,
     },
     /// The directory is of another kind.
-    #[error("{file}: the directory holds {holds}: open it as that, or name another")]
+    #[error("{file}: the directory holds {holds}; use a different directory")]
     Foreign {
         /// A file that identifies the kind.
         file: FileName,
@@ -142,7 +142,7 @@ pub enum LogError {
         holds: &'static str,
     },
     /// The timeout was reached.
-    #[error("position {} isn't durable after {waited_ms} ms", .lsn.0)]
+    #[error("timed out after {waited_ms} ms waiting for position {} to become durable", .lsn.0)]
     Timeout {
         /// The position waited for.
         lsn: Lsn,
@@ -150,7 +150,7 @@ pub enum LogError {
         waited_ms: u64,
     },
     /// The position is past the log's end.
-    #[error("position {} is behind the log's end {}", .lsn.0, .end.0)]
+    #[error("position {} is past the end of the log ({})", .lsn.0, .end.0)]
     BeyondEnd {
         /// The requested position.
         lsn: Lsn,
@@ -158,7 +158,7 @@ pub enum LogError {
         end: Lsn,
     },
     /// The position was discarded by `truncate_before`.
-    #[error("position {} has been truncated, the log begins at {}", .lsn.0, .begin.0)]
+    #[error("position {} has been truncated; the log begins at {}", .lsn.0, .begin.0)]
     Truncated {
         /// The requested position.
         lsn: Lsn,

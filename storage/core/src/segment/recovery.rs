@@ -54,7 +54,7 @@ pub(crate) fn read(
 ) -> Result<Vec<u8>, DeviceError> {
     match device.execute(DeviceOp::Read { file: file.clone(), offset, len })? {
         Done::Data(bytes) => Ok(bytes),
-        other => Err(DeviceError::Io { what: format!("read {file}"), message: format!("the device answered with {other:?}") }),
+        other => Err(DeviceError::Io { what: format!("read {file}"), message: format!("unexpected device response {other:?}") }),
     }
 }
 
@@ -70,12 +70,12 @@ pub(crate) fn recover(
         let is_last = i + 1 == names.len();
         let damaged = |offset: u64, because: &str| LogError::Damaged { file: file.clone(), offset, because: because.to_owned() };
         if *len > SEGMENT_BYTES_MAX {
-            return Err(damaged(0, "the file is longer than any segment"));
+            return Err(damaged(0, "the file exceeds the maximum segment size"));
         }
         let bytes = read(device, file, 0, *len as usize)?;
         let header = match SegmentHeader::decode(&bytes, kind) {
             Ok(header) if header.base == *base => header,
-            Ok(_) => return Err(damaged(32, "the base in the header is not that of the name")),
+            Ok(_) => return Err(damaged(32, "the start position in the header does not match the file name")),
             Err(e @ HeaderError::Unsupported { .. }) => {
                 return Err(LogError::Unsupported { file: file.clone(), because: e.to_string() });
             }
@@ -90,7 +90,8 @@ pub(crate) fn recover(
         if let Some(before) = segments.last()
             && before.end != header.base
         {
-            let because = format!("the log before it ends at {}, it begins at {}: a segment is missing", before.end, header.base);
+            let because =
+                format!("a segment is missing: the previous one ends at {}, and this one begins at {}", before.end, header.base);
             return Err(damaged(0, &because));
         }
         if let Some(because) = truncation_damage(&bytes, &header) {
@@ -98,13 +99,16 @@ pub(crate) fn recover(
         }
         let walk = walk(&bytes, &header, HEADER_BYTES, replay);
         if let Some(valid) = walk.evidence {
-            return Err(damaged(walk.broken_at as u64, &format!("records of a later write are valid at offset {valid}")));
+            return Err(damaged(
+                walk.broken_at as u64,
+                &format!("invalid record, followed by valid records of a later write at offset {valid}"),
+            ));
         }
         // The last segment may have a torn end, and so may this one if the next was never finished, as nothing was written to it then.
         if let Some((next, _, _)) = names.get(i + 1)
             && *next != walk.end
         {
-            let because = format!("its records end {} B before the next segment begins", next.wrapping_sub(walk.end));
+            let because = format!("the records end {} B before the next segment begins", next.wrapping_sub(walk.end));
             return Err(damaged(walk.broken_at as u64, &because));
         }
         zero_torn_write(device, file, &bytes, walk.kept)?;
@@ -123,7 +127,7 @@ pub(super) fn is_unfinished(bytes: &[u8]) -> bool {
 /// Reports a file that is shorter than its header declares. That is damage, as the length was durable before the header.
 pub(super) fn truncation_damage(bytes: &[u8], header: &SegmentHeader) -> Option<String> {
     let missing = header.file_bytes.saturating_sub(bytes.len() as u64);
-    (missing > 0).then(|| format!("its last {missing} B are missing: it was made with {} B", header.file_bytes))
+    (missing > 0).then(|| format!("the last {missing} B are missing; the file was created with {} B", header.file_bytes))
 }
 
 /// The result of walking over a segment's records.

@@ -118,12 +118,15 @@ pub(crate) fn repair(
 /// Writes a durable copy of a file beside it.
 pub(crate) fn copy(device: &mut (impl Device + ?Sized), file: &FileName) -> Result<FileName, DeviceError> {
     let Done::Files(files) = device.execute(DeviceOp::List)? else {
-        return Err(DeviceError::Io { what: "list the directory".to_owned(), message: "the device gave no files".to_owned() });
+        return Err(DeviceError::Io {
+            what: "list the directory".to_owned(),
+            message: "the device returned no file list".to_owned(),
+        });
     };
     let is_free = |name: &FileName| files.binary_search_by(|(other, _)| other.cmp(name)).is_err();
     let to =
         (1..=COPIES_MAX).filter_map(|n| FileName::new(&format!("before-repair-{n}-{file}"))).find(is_free).ok_or_else(|| {
-            DeviceError::Io { what: format!("copy {file}"), message: "there are too many copies already".to_owned() }
+            DeviceError::Io { what: format!("copy {file}"), message: "too many backup copies already exist".to_owned() }
         })?;
     let len = files.iter().find(|(name, _)| name == file).map_or(0, |(_, len)| *len);
     device.execute(DeviceOp::Create { file: to.clone() })?;
@@ -177,13 +180,13 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
                     drop_segments(&mut plan, rest);
                     return Ok(plan);
                 }
-                plan.report.findings.push(finding(0, lost, what, "the segment is left out"));
+                plan.report.findings.push(finding(0, lost, what, "the segment is skipped"));
                 plan.changes.push(Change::Remove { file: file.clone() });
                 continue;
             }
         };
         if let Some(what) = recovery::truncation_damage(&bytes, &header) {
-            let remedy = "the file gets its length back, what was there is lost";
+            let remedy = "the file is extended to its original length; the missing data is lost";
             plan.report.findings.push(finding(bytes.len(), None, what, remedy));
             // Writing the last byte sets the length; everything before it is zeros.
             if let Some(last) = header.file_bytes.min(SEGMENT_BYTES_MAX).checked_sub(1) {
@@ -192,7 +195,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
         }
         if let Some(before) = chain.as_ref().filter(|c| c.end != header.base) {
             let gap = header.base.checked_sub(before.end).filter(|gap| *gap >= 16);
-            let what = format!("the log before it ends at {}", before.end);
+            let what = format!("the previous segment ends at {}", before.end);
             let bridge = gap.filter(|_| policy == RepairPolicy::Skip).and_then(|gap| filler(before.salt, before.end, gap));
             let Some(data) = bridge else {
                 plan.report.findings.push(finding(HEADER_BYTES, None, what, "the log ends before this segment"));
@@ -224,7 +227,7 @@ enum Header {
 fn readable_header(bytes: &[u8], kind: SegmentKind, base: u64) -> Header {
     let what = match SegmentHeader::decode(bytes, kind) {
         Ok(header) if header.base == base => return Header::Fine(header),
-        Ok(_) => "the base in the header is not that of the name".to_owned(),
+        Ok(_) => "the start position in the header does not match the file name".to_owned(),
         Err(e @ HeaderError::Unsupported { .. }) => return Header::Unsupported(e.to_string()),
         Err(HeaderError::Damaged(what)) => what,
     };
@@ -272,8 +275,8 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
         let within = &bytes[..limit.max(walk.kept).min(bytes.len())];
         let resume = next_valid(within, header, (walk.broken_at + 8).max(walk.kept + 16), |r| r.is_first);
         let what = match walk.evidence {
-            Some(valid) => format!("no valid record, but valid ones of a later write at offset {valid}"),
-            None => "its records end before the next segment begins".to_owned(),
+            Some(valid) => format!("invalid record, followed by valid records of a later write at offset {valid}"),
+            None => "the records end before the next segment begins".to_owned(),
         };
         let lost_until = resume.map(position).or(next_base);
         let bridge = lost_until
@@ -300,7 +303,7 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
             position: position(walk.kept),
             lost_bytes: lost_until.map(|until| until - position(walk.kept)),
             what,
-            remedy: "it is marked as lost, the records behind are kept".to_owned(),
+            remedy: "the damaged range is marked as lost; later records are kept".to_owned(),
         });
         plan.changes.push(Change::Write { file: file.clone(), offset: walk.kept as u64, data });
         match resume {

@@ -121,7 +121,7 @@ impl Writer {
         preamble: Vec<u8>,
         preamble_max: usize,
     ) -> Self {
-        assert!((8192..=1 << 30).contains(&options.segment_bytes), "segments have 8 KiB to 1 GiB");
+        assert!((8192..=1 << 30).contains(&options.segment_bytes), "the segment size must be between 8 KiB and 1 GiB");
         let segments: VecDeque<_> = recovered
             .segments
             .iter()

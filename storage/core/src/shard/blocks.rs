@@ -10,7 +10,7 @@ use super::memory::NoRoom;
 use super::pending::Residency;
 use super::{Shard, TableId};
 use crate::ordered::{EvictedBlock, NO_ENTRIES, OrderedTable};
-use crate::page_store::{FramePlace, ReadTicket, StoreHandle};
+use crate::page_store::{FrameLocation, ReadTicket, StoreHandle};
 
 /// Blocks of a range that are requested at once.
 const FETCH_BATCH_BLOCKS: usize = 64;
@@ -68,7 +68,7 @@ impl Shard {
         // Each block takes memory twice, as read bytes and as entries. Memory is freed for all at once: the resident blocks of
         // the range were just marked as used, so they stay.
         let is_coming = |blocks: &BlockTraffic, block: &EvictedBlock| blocks.by_block.contains(&(table, block.number));
-        let missing: usize = evicted.iter().filter(|b| !is_coming(&self.blocks, b)).map(|b| 2 * b.place.bytes()).sum();
+        let missing: usize = evicted.iter().filter(|b| !is_coming(&self.blocks, b)).map(|b| 2 * b.location.bytes()).sum();
         let over = (self.used_bytes() + missing).saturating_sub(self.fetched_limit());
         if over > 0 {
             // Don't age blocks: those fetched earlier have yet to be used.
@@ -76,7 +76,7 @@ impl Shard {
         }
         let (mut pending, mut bytes_needed) = (0, 0);
         for block in evicted {
-            bytes_needed = bytes_needed.max(2 * block.place.bytes());
+            bytes_needed = bytes_needed.max(2 * block.location.bytes());
             if is_coming(&self.blocks, &block) || self.read_block(&store, table, block, false) {
                 pending += 1;
             } else {
@@ -96,10 +96,10 @@ impl Shard {
 
     /// Requests a block; returns whether that was possible.
     fn read_block(&mut self, store: &StoreHandle, table: TableId, block: EvictedBlock, is_relocated: bool) -> bool {
-        if self.used_bytes() + 2 * block.place.bytes() > self.fetched_limit() {
+        if self.used_bytes() + 2 * block.location.bytes() > self.fetched_limit() {
             return false;
         }
-        let Some(ticket) = store.lock().start_read(table, block.number, block.place) else { return false };
+        let Some(ticket) = store.lock().start_read(table, block.number, block.location) else { return false };
         self.blocks.by_block.insert((table, block.number));
         self.blocks.reads.insert(ticket, BlockRead { table, block, is_relocated });
         true
@@ -124,7 +124,7 @@ impl Shard {
             let Some(table) = self.ordered.get_mut(&read.table) else { continue };
             let installed = table.install(&read.block.first, read.block.number, bytes, read.is_relocated);
             if installed.is_none() {
-                store.lock().fail_page(&read.block.place, NO_ENTRIES);
+                store.lock().fail_page(&read.block.location, NO_ENTRIES);
             } else if read.is_relocated {
                 let mut store = store.lock();
                 store.counts_mut().pages_compacted += 1;
@@ -241,7 +241,7 @@ pub(super) fn fits(budget_bytes: usize, used_bytes: usize, unwritten_bytes: usiz
 pub(super) struct NamedBlock {
     pub(super) table: TableId,
     pub(super) number: u64,
-    pub(super) place: FramePlace,
+    pub(super) location: FrameLocation,
 }
 
 impl Shard {
@@ -254,7 +254,7 @@ impl Shard {
         last: &mut Option<Vec<u8>>,
         stays: bool,
     ) -> bool {
-        let read = store.lock().read_now(block.table, block.number, block.place);
+        let read = store.lock().read_now(block.table, block.number, block.location);
         let bytes = match read {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -262,9 +262,9 @@ impl Shard {
                 return false;
             }
         };
-        let adopted = self.ordered(block.table).adopt(bytes, block.number, block.place, last.as_deref(), stays);
+        let adopted = self.ordered(block.table).adopt(bytes, block.number, block.location, last.as_deref(), stays);
         if adopted.is_none() {
-            store.lock().fail_page(&block.place, NO_ENTRIES);
+            store.lock().fail_page(&block.location, NO_ENTRIES);
             return false;
         }
         *last = adopted;

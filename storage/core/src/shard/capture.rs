@@ -63,7 +63,7 @@ impl BlockPool {
         self.0.try_lock().ok()?.pop()
     }
 
-    fn give(&self, bytes: Vec<u8>) {
+    fn recycle_buffer(&self, bytes: Vec<u8>) {
         if let Ok(mut pooled) = self.0.try_lock()
             && pooled.len() < POOLED_MAX
         {
@@ -93,7 +93,7 @@ impl Drop for BlockBytes {
             && let Some(pool) = self.pool.upgrade()
         {
             self.bytes.clear();
-            pool.give(std::mem::take(&mut self.bytes));
+            pool.recycle_buffer(std::mem::take(&mut self.bytes));
         }
     }
 }
@@ -433,7 +433,7 @@ mod tests {
             shard.point(TableId(1), 8).put(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes(), &[1; 8]);
         }
         assert_eq!(shard.begin_capture(1, None).unwrap(), CaptureKind::Whole);
-        let (mut places, mut blocks, mut out) = (HashSet::new(), 0, Vec::new());
+        let (mut locations, mut blocks, mut out) = (HashSet::new(), 0, Vec::new());
         let mut more = true;
         while more {
             more = shard.capture_slice(4096, &mut out);
@@ -441,10 +441,10 @@ mod tests {
                 let CapturedContent::Point { pieces: CapturedPieces::Records(records), .. } = &block.content else {
                     panic!("there are records alone")
                 };
-                places.insert(records.as_ptr());
+                locations.insert(records.as_ptr());
                 blocks += 1;
             }
         }
-        assert!(blocks >= 40_000 * 32 / BLOCK_BYTES && places.len() <= 3, "{blocks} blocks in {} places", places.len());
+        assert!(blocks >= 40_000 * 32 / BLOCK_BYTES && locations.len() <= 3, "{blocks} blocks in {} places", locations.len());
     }
 }

@@ -60,7 +60,7 @@ enum Phase {
     Describing {
         draft: ManifestDraft,
         /// The number of point tables already listed, and whether the next has been started.
-        told: usize,
+        described: usize,
         is_begun: bool,
     },
     Committing {
@@ -183,7 +183,7 @@ impl Shard {
                     self.point(table.id, table.value_width as usize);
                     for page in &table.pages {
                         let limit = self.admitted_bytes() / 2;
-                        let keep_in_memory = self.used_bytes() + page.place.bytes() < limit;
+                        let keep_in_memory = self.used_bytes() + page.location.bytes() < limit;
                         if let Some(point) = self.point.get_mut(&table.id)
                             && !point.adopt(*page, keep_in_memory)
                         {
@@ -203,8 +203,8 @@ impl Shard {
                     let mut last = None;
                     for page in &table.pages {
                         let limit = self.admitted_bytes() / 2;
-                        let stays = self.used_bytes() + page.place.bytes() < limit;
-                        let block = NamedBlock { table: table.id, number: page.number, place: page.place };
+                        let stays = self.used_bytes() + page.location.bytes() < limit;
+                        let block = NamedBlock { table: table.id, number: page.number, location: page.location };
                         if !self.adopt_block(&store, &block, &mut last, stays) {
                             return;
                         }
@@ -306,7 +306,7 @@ impl Shard {
             if since.elapsed() > Duration::from_secs(600) {
                 return Err(CheckpointError::Device(DeviceError::Io {
                     what: format!("checkpoint {version}"),
-                    message: "not written within ten minutes".to_owned(),
+                    message: "write timed out after ten minutes".to_owned(),
                 }));
             }
         }
@@ -341,15 +341,15 @@ impl Shard {
                 }
                 let shard = store.lock().options().shard;
                 let draft = ManifestDraft::new(capture.version, shard, &capture.note);
-                capture.phase = Phase::Describing { draft, told: 0, is_begun: false };
+                capture.phase = Phase::Describing { draft, described: 0, is_begun: false };
                 Ok(Progress::Goes)
             }
-            Phase::Describing { draft, told, is_begun } => {
-                if self.describe_slice(&capture.point, draft, told, is_begun) {
+            Phase::Describing { draft, described, is_begun } => {
+                if self.describe_slice(&capture.point, draft, described, is_begun) {
                     return Ok(Progress::Goes);
                 }
                 let Phase::Describing { mut draft, .. } = std::mem::replace(&mut capture.phase, Phase::Writing) else {
-                    unreachable!("it was so a moment ago")
+                    unreachable!("checked above")
                 };
                 self.end_capture(capture, &mut draft);
                 let segments = draft.segments();
@@ -470,9 +470,15 @@ impl Shard {
     }
 
     /// Lists some pages of point tables; returns whether there are more.
-    fn describe_slice(&mut self, tables: &[TableId], draft: &mut ManifestDraft, told: &mut usize, is_begun: &mut bool) -> bool {
+    fn describe_slice(
+        &mut self,
+        tables: &[TableId],
+        draft: &mut ManifestDraft,
+        described: &mut usize,
+        is_begun: &mut bool,
+    ) -> bool {
         let mut steps = SLICE_STEPS;
-        while let Some(id) = tables.get(*told) {
+        while let Some(id) = tables.get(*described) {
             if let Some(table) = self.point.get_mut(id) {
                 if !std::mem::replace(is_begun, true) {
                     let (width, pages) = (table.value_width() as u32, table.captured_pages_max());
@@ -482,7 +488,7 @@ impl Shard {
                     return true;
                 }
             }
-            (*told, *is_begun) = (*told + 1, false);
+            (*described, *is_begun) = (*described + 1, false);
         }
         false
     }
@@ -491,9 +497,9 @@ impl Shard {
     fn end_capture(&mut self, capture: &mut Capture, draft: &mut ManifestDraft) {
         let next_block = self.blocks.next_number;
         for (id, snapshot) in capture.ordered.drain(..) {
-            let places = snapshot.places();
-            draft.begin_table(id, TableKind::Ordered, 0, next_block, places.len());
-            places.iter().for_each(|(number, place)| draft.push(&PageImage { number: *number, place: *place }));
+            let locations = snapshot.locations();
+            draft.begin_table(id, TableKind::Ordered, 0, next_block, locations.len());
+            locations.iter().for_each(|(number, location)| draft.push(&PageImage { number: *number, location: *location }));
             drop(snapshot);
         }
     }
@@ -525,8 +531,8 @@ impl Shard {
 fn write_block(store: &StoreHandle, next_number: &mut u64, table: TableId, snapshot: &mut OrderedSnapshot, bytes: &[u8]) {
     let number = *next_number;
     *next_number += 1;
-    let (place, batch) = store.lock().append(table, number, bytes);
-    snapshot.written(place, number, batch);
+    let (location, batch) = store.lock().append(table, number, bytes);
+    snapshot.written(location, number, batch);
 }
 
 enum Progress {
@@ -539,10 +545,10 @@ pub(super) fn load(device: &mut dyn Device, version: u64, shard: u32) -> Result<
     let file = manifest_name(version);
     let damaged = |because: String| CheckpointError::Damaged { file: file.clone(), because };
     let read = device.execute(DeviceOp::Read { file: file.clone(), offset: 0, len: MANIFEST_BYTES_MAX })?;
-    let Done::Data(bytes) = read else { return Err(damaged("it can't be read".to_owned())) };
+    let Done::Data(bytes) = read else { return Err(damaged("read failed".to_owned())) };
     let manifest = PagesManifest::decode(&bytes).map_err(|e| CheckpointError::of_file(&file, e))?;
     if (manifest.version, manifest.shard) != (version, shard) {
-        return Err(damaged(format!("it is of version {} and shard {}", manifest.version, manifest.shard)));
+        return Err(damaged(format!("the file belongs to version {} of shard {}", manifest.version, manifest.shard)));
     }
     Ok(manifest)
 }

@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TableId;
 use crate::device::FileName;
 use crate::framed_file::{Frame, FrameError, HEADER_BYTES};
-use crate::page_store::FramePlace;
+use crate::page_store::FrameLocation;
 use crate::point::PageImage;
 
-const FRAME: Frame = Frame { magic: *b"TRFOLDOV", format: 1, oldest_format: 1, name: "a manifest of pages" };
+const FRAME: Frame = Frame { magic: *b"TRFOLDOV", format: 1, oldest_format: 1, name: "a page manifest" };
 const PAGE_BYTES: usize = 24;
 const PREFIX: &str = "pages-manifest-";
 /// A manifest is at most this long.
@@ -86,7 +86,7 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
 impl PagesManifest {
     /// Decodes a manifest's file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
-        Self::decode_body(FRAME.open(bytes)?).ok_or_else(|| "its body makes no sense".into())
+        Self::decode_body(FRAME.open(bytes)?).ok_or_else(|| "malformed body".into())
     }
 
     fn decode_body(mut body: &[u8]) -> Option<Self> {
@@ -111,7 +111,7 @@ impl PagesManifest {
                 if number >= next_number || sectors == 0 {
                     return None;
                 }
-                pages.push(PageImage { number, place: FramePlace { segment, sector, sectors, crc } });
+                pages.push(PageImage { number, location: FrameLocation { segment, sector, sectors, crc } });
             }
             tables.push(TablePages { id, kind, value_width, next_number, pages });
         }
@@ -122,8 +122,8 @@ impl PagesManifest {
     pub(crate) fn segments(&self) -> BTreeMap<u32, u32> {
         let mut segments = BTreeMap::new();
         for page in self.tables.iter().flat_map(|t| &t.pages) {
-            let end = segments.entry(page.place.segment).or_insert(0);
-            *end = (*end).max(page.place.sector + page.place.sectors);
+            let end = segments.entry(page.location.segment).or_insert(0);
+            *end = (*end).max(page.location.sector + page.location.sectors);
         }
         segments
     }
@@ -173,15 +173,15 @@ impl ManifestDraft {
     pub(crate) fn push(&mut self, page: &PageImage) {
         let mut bytes = [0; PAGE_BYTES];
         bytes[..8].copy_from_slice(&page.number.to_le_bytes());
-        let words = [page.place.segment, page.place.sector, page.place.sectors, page.place.crc];
-        for (place, word) in bytes[8..].chunks_exact_mut(4).zip(words) {
-            place.copy_from_slice(&word.to_le_bytes());
+        let words = [page.location.segment, page.location.sector, page.location.sectors, page.location.crc];
+        for (location, word) in bytes[8..].chunks_exact_mut(4).zip(words) {
+            location.copy_from_slice(&word.to_le_bytes());
         }
         self.bytes.extend_from_slice(&bytes);
         self.pages += 1;
-        if self.last_segment != Some(page.place.segment) {
-            self.last_segment = Some(page.place.segment);
-            self.segments.insert(page.place.segment);
+        if self.last_segment != Some(page.location.segment) {
+            self.last_segment = Some(page.location.segment);
+            self.segments.insert(page.location.segment);
         }
     }
 
@@ -224,7 +224,7 @@ mod tests {
         fn manifests_come_back_and_no_changed_one_does(
             note in prop::collection::vec(any::<u8>(), 0..50), count in 0_u32..20, bit in any::<prop::sample::Index>(), cut in any::<prop::sample::Index>(),
         ) {
-            let page = |i: u32| PageImage { number: u64::from(i), place: FramePlace { segment: i, sector: 3, sectors: 2, crc: 7 } };
+            let page = |i: u32| PageImage { number: u64::from(i), location: FrameLocation { segment: i, sector: 3, sectors: 2, crc: 7 } };
             let table = |id, kind| TablePages { id: TableId(id), kind, value_width: 8, next_number: 20, pages: (0..count).map(page).collect() };
             let tables = vec![table(1, TableKind::Point), table(2, TableKind::Ordered)];
             let manifest = PagesManifest { version: 9, shard: 4, note, tables };

@@ -28,9 +28,10 @@ pub enum NoRoom {
 /// The budget of a shard with a device is filled by data that can't be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a budget of {budget_bytes} B is too small for the keys of this shard: the index of its point tables takes {index_bytes} B and the places of \
-     pages and blocks {places_bytes} B, which never leave memory, and {bytes_needed} B more are needed, but {admitted_bytes} B of the budget \
-     may be filled; give it {} B at least, fewer keys (more shards), or smaller batches",
+    "a budget of {budget_bytes} B is too small for the keys of this shard: the hash index ({index_bytes} B) and the \
+         page directory ({places_bytes} B) cannot be evicted and {bytes_needed} B more are needed, but only \
+         {admitted_bytes} B of the budget are usable; raise the budget to at least {} B, or use more shards or smaller \
+         batches",
     self.least_bytes()
 )]
 pub struct BudgetShortfall {
@@ -112,9 +113,9 @@ impl Shard {
         self.store.as_ref()?;
         let (mut index_bytes, mut places_bytes) = (0, 0);
         for table in self.point.values() {
-            let (index, places) = table.fixed_bytes();
+            let (index, locations) = table.fixed_bytes();
             index_bytes += index;
-            places_bytes += places;
+            places_bytes += locations;
         }
         places_bytes += self.ordered.values().map(OrderedTable::places_bytes).sum::<usize>();
         if self.is_checkpointing() {

@@ -33,7 +33,7 @@ impl Shard {
                         let bytes = read(device, number, table.id, page)?;
                         let before = self.ordered(table.id).len();
                         let put = self.ordered(table.id).put_encoded(&bytes);
-                        put.ok_or_else(|| damaged(page, "its entries are invalid"))?;
+                        put.ok_or_else(|| damaged(page, "invalid entries"))?;
                         records += (self.ordered(table.id).len() - before) as u64;
                         self.maintain()?;
                     }
@@ -64,7 +64,7 @@ impl Shard {
                     }
                 }
             });
-            read.ok_or_else(|| damaged(page, "it has invalid records"))?;
+            read.ok_or_else(|| damaged(page, "invalid records"))?;
             // A shard with a device stays within its budget meanwhile.
             self.maintain()?;
         }
@@ -73,13 +73,13 @@ impl Shard {
 }
 
 fn damaged(page: &PageImage, because: &str) -> CheckpointError {
-    let because = format!("the page at {}: {because}", page.place.offset());
-    CheckpointError::Damaged { file: segment_name(page.place.segment), because }
+    let because = format!("the page at {}: {because}", page.location.offset());
+    CheckpointError::Damaged { file: segment_name(page.location.segment), because }
 }
 
 fn read(device: &mut dyn Device, shard: u32, table: TableId, page: &PageImage) -> Result<Vec<u8>, CheckpointError> {
-    let file = segment_name(page.place.segment);
-    let op = DeviceOp::Read { file, offset: page.place.offset(), len: page.place.bytes() };
-    let Done::Data(bytes) = device.execute(op)? else { return Err(damaged(page, "it can't be read")) };
-    open_frame(bytes, &FrameLabel { shard, table, page: page.number }, &page.place).map_err(|because| damaged(page, &because))
+    let file = segment_name(page.location.segment);
+    let op = DeviceOp::Read { file, offset: page.location.offset(), len: page.location.bytes() };
+    let Done::Data(bytes) = device.execute(op)? else { return Err(damaged(page, "read failed")) };
+    open_frame(bytes, &FrameLabel { shard, table, page: page.number }, &page.location).map_err(|because| damaged(page, &because))
 }

@@ -56,7 +56,7 @@ impl<D: Device> Wal<D> {
             }
         })?;
         if let Some(lsn) = undecodable {
-            let because = format!("the commit record at position {} is of an unknown kind", lsn.0);
+            let because = format!("unknown commit record type at position {}", lsn.0);
             let segment = recovered.segments.iter().rev().find(|s| s.header.base <= lsn.0).map_or(0, |s| s.header.base);
             return Err(WalError::Unsupported { file: SegmentKind::Wal.name(segment), because });
         }
