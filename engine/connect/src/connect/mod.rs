@@ -178,6 +178,8 @@ pub trait SourceReader: Send {
     /// Holds these splits, in ascending order, because they are too far ahead of others in event time; replaces the previous list. A reader
     /// that can't choose among its splits ignores it: it isn't polled while all of them are held.
     fn hold(&mut self, _splits: &[SplitId]) {}
+    /// Called before the first poll if the table has no watermark, so that the reader can skip work that only protects one.
+    fn ignore_event_time(&mut self) {}
     /// Reports the reader's position between two polls: appends the entries of its [`Position`] that have changed since the last call, NULL
     /// for removed ones. Called before the first poll and after each one, if the job keeps checkpoints. A reader that
     /// [resumes](Self::resume) there delivers exactly what this one has not yet delivered.

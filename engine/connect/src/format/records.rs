@@ -51,6 +51,12 @@ pub struct RecordTable<'a> {
 
 /// Decodes records into rows.
 pub trait RecordDecoder: Send {
+    /// Whether a record's schema may be named in a header, which the connector then passes to [`Self::set_schema_header`].
+    fn reads_schema_header(&self) -> bool {
+        false
+    }
+    /// Sets the schema header of the next record, before [`Self::waits_for`] and [`Self::push`].
+    fn set_schema_header(&mut self, _header: Option<&[u8]>) {}
     /// Describes what is still needed before `record` can be pushed, such as its schema; its split waits and retries. Blocks for
     /// at most 100 ms.
     fn waits_for(&mut self, _record: &[u8]) -> Result<Option<String>> {
@@ -64,6 +70,12 @@ pub trait RecordDecoder: Send {
 
 /// Encodes rows as records.
 pub trait RecordEncoder: Send {
+    /// Asks for the registry schema that an earlier run wrote, if the table still fits it. Called before [`Self::waits_for`].
+    fn prefer_schema(&mut self, _id: u32) {}
+    /// The registry id of the schema that it writes, once [`Self::waits_for`] has returned `None`.
+    fn schema_id(&self) -> Option<u32> {
+        None
+    }
     /// Describes what is still needed before rows can be encoded; polled until it returns `None`.
     fn waits_for(&mut self) -> Result<Option<String>> {
         Ok(None)
