@@ -39,7 +39,7 @@ fn a_budget_below_the_least_is_refused_and_the_error_tells_the_least() {
             let options = ShardOptions { budget_bytes };
             let refused = Shard::with_device(options.clone(), layout, Box::new(SimDevice::new(1)), store()).unwrap_err();
             assert_eq!(refused, StoreError::BudgetTooSmall { budget_bytes, least_bytes: least });
-            assert!(refused.to_string().contains(&format!("needs {least} B at least")), "{refused}");
+            assert!(refused.to_string().contains(&format!("at least {least} B")), "{refused}");
             let refused = Shard::open(options, layout, Box::new(SimDevice::new(1)), store(), 2, OpenAt::Newest).unwrap_err();
             assert!(matches!(refused, CheckpointError::Store(StoreError::BudgetTooSmall { .. })), "{refused}");
         }
