@@ -1,5 +1,6 @@
 //! The definition of a built-in function, its DataFusion adapter and its argument accessors.
 
+use std::cell::Cell;
 use std::hash::{Hash, Hasher};
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StringViewArray};
@@ -10,11 +11,11 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl,
 use crate::error::{Code, Diagnostic};
 
 /// Returns the coerced argument types and the result type, or `None` if no signature matches.
-pub(super) type Typing = fn(&[DataType]) -> Option<(Vec<DataType>, DataType)>;
+pub(crate) type Typing = fn(&[DataType]) -> Option<(Vec<DataType>, DataType)>;
 
 /// A built-in function.
 #[derive(Debug)]
-pub(super) struct Function {
+pub(crate) struct Function {
     /// In lower case.
     pub name: &'static str,
     /// Other names.
@@ -34,7 +35,7 @@ pub(super) struct Function {
 }
 
 /// One evaluation.
-pub(super) struct Call<'a> {
+pub(crate) struct Call<'a> {
     args: &'a [ColumnarValue],
     /// The number of rows to evaluate.
     pub rows: usize,
@@ -76,13 +77,13 @@ impl Call<'_> {
     }
 
     fn internal(&self, index: usize) -> DataFusionError {
-        error(Code::Internal, format!("argument {index} has the type {}", self.args[index].data_type()))
+        error(Code::Internal, format!("argument {index} has unexpected type {}", self.args[index].data_type()))
     }
 }
 
 /// A text argument.
 #[derive(Clone, Copy)]
-pub(super) enum Text<'a> {
+pub(crate) enum Text<'a> {
     /// The same for all rows.
     Constant(Option<&'a str>),
     /// One value per row.
@@ -101,7 +102,7 @@ impl<'a> Text<'a> {
 
 /// An integer argument.
 #[derive(Clone, Copy)]
-pub(super) enum Integer<'a> {
+pub(crate) enum Integer<'a> {
     /// The same for all rows.
     Constant(Option<i64>),
     /// One value per row.
@@ -119,27 +120,55 @@ impl Integer<'_> {
 }
 
 /// An error about a row's values or a constant argument.
-pub(super) fn error(code: Code, message: impl Into<String>) -> DataFusionError {
+pub(crate) fn error(code: Code, message: impl Into<String>) -> DataFusionError {
     DataFusionError::External(Box::new(Diagnostic::new(code, message)))
 }
 
 /// As [`error`], with advice.
-pub(super) fn error_with_hint(code: Code, message: impl Into<String>, hint: &str) -> DataFusionError {
+pub(crate) fn error_with_hint(code: Code, message: impl Into<String>, hint: &str) -> DataFusionError {
     DataFusionError::External(Box::new(Diagnostic::new(code, message).hint(hint)))
 }
 
+/// Calls a function of one argument on arrays; a scalar argument gives a scalar result.
+pub(crate) fn one_argument(args: ScalarFunctionArgs, eval: impl FnOnce(ArrayRef) -> Result<ArrayRef>) -> Result<ColumnarValue> {
+    let is_scalar = matches!(args.args.first(), Some(ColumnarValue::Scalar(_)));
+    let rows = if is_scalar { 1 } else { args.number_rows };
+    let value = args.args.into_iter().next().ok_or_else(|| DataFusionError::Internal("expected one argument".into()))?;
+    let out = eval(value.into_array(rows)?)?;
+    Ok(if is_scalar { ColumnarValue::Scalar(ScalarValue::try_from_array(&out, 0)?) } else { ColumnarValue::Array(out) })
+}
+
+thread_local! {
+    static OVERLOAD_ERROR: Cell<Option<Diagnostic>> = const { Cell::new(None) };
+}
+
+/// The error for a call whose argument types match no signature.
+pub(crate) fn no_overload(function: &str, types: &[DataType], signature: &str) -> DataFusionError {
+    let types: Vec<String> = types.iter().map(crate::types::data_type_name).collect();
+    let message = format!("no overload of {function} takes ({})", types.join(", "));
+    let error = Diagnostic::new(Code::UnknownFunction, message).hint(format!("usage: {signature}"));
+    OVERLOAD_ERROR.set(Some(error.clone()));
+    DataFusionError::External(Box::new(error))
+}
+
+/// Takes this thread's latest error about a call that matches no signature. DataFusion flattens such errors into text, which loses
+/// their code and hint. It also recovers from some, so check that the error at hand contains this one's message.
+pub fn take_overload_error() -> Option<Diagnostic> {
+    OVERLOAD_ERROR.take()
+}
+
 /// Whether the type is a string or NULL.
-pub(super) fn is_text(data_type: &DataType) -> bool {
+pub(crate) fn is_text(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View | DataType::Null)
 }
 
 /// Whether the type is an integer or NULL.
-pub(super) fn is_integer(data_type: &DataType) -> bool {
+pub(crate) fn is_integer(data_type: &DataType) -> bool {
     data_type.is_integer() || *data_type == DataType::Null
 }
 
 /// The coerced type of a time argument: µs, keeping the zone if it is UTC. Strings and dates become timestamps.
-pub(super) fn as_time(data_type: &DataType) -> Option<DataType> {
+pub(crate) fn as_time(data_type: &DataType) -> Option<DataType> {
     Some(match data_type {
         DataType::Timestamp(_, Some(zone)) if matches!(zone.as_ref(), "UTC" | "+00:00" | "Z") => {
             DataType::Timestamp(TimeUnit::Microsecond, Some(zone.clone()))
@@ -154,14 +183,14 @@ pub(super) fn as_time(data_type: &DataType) -> Option<DataType> {
 
 /// Adapts a built-in function to DataFusion.
 #[derive(Debug)]
-pub(super) struct Builtin {
+pub(crate) struct Builtin {
     function: &'static Function,
     aliases: Vec<String>,
     signature: Signature,
 }
 
 impl Builtin {
-    pub(super) fn new(function: &'static Function) -> Self {
+    pub(crate) fn new(function: &'static Function) -> Self {
         Self {
             function,
             aliases: function.aliases.iter().map(|alias| (*alias).to_owned()).collect(),
@@ -170,11 +199,7 @@ impl Builtin {
     }
 
     fn typed(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-        (self.function.types)(types).ok_or_else(|| {
-            let types: Vec<String> = types.iter().map(crate::types::data_type_name).collect();
-            let message = format!("{}({}) can't be called so", self.function.name, types.join(", "));
-            error_with_hint(Code::UnknownFunction, message, &format!("write {}", self.function.signature))
-        })
+        (self.function.types)(types).ok_or_else(|| no_overload(self.function.name, types, self.function.signature))
     }
 }
 
@@ -218,7 +243,7 @@ impl ScalarUDFImpl for Builtin {
         let rows = if is_constant { 1 } else { args.number_rows };
         let call = Call { args: &args.args, rows, return_type: args.return_type() };
         let values = (self.function.eval)(&call)?;
-        debug_assert_eq!(values.len(), rows, "{} gave another number of rows", self.function.name);
+        debug_assert_eq!(values.len(), rows, "{} returned the wrong number of rows", self.function.name);
         if is_constant {
             Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&values, 0)?))
         } else {

@@ -28,7 +28,7 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     FlinkDifference {
         call: "CAST(x AS INT)",
         here: "rounds: 2.7 is 3",
-        flink: "cuts the fraction off: 2",
+        flink: "truncates: 2",
         instead: "CAST(trunc(x) AS INT)",
         word: "CAST INT",
         applies: |expr, schema| match expr {
@@ -39,9 +39,9 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     },
     FlinkDifference {
         call: "CAST(timestamp AS TIMESTAMP_LTZ)",
-        here: "takes the second of both where the clock showed a time twice",
-        flink: "takes the first",
-        instead: "a TIMESTAMP_LTZ from the start, where the source has the instant",
+        here: "picks the later instant for an ambiguous local time",
+        flink: "picks the earlier one",
+        instead: "a TIMESTAMP_LTZ column, if the source provides the instant",
         word: "CAST TIMESTAMP",
         applies: |expr, schema| match expr {
             Expr::Cast(cast) => {
@@ -52,9 +52,9 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
         },
     },
     FlinkDifference {
-        call: "avg(x) of whole numbers",
+        call: "avg(x) of integers",
         here: "has a fraction: 1 and 2 give 1.5",
-        flink: "is a whole number: 1",
+        flink: "is an integer: 1",
         instead: "CAST(trunc(avg(x)) AS BIGINT)",
         word: "avg",
         applies: |expr, schema| match expr {
@@ -66,24 +66,24 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     },
     FlinkDifference {
         call: "concat(a, b)",
-        here: "leaves NULLs out: concat('a', NULL) is 'a'",
-        flink: "is NULL when an argument is",
+        here: "ignores NULLs: concat('a', NULL) is 'a'",
+        flink: "is NULL if any argument is NULL",
         instead: "a || b",
         word: "concat",
         applies: |expr, schema| may_be_null(arguments(expr, "concat"), schema),
     },
     FlinkDifference {
         call: "greatest(a, b)",
-        here: "leaves NULLs out: greatest(1, NULL) is 1",
-        flink: "is NULL when an argument is",
+        here: "ignores NULLs: greatest(1, NULL) is 1",
+        flink: "is NULL if any argument is NULL",
         instead: "CASE WHEN a IS NOT NULL AND b IS NOT NULL THEN greatest(a, b) END",
         word: "greatest",
         applies: |expr, schema| may_be_null(arguments(expr, "greatest"), schema),
     },
     FlinkDifference {
         call: "least(a, b)",
-        here: "leaves NULLs out: least(1, NULL) is 1",
-        flink: "is NULL when an argument is",
+        here: "ignores NULLs: least(1, NULL) is 1",
+        flink: "is NULL if any argument is NULL",
         instead: "CASE WHEN a IS NOT NULL AND b IS NOT NULL THEN least(a, b) END",
         word: "least",
         applies: |expr, schema| may_be_null(arguments(expr, "least"), schema),
@@ -99,22 +99,22 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     FlinkDifference {
         call: "log(x)",
         here: "is the logarithm to base 10: log(100) is 2",
-        flink: "is the natural one: 4.6",
+        flink: "is the natural logarithm: 4.6",
         instead: "ln(x)",
         word: "log",
         applies: |expr, _| arguments(expr, "log").len() == 1,
     },
     FlinkDifference {
         call: "left(text, n) or right(text, n)",
-        here: "leaves out -n characters when n is negative: left('abc', -1) is 'ab'",
-        flink: "gives the empty text",
+        here: "drops -n characters when n is negative: left('abc', -1) is 'ab'",
+        flink: "returns an empty string",
         instead: "left(text, greatest(n, 0))",
         word: "left",
         applies: |expr, _| [arguments(expr, "left"), arguments(expr, "right")].iter().any(|args| may_be_below(args.get(1), 0)),
     },
     FlinkDifference {
         call: "substring(text, n)",
-        here: "counts places from 1 on, also before the text: substring('abcdef', -2) is 'abcdef'",
+        here: "treats a negative n as a position before the string: substring('abcdef', -2) is 'abcdef'",
         flink: "counts a negative n from the end: 'ef'",
         instead: "right(text, -n)",
         word: "substring",
@@ -122,8 +122,8 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     },
     FlinkDifference {
         call: "chr(n)",
-        here: "is the character of Unicode: chr(353) is 'š'",
-        flink: "is that of n modulo 256: 'a'",
+        here: "takes a Unicode code point: chr(353) is 'š'",
+        flink: "takes n modulo 256: 'a'",
         instead: "chr(n % 256)",
         word: "chr",
         applies: |expr, _| arguments(expr, "chr").first().is_some_and(|n| number(n).is_none_or(|n| n > 255)),
@@ -146,8 +146,8 @@ pub const FLINK_DIFFERENCES: &[FlinkDifference] = &[
     },
     FlinkDifference {
         call: "EXTRACT(SECOND FROM time)",
-        here: "has its fraction: 5.678",
-        flink: "is a whole number: 5",
+        here: "includes the fraction: 5.678",
+        flink: "is an integer: 5",
         instead: "SECOND(time)",
         word: "EXTRACT",
         applies: |expr, _| part(expr).is_some_and(|part| part.eq_ignore_ascii_case("second")),

@@ -1,44 +1,4 @@
-//! Scalar functions: all of DataFusion's, plus those of Flink and PostgreSQL that it lacks or defines differently.
-//!
-//! One file per family; each lists its [`Function`]s in a table, which is what [`register`] registers and [`list`] prints. They
-//! take whole columns: text as `Utf8View`, times in µs. Substrings share their input's buffer. An error is about one row, and is
-//! a [`Diagnostic`](crate::error::Diagnostic) inside
-//! [`DataFusionError::External`](datafusion::common::DataFusionError::External).
-//!
-//! Some functions are only another way to write an expression (`IF`, `MOD`, `FLOOR(ts TO DAY)`, …): the parser rewrites those
-//! (`tiderace_engine::sql`), and they are listed in [`REWRITTEN`].
-
-mod array;
-mod call;
-mod checked_call;
-mod clock;
-mod date_bin;
-mod date_part;
-mod decimal;
-mod decimal_math;
-mod element;
-mod flink;
-mod hash;
-mod interval;
-mod json;
-mod json_make;
-mod json_path;
-mod number_cast;
-mod number_format;
-mod regex;
-mod sign;
-mod substrings;
-mod text;
-mod time;
-mod time_add;
-mod time_cut;
-mod time_format;
-mod time_round;
-mod time_text;
-mod time_unit;
-mod url;
-mod value_limit;
-mod zone;
+//! The list of all scalar functions: registers them with DataFusion, and describes them for `tiderace functions`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,35 +7,8 @@ use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::ScalarUDF;
 
-pub use crate::time::interval_text::with_interval_texts;
-use call::{Builtin, Function};
-#[doc(hidden)]
-pub use checked_call::CheckedCall;
-#[doc(hidden)]
-pub use decimal::{DIGITS_MAX as DECIMAL_DIGITS_MAX, average, exact as exact_decimal};
-#[doc(hidden)]
-pub use decimal_math::{DECIMAL_PRODUCT, DECIMAL_QUOTIENT, DecimalMath};
-pub use flink::{FLINK_DIFFERENCES, FlinkDifference};
-#[doc(hidden)]
-pub use interval::{INTERVAL_DIVIDED, INTERVAL_LENGTH, INTERVAL_TEXT, INTERVAL_TIMES, JUSTIFY_INTERVAL};
-#[doc(hidden)]
-pub use json_make::EMBEDDED as EMBEDDED_JSON;
-#[doc(hidden)]
-pub use number_cast::{NUMBER_CAST, NUMBER_TRY_CAST, cast_constant, casts_numbers, number_cast};
-#[doc(hidden)]
-pub use regex::SIMILAR_TO;
-#[doc(hidden)]
-pub use time_add::{DATE_ADD, DATE_SUBTRACT};
-#[doc(hidden)]
-pub use time_cut::{TIME_CUT, cuts_times, least_digits, time_cut};
-#[doc(hidden)]
-pub use time_text::{TIME_TEXT, WRITTEN_TIME, as_written, list_text, read_instant, time_text, with_seconds, written_time};
-#[doc(hidden)]
-pub use time_unit::is_unit_of_time;
-#[doc(hidden)]
-pub use value_limit::{VALUE_BYTES_MAX, longest_value};
-#[doc(hidden)]
-pub use zone::AT_TIME_ZONE;
+use crate::call::{self, Builtin, Function};
+use crate::{collection, datetime, json, number, text};
 
 /// A function's entry in `tiderace functions`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,22 +28,22 @@ pub struct FunctionDoc {
 /// Our own functions, family by family.
 fn own() -> impl Iterator<Item = &'static Function> {
     [
-        array::FUNCTIONS,
-        clock::FUNCTIONS,
-        date_bin::FUNCTIONS,
-        element::FUNCTIONS,
-        hash::FUNCTIONS,
-        interval::FUNCTIONS,
-        json::FUNCTIONS,
-        json_make::FUNCTIONS,
-        regex::FUNCTIONS,
-        sign::FUNCTIONS,
-        text::FUNCTIONS,
-        time::FUNCTIONS,
-        time_add::FUNCTIONS,
-        time_round::FUNCTIONS,
-        url::FUNCTIONS,
-        zone::FUNCTIONS,
+        collection::array::FUNCTIONS,
+        datetime::clock::FUNCTIONS,
+        datetime::date_bin::FUNCTIONS,
+        collection::element::FUNCTIONS,
+        text::hash::FUNCTIONS,
+        datetime::interval::FUNCTIONS,
+        json::query::FUNCTIONS,
+        json::construct::FUNCTIONS,
+        text::regex::FUNCTIONS,
+        number::sign::FUNCTIONS,
+        text::strings::FUNCTIONS,
+        datetime::convert::FUNCTIONS,
+        datetime::add::FUNCTIONS,
+        datetime::round::FUNCTIONS,
+        text::url::FUNCTIONS,
+        datetime::zone::FUNCTIONS,
     ]
     .into_iter()
     .flatten()
@@ -148,20 +81,23 @@ const REPLACED: &[&str] = &[
 ];
 
 /// Functions that the parser rewrites into other expressions: name, signature, meaning.
-#[doc(hidden)]
 pub const REWRITTEN: &[(&str, &str, &str)] = &[
     (
         "if",
         "if(condition, then, else)",
-        "`then` where the condition holds, else `else`: CASE WHEN condition THEN then ELSE else END.",
+        "`then` if the condition is true, otherwise `else`: CASE WHEN condition THEN then ELSE else END.",
     ),
     ("mod", "mod(a, b)", "The remainder of a / b, with the sign of a: a % b."),
-    ("locate", "locate(part, text)", "Where `part` first stands in `text`, from 1; 0: nowhere. The same as strpos(text, part)."),
+    (
+        "locate",
+        "locate(part, text)",
+        "The position (from 1) of the first occurrence of `part` in `text`; 0 if not found. The same as strpos(text, part).",
+    ),
     ("map_of", "MAP[key, value, …]", "A MAP of these keys and values; also map_of(key, value, …)."),
     (
         "timestampadd",
         "timestampadd(unit, count, time)",
-        "`time` moved on by so many units: SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER or YEAR.",
+        "Adds `count` units to `time`: SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER or YEAR.",
     ),
 ];
 
@@ -192,24 +128,23 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
 }
 
 /// The function that implements EXTRACT.
-#[doc(hidden)]
 pub fn date_part() -> ScalarUDF {
-    ScalarUDF::new_from_impl(date_part::DatePart::new())
+    ScalarUDF::new_from_impl(datetime::date_part::DatePart::new())
 }
 
 /// Looks up a built-in function for the planner to call.
-#[doc(hidden)]
 pub fn builtin(name: &str) -> Result<ScalarUDF> {
     let function = own().find(|function| function.name == name);
     let function =
-        function.ok_or_else(|| call::error(crate::error::Code::Internal, format!("there is no built-in function {name}")))?;
+        function.ok_or_else(|| call::error(crate::error::Code::Internal, format!("unknown built-in function {name}")))?;
     Ok(ScalarUDF::new_from_impl(Builtin::new(function)))
 }
 
 /// Whether a Java or PostgreSQL pattern includes a time zone. Invalid patterns are reported where they are used.
-#[doc(hidden)]
 pub fn pattern_says_zone(text: &str) -> bool {
-    time_format::Pattern::either(text).or_else(|_| time_format::Pattern::postgres(text)).is_ok_and(|pattern| pattern.has_zone())
+    datetime::pattern::Pattern::either(text)
+        .or_else(|_| datetime::pattern::Pattern::postgres(text))
+        .is_ok_and(|pattern| pattern.has_zone())
 }
 
 /// Every scalar function, by name.
@@ -244,7 +179,7 @@ pub fn list() -> Vec<FunctionDoc> {
             },
         );
     }
-    for (name, signature, doc) in json::FOREIGN {
+    for (name, signature, doc) in json::query::FOREIGN {
         found.insert((*name).to_owned(), entry(name, &[], "json", signature, doc));
     }
     for (name, signature, doc) in REWRITTEN {
@@ -256,7 +191,10 @@ pub fn list() -> Vec<FunctionDoc> {
             entry(function.name, function.aliases, function.family, function.signature, function.doc),
         );
     }
-    found.insert(date_part::NAME.to_owned(), entry(date_part::NAME, &["datepart"], "time", date_part::SIGNATURE, date_part::DOC));
+    found.insert(
+        datetime::date_part::NAME.to_owned(),
+        entry(datetime::date_part::NAME, &["datepart"], "time", datetime::date_part::SIGNATURE, datetime::date_part::DOC),
+    );
     found.into_values().collect()
 }
 

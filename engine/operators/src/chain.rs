@@ -50,8 +50,21 @@ pub enum Step {
     },
 }
 
+// Not derived: the derived code doesn't compile for `Arc<dyn Trait>`.
+impl PartialEq for Step {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Filter { predicate, keep, schema }, Self::Filter { predicate: p, keep: k, schema: s }) => {
+                predicate.as_ref() == p.as_ref() && keep == k && schema == s
+            }
+            (Self::Project { exprs, schema }, Self::Project { exprs: e, schema: s }) => exprs == e && schema == s,
+            (Self::Filter { .. } | Self::Project { .. }, _) => false,
+        }
+    }
+}
+
 /// Filters and projections, planned once, applied to each batch. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct FusedChain {
     steps: Arc<[Step]>,
     uses_time: bool,
@@ -149,8 +162,8 @@ impl FusedChain {
             cx.rows.reject(refused(&batch.rows, row, &cx.rows.node, Code::NullEventTime, NO_EVENT_TIME.to_owned()))?;
         }
         let all: Vec<usize> = (0..done.rows.num_columns()).collect();
-        let mask = is_not_null(times).map_err(internal)?;
-        let (rows, weights) = filter(&done.rows, &done.weights, &mask, &all, &self.output).map_err(internal)?;
+        let mask = is_not_null(times).map_err(Diagnostic::internal)?;
+        let (rows, weights) = filter(&done.rows, &done.weights, &mask, &all, &self.output).map_err(Diagnostic::internal)?;
         Ok(DeltaBatch::new(rows, weights))
     }
 
@@ -215,7 +228,8 @@ impl FusedChain {
     fn joined(&self, parts: Vec<DeltaBatch>) -> Result<Vec<DeltaBatch>> {
         let join = |parts: &[DeltaBatch]| -> Result<DeltaBatch> {
             let weights = Weights::from_vec(parts.iter().flat_map(|h| (0..h.num_rows()).map(|i| h.weights.get(i))).collect());
-            let rows = arrow::compute::concat_batches(&self.output, parts.iter().map(|h| &h.rows)).map_err(internal)?;
+            let rows =
+                arrow::compute::concat_batches(&self.output, parts.iter().map(|h| &h.rows)).map_err(Diagnostic::internal)?;
             Ok(DeltaBatch::new(rows, weights))
         };
         let (mut joined, mut start, mut bytes) = (Vec::new(), 0, 0usize);
@@ -283,7 +297,7 @@ fn append_time(batch: DeltaBatch, cx: &ChainCx<'_>) -> Result<DeltaBatch> {
     fields.extend(time_fields().map(Arc::new));
     let mut columns = batch.rows.columns().to_vec();
     columns.extend([time, watermark]);
-    let rows = assemble(&Arc::new(Schema::new(fields)), columns, n).map_err(internal)?;
+    let rows = assemble(&Arc::new(Schema::new(fields)), columns, n).map_err(Diagnostic::internal)?;
     Ok(DeltaBatch::new(rows, batch.weights))
 }
 
@@ -294,11 +308,7 @@ pub fn time_fields() -> [Field; 2] {
     [Field::new(EPOCH_TIME_COLUMN, kind.clone(), false), Field::new(WATERMARK_COLUMN, kind, true)]
 }
 
-fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
-}
-
-const NO_EVENT_TIME: &str = "the time of the row is NULL";
+const NO_EVENT_TIME: &str = "the row's event time is NULL";
 
 fn no_event_time() -> DataFusionError {
     DataFusionError::External(Box::new(Diagnostic::new(Code::NullEventTime, NO_EVENT_TIME)))
@@ -434,7 +444,7 @@ impl Operator for ChainOperator {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::operators::RowPolicy;
+    use crate::RowPolicy;
     use arrow::array::{Int64Array, StringViewArray};
     use datafusion::logical_expr::Operator as Op;
     use datafusion::physical_expr::expressions::{binary, col, lit};

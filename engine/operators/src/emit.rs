@@ -34,8 +34,8 @@ impl EmitEvery {
     /// columns that can't be state keys.
     pub fn new(schema: &SchemaRef, interval_us: i64, state: TableId) -> Result<Self> {
         if interval_us <= 0 {
-            return Err(Diagnostic::new(Code::InvalidArgument, "EMIT EVERY needs a positive interval")
-                .hint("as EMIT EVERY INTERVAL '1' SECOND"));
+            return Err(Diagnostic::new(Code::InvalidArgument, "EMIT EVERY requires a positive interval")
+                .hint("for example, EMIT EVERY INTERVAL '1' SECOND"));
         }
         let mut tables = Tables::starting_at(state);
         let state = tables.local("rows", 1);
@@ -157,9 +157,9 @@ impl Operator for EmitAfterWatermark {
             for row in (0..column.len()).filter(|row| column.is_null(*row)) {
                 refuse_null_time(&batch.rows, row, cx.rows)?;
             }
-            let known = is_not_null(column).map_err(internal)?;
+            let known = is_not_null(column).map_err(Diagnostic::internal)?;
             let indices: Vec<u32> = known.values().set_indices().map(|i| i as u32).collect();
-            let rows = filter_record_batch(&batch.rows, &known).map_err(internal)?;
+            let rows = filter_record_batch(&batch.rows, &known).map_err(Diagnostic::internal)?;
             let rest = DeltaBatch::new(rows, batch.weights.take(&indices));
             return if rest.num_rows() == 0 { Ok(()) } else { self.on_delta(0, rest, cx, _out) };
         }
@@ -172,7 +172,7 @@ impl Operator for EmitAfterWatermark {
             let before = table.get(&self.record).map_or(0, weight);
             let sum = before
                 .checked_add(batch.weights.get(i))
-                .ok_or_else(|| Diagnostic::new(Code::Overflow, "the multiplicity of a row is out of the range of BIGINT"))?;
+                .ok_or_else(|| Diagnostic::new(Code::Overflow, "the multiplicity of a row is out of range for BIGINT"))?;
             if sum == 0 {
                 table.remove(&self.record);
             } else {
@@ -195,10 +195,6 @@ fn weight(value: &[u8]) -> i64 {
     i64::from_le_bytes(value.try_into().expect("weights are eight bytes"))
 }
 
-fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -212,7 +208,7 @@ mod tests {
 
     use super::*;
     use crate::ids::{CoreId, Epoch};
-    use crate::operators::{RowAccounts, RowPolicy};
+    use crate::{RowAccounts, RowPolicy};
 
     type ZSet = BTreeMap<(Option<i64>, i64), i64>;
 

@@ -20,7 +20,7 @@ pub(super) struct GroupFinder {
 
 impl GroupFinder {
     /// Finds or creates the group of each key, and assigns the rows to them in `aggregates`. A single key stands for all `rows`.
-    pub(super) fn place(&mut self, table: &mut PointTable, keys: &KeyBatch<'_>, rows: usize, aggregates: &mut Aggregates) {
+    pub(super) fn find(&mut self, table: &mut PointTable, keys: &KeyBatch<'_>, rows: usize, aggregates: &mut Aggregates) {
         self.entries.clear();
         if keys.len() == 1 {
             self.groups.one(rows);
@@ -29,7 +29,7 @@ impl GroupFinder {
             table.entries(keys, &mut self.entries);
             self.records.clear();
             self.records.extend(self.entries.iter().map(|entry| entry.record));
-            return aggregates.place(table, &self.records);
+            return aggregates.index_groups(table, &self.records);
         } else {
             self.groups.find(keys);
         }
@@ -37,7 +37,7 @@ impl GroupFinder {
         table.entries(&self.keys.as_batch(), &mut self.entries);
         self.records.clear();
         self.records.extend(self.entries.iter().map(|entry| entry.record));
-        aggregates.place_grouped(table, &self.records, &mut self.groups.places);
+        aggregates.index_grouped(table, &self.records, &mut self.groups.places);
         // A small batch is too small a sample.
         if 2 * self.entries.len() > keys.len().max(256) {
             self.off_for = BATCHES_OFF;

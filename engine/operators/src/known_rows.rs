@@ -60,7 +60,7 @@ impl Operator for KnownRows {
             let before = weight(value);
             let after = before
                 .checked_add(batch.weights.get(row))
-                .ok_or_else(|| Diagnostic::new(Code::Overflow, "the multiplicity of a row is out of the range of BIGINT"))?;
+                .ok_or_else(|| Diagnostic::new(Code::Overflow, "the multiplicity of a row is out of range for BIGINT"))?;
             value.copy_from_slice(&after.to_le_bytes());
             if after <= 0 && before >= 0 {
                 self.emptied.push(self.keys.key(row), self.keys.hashes[row]);
@@ -75,7 +75,7 @@ impl Operator for KnownRows {
             let options = RecordBatchOptions::new().with_row_count(Some(passed.len()));
             rows = take_arrays(rows.columns(), &UInt32Array::from(passed), None)
                 .and_then(|columns| RecordBatch::try_new_with_options(rows.schema(), columns, &options))
-                .map_err(|e| Diagnostic::new(Code::Internal, format!("rows can't be chosen: {e}")))?;
+                .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot select rows: {e}")))?;
         }
         out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         Ok(())

@@ -9,9 +9,10 @@
 //! and the reader retries with a later one. Cost: Ring 0 polls an empty channel once per mark. A request costs one pass over the
 //! core's part of the view, in slices of [`SLICE_ROWS`] rows, which delays that epoch's mark; requests for one epoch share it.
 //! The answer is a copy that is charged to the reader, not to the shard. At the last mark the content is copied once more and
-//! stays readable as long as a handle lives.
+//! stays readable as long as a handle lives, unless [`ViewHandle::set_keeps_final_rows`] turns that off.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -53,6 +54,7 @@ struct Shared {
     name: String,
     schema: SchemaRef,
     cores: OnceLock<usize>,
+    keeps_final_rows: AtomicBool,
     parts: Mutex<BTreeMap<CoreId, Part>>,
 }
 
@@ -61,6 +63,8 @@ struct Part {
     requests: SyncSender<Request>,
     /// The content at the last mark.
     ended: Option<(Epoch, Vec<DeltaBatch>)>,
+    /// Whether the core has ended without keeping its content.
+    is_discarded: bool,
 }
 
 #[derive(Debug)]
@@ -81,7 +85,8 @@ impl ViewHandle {
     #[must_use]
     pub fn new(name: impl Into<String>, schema: SchemaRef) -> Self {
         let parts = Mutex::new(BTreeMap::new());
-        Self { shared: Arc::new(Shared { name: name.into(), schema, cores: OnceLock::new(), parts }) }
+        let keeps_final_rows = AtomicBool::new(true);
+        Self { shared: Arc::new(Shared { name: name.into(), schema, cores: OnceLock::new(), keeps_final_rows, parts }) }
     }
 
     /// Its name.
@@ -101,16 +106,26 @@ impl ViewHandle {
         self.shared.cores.get_or_init(|| cores);
     }
 
+    /// Sets whether the view stays readable after the job has ended, which is the default. That takes a copy of all rows outside
+    /// the memory budget, so turn it off before the job ends if nothing will read them.
+    pub fn set_keeps_final_rows(&self, keeps: bool) {
+        self.shared.keeps_final_rows.store(keeps, Ordering::Relaxed);
+    }
+
     /// Returns the content as of one epoch, the same on all cores. That epoch ends after the call, or is the last one if the job
-    /// has ended. A row of weight n appears n times, in no particular order. Waits for at most `patience`: a job cuts an epoch
+    /// has ended. A row of weight n appears n times, in no particular order. Waits for at most `timeout`: a job cuts an epoch
     /// each tick, and marks may queue up.
-    pub fn snapshot(&self, patience: Duration) -> Result<(Epoch, Vec<RecordBatch>)> {
-        let deadline = Instant::now() + patience;
+    pub fn snapshot(&self, timeout: Duration) -> Result<(Epoch, Vec<RecordBatch>)> {
+        let deadline = Instant::now() + timeout;
         let mut epoch = Epoch(1);
         let mut margin = 1;
         loop {
             if let Some((epoch, parts)) = self.ended() {
                 return Ok((epoch, self.merge_parts(parts)?));
+            }
+            if self.parts().values().any(|part| part.is_discarded) {
+                let message = format!("the job has ended, and materialized view `{}` was not kept", self.name());
+                return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("read the view while the job runs"));
             }
             match self.request_rows(epoch, deadline)? {
                 ReadOutcome::Answered(parts) => return Ok((epoch, self.merge_parts(parts)?)),
@@ -121,7 +136,7 @@ impl ViewHandle {
                 ReadOutcome::Waiting => std::thread::sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))),
             }
             if Instant::now() >= deadline {
-                let message = format!("materialized view `{}` gave no answer within {} ms", self.name(), patience.as_millis());
+                let message = format!("materialized view `{}` did not respond within {} ms", self.name(), timeout.as_millis());
                 return Err(Diagnostic::new(Code::SourceUnavailable, message)
                     .hint("the job may be starting, stalled or stopped; try again"));
             }
@@ -146,7 +161,10 @@ impl ViewHandle {
     #[doc(hidden)]
     pub fn set_final_rows(&self, mut rows: Vec<DeltaBatch>) {
         let part = |core| {
-            (CoreId(core as u16), Part { requests: sync_channel(0).0, ended: Some((Epoch(0), std::mem::take(&mut rows))) })
+            (
+                CoreId(core as u16),
+                Part { requests: sync_channel(0).0, ended: Some((Epoch(0), std::mem::take(&mut rows))), is_discarded: false },
+            )
         };
         *self.parts() = (0..*self.shared.cores.get_or_init(|| 1)).map(part).collect();
     }
@@ -169,7 +187,6 @@ impl ViewHandle {
 
     /// The rows of all cores' parts, each repeated by its weight.
     fn merge_parts(&self, parts: Vec<DeltaBatch>) -> Result<Vec<RecordBatch>> {
-        let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let is_negative = |part: &DeltaBatch| matches!(&part.weights, Weights::Signed(w) if w.iter().any(|w| *w < 0));
         let parts = if parts.iter().any(is_negative) { vec![self.net(&parts)?] } else { parts };
         let mut shown = Vec::with_capacity(parts.len());
@@ -183,9 +200,9 @@ impl ViewHandle {
             let mut indices: Vec<u32> = Vec::with_capacity(weights.len());
             for (row, weight) in weights.iter().enumerate() {
                 let Ok(times) = usize::try_from(*weight) else {
-                    let message = format!("materialized view `{}` has a row {weight} times", self.name());
+                    let message = format!("materialized view `{}` has a row with a negative count ({weight})", self.name());
                     return Err(
-                        Diagnostic::new(Code::NegativeWeight, message).hint("the input took back a row that was never there")
+                        Diagnostic::new(Code::NegativeWeight, message).hint("the input retracted a row that was never inserted")
                     );
                 };
                 rows_all = rows_all.saturating_add(times);
@@ -195,7 +212,7 @@ impl ViewHandle {
                 }
                 indices.resize(indices.len() + times, row as u32);
             }
-            shown.push(take_record_batch(&rows, &UInt32Array::from(indices)).map_err(internal)?);
+            shown.push(take_record_batch(&rows, &UInt32Array::from(indices)).map_err(Diagnostic::internal)?);
         }
         Ok(shown)
     }
@@ -286,6 +303,8 @@ pub struct Materialize {
     waiting: Vec<Request>,
     phase: Phase,
     collected: Vec<DeltaBatch>,
+    /// Whether this mark is the last, and its content stays readable.
+    keeps_copy: bool,
 }
 
 #[derive(Debug)]
@@ -315,7 +334,7 @@ impl Materialize {
     pub fn new(handle: &ViewHandle, core: CoreId, key: &[usize], state: TableId) -> Result<Self> {
         let schema = handle.schema();
         let (sender, requests) = sync_channel(READERS_MAX);
-        handle.parts().insert(core, Part { requests: sender, ended: None });
+        handle.parts().insert(core, Part { requests: sender, ended: None, is_discarded: false });
         let mut tables = Tables::starting_at(state);
         let state = tables.local("rows", 1);
         let keyed = if key.is_empty() {
@@ -335,6 +354,7 @@ impl Materialize {
             waiting: Vec::new(),
             phase: Phase::Idle,
             collected: Vec::new(),
+            keeps_copy: false,
         })
     }
 
@@ -348,6 +368,10 @@ impl Materialize {
             }
             request.epoch >= now
         });
+    }
+
+    fn needs_copy(&self, mark: &EpochMark) -> bool {
+        self.keeps_copy || self.waiting.iter().any(|request| request.epoch == mark.epoch)
     }
 
     fn copy(&mut self, cursor: u64, shard: &mut Shard) -> Result<Option<u64>> {
@@ -373,7 +397,8 @@ impl Materialize {
         if mark.last {
             self.waiting.clear();
             if let Some(part) = self.handle.parts().get_mut(&self.core) {
-                part.ended = Some((mark.epoch, content));
+                part.ended = self.keeps_copy.then_some((mark.epoch, content));
+                part.is_discarded = !self.keeps_copy;
             }
         }
     }
@@ -394,6 +419,7 @@ impl Operator for Materialize {
         match self.phase {
             Phase::Idle => {
                 self.sort_requests(mark.epoch);
+                self.keeps_copy = mark.last && self.handle.shared.keeps_final_rows.load(Ordering::Relaxed);
                 self.phase = if self.keyed.is_some() { Phase::Deletes(0) } else { Phase::Copy(0) };
             }
             Phase::Deletes(cursor) | Phase::Inserts(cursor) => {
@@ -414,7 +440,9 @@ impl Operator for Materialize {
                 return Ok(Progress::More);
             }
             Phase::Copy(cursor) => {
-                if let Some(next) = self.copy(cursor, cx.shard)? {
+                if self.needs_copy(mark)
+                    && let Some(next) = self.copy(cursor, cx.shard)?
+                {
                     self.phase = Phase::Copy(next);
                     return Ok(Progress::More);
                 }
@@ -423,8 +451,7 @@ impl Operator for Materialize {
                 return Ok(Progress::Done);
             }
         }
-        let wanted = mark.last || self.waiting.iter().any(|request| request.epoch == mark.epoch);
-        if self.phase == Phase::Copy(0) && !wanted {
+        if self.phase == Phase::Copy(0) && !mark.last && !self.needs_copy(mark) {
             self.phase = Phase::Idle;
             return Ok(Progress::Done);
         }
@@ -449,13 +476,13 @@ impl Keyed {
                     table.remove(hash, key);
                     continue;
                 }
-                (Code::NegativeWeight, "a row was retracted that the view does not have")
+                (Code::NegativeWeight, "retraction of a row that is not in the view")
             } else {
                 if weight == 1 && present.is_none() {
                     table.put(hash, key, row);
                     continue;
                 }
-                (Code::DuplicateKey, "the view has another row of the same primary key")
+                (Code::DuplicateKey, "the view already has a row with this primary key")
             };
             let raw = render_row(&changes.rows, i);
             accounts.reject(Rejected { code, message: message.into(), origin: accounts.node.clone(), position: None, raw })?;
@@ -481,7 +508,7 @@ mod tests {
     use tiderace_storage::ShardOptions;
 
     use super::*;
-    use crate::operators::{RowPolicy, Watermark};
+    use crate::{RowPolicy, Watermark};
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -639,6 +666,22 @@ mod tests {
             core.epoch(&rows, true);
             assert_eq!(content(&handle.snapshot(TIMEOUT).unwrap().1).len(), rows.len());
             assert!(core.slice_rows <= SLICE_ROWS, "{}", core.slice_rows);
+        }
+    }
+
+    #[test]
+    fn a_view_is_only_copied_for_a_reader() {
+        let rows: Vec<_> = (0..SLICE_ROWS as i64 * 2).map(|k| (k, k, 1)).collect();
+        for key in [&[][..], &[0]] {
+            let handle = ViewHandle::new("v", schema());
+            handle.start(1);
+            handle.set_keeps_final_rows(false);
+            let mut core = Core::new(&handle, 0, key);
+            core.epoch(&rows, false);
+            core.epoch(&[], true);
+            assert_eq!(core.slice_rows, 0);
+            assert!(handle.final_rows().is_none());
+            assert!(handle.snapshot(TIMEOUT).unwrap_err().message.contains("was not kept"));
         }
     }
 

@@ -1,37 +1,4 @@
-//! The operators of a dataflow: one file (or folder) each.
-//!
-//! An operator is synchronous, owned by one core, and driven by the runtime: [`Operator::on_delta`] for rows, [`Operator::on_mark`] when
-//! every input has reached the end of an epoch. It never blocks, logs per row, or reads a clock: time comes with marks.
-//!
-//! Calls must be short. An operator that may multiply its rows ([`unnest`], joins) implements [`Operator::on_part`], and returns
-//! [`Progress::More`] until it is done:
-//! ```text
-//! lane ─▶ batch ─▶ on_part: emits a part ─▶ More ─▶ the core keeps what is left; readers of the part, other nodes, sources, marks of others
-//!                     ▲                                                                       │ in the next turn, when there is room
-//!                     └───────────────────────────────────────────────────────────────────────┘
-//! ```
-
-pub mod aggregate;
-pub mod chain;
-pub mod emit;
-pub mod expiry;
-mod failures;
-mod group_finder;
-pub mod join;
-pub mod known_rows;
-pub mod late_inserts;
-pub mod lookup;
-pub mod materialize;
-pub mod over;
-pub mod rank;
-mod row_weights;
-pub mod session;
-pub mod temporal_filter;
-pub mod time_join;
-mod touched;
-pub mod unnest;
-pub mod upsert_normalize;
-pub mod window;
+//! The contract between an operator and the runtime.
 
 use std::ops::Bound;
 
@@ -43,7 +10,7 @@ use crate::error::Result;
 use crate::error::record::{ended_by, with_values, without_values};
 use crate::ids::{CoreId, Epoch};
 use crate::state::Tables;
-pub use crate::time::{EpochMark, Watermark};
+use crate::time::{EpochMark, Watermark};
 
 /// An output of a node. Marks are sent on all of them.
 pub type Port = usize;
@@ -51,7 +18,7 @@ pub type Port = usize;
 pub const PORT_MAIN: Port = 0;
 /// Late rows (`LATE DATA TO`): the operator's input columns, then `watermark`.
 pub const PORT_LATE: Port = 1;
-/// Rows that failed, under `on_error = dead_letter(…)`; schema [`crate::operators::rejected_schema`].
+/// Rows that failed, under `on_error = dead_letter(…)`; schema [`crate::rejected_schema`].
 pub const PORT_REJECTED: Port = 2;
 
 /// Whether an operator is done with a mark, or with a batch.
@@ -115,7 +82,7 @@ pub trait Operator: Send {
     }
 
     /// Returns `self` if the operator supports key expiry.
-    fn forgetting(&mut self) -> Option<&mut dyn expiry::Forget> {
+    fn forgetting(&mut self) -> Option<&mut dyn crate::expiry::Forget> {
         None
     }
 
@@ -136,7 +103,7 @@ pub trait Operator: Send {
     }
 
     /// Lookup counters, if this is a lookup join.
-    fn lookups(&self) -> Option<lookup::LookupCounts> {
+    fn lookups(&self) -> Option<crate::lookup::LookupCounts> {
         None
     }
 

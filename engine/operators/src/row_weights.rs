@@ -29,18 +29,17 @@ impl RowCodec {
     /// Decodes the output of `encode`.
     pub(super) fn decode<'k>(&self, rows: impl ExactSizeIterator<Item = &'k [u8]>) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-        let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let columns = self.codec.decode(rows)?.into_iter().zip(self.schema.fields());
         let columns: Result<Vec<ArrayRef>> = columns
             .map(|(column, field)| {
                 if column.data_type() == field.data_type() {
                     Ok(column)
                 } else {
-                    cast(&column, field.data_type()).map_err(internal)
+                    cast(&column, field.data_type()).map_err(Diagnostic::internal)
                 }
             })
             .collect();
-        RecordBatch::try_new_with_options(self.schema.clone(), columns?, &options).map_err(internal)
+        RecordBatch::try_new_with_options(self.schema.clone(), columns?, &options).map_err(Diagnostic::internal)
     }
 }
 
@@ -72,7 +71,7 @@ impl RowWeights {
             let value = table.value_mut(entry.record);
             let sum = weight(value)
                 .checked_add(batch.weights.get(i))
-                .ok_or_else(|| Diagnostic::new(Code::Overflow, "the multiplicity of a row is out of the range of BIGINT"))?;
+                .ok_or_else(|| Diagnostic::new(Code::Overflow, "the multiplicity of a row is out of range for BIGINT"))?;
             value.copy_from_slice(&sum.to_le_bytes());
             if sum == 0 {
                 cancelled.push(i);

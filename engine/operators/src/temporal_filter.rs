@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
 use datafusion::physical_plan::PhysicalExpr;
 
 use super::chain::time_fields;
-use super::rank::{batch_of, internal, take_delta, take_i64};
+use super::rank::{batch_of, take_delta, take_i64};
 use super::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
@@ -29,6 +29,15 @@ pub struct TemporalFilterPlan {
     pub expires: bool,
     /// Whether a value equal to `present` counts as passed (`>`, `<=`).
     pub passes_equal: bool,
+}
+
+// Not derived: the derived code doesn't compile for `Arc<dyn Trait>`.
+impl PartialEq for TemporalFilterPlan {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { input, column, present, expires, passes_equal } = self;
+        (input, *column, *expires, *passes_equal) == (&other.input, other.column, other.expires, other.passes_equal)
+            && present.as_ref() == other.present.as_ref()
+    }
 }
 
 /// The operator of a temporal filter. State: each row that the current time hasn't passed, as a timer `row → weight`.
@@ -81,7 +90,7 @@ impl TemporalFilter {
 }
 
 fn numbers(column: &ArrayRef) -> Result<Int64Array> {
-    Ok(cast(column, &DataType::Int64).map_err(internal)?.as_primitive::<Int64Type>().clone())
+    Ok(cast(column, &DataType::Int64).map_err(Diagnostic::internal)?.as_primitive::<Int64Type>().clone())
 }
 
 impl Operator for TemporalFilter {

@@ -125,8 +125,10 @@ impl Touched {
                 let count = found.len();
                 out.extend(found.into_iter().flatten());
                 if out.len() < count {
-                    let message = format!("{} of {count} groups that were changed can't be read", count - out.len());
-                    return Err(Diagnostic::new(Code::StateUnavailable, message).hint("look at the disk of the state directory"));
+                    let message = format!("cannot read {} of {count} changed groups", count - out.len());
+                    return Err(
+                        Diagnostic::new(Code::StateUnavailable, message).hint("check the disk that holds the state directory")
+                    );
                 }
             }
         }

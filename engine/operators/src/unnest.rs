@@ -52,7 +52,7 @@ struct Rows {
 
 /// A position in rows with lists: a row, and an element of its lists.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Cursor {
     row: usize,
     element: usize,
 }
@@ -62,13 +62,13 @@ struct Place {
 struct Level {
     depth: usize,
     rows: Rows,
-    at: Place,
+    at: Cursor,
 }
 
 /// The rows, and how many elements of each, that make the next slice.
 struct Cut {
     lengths: Vec<usize>,
-    next: Place,
+    next: Cursor,
 }
 
 impl Unnest {
@@ -101,7 +101,7 @@ impl Unnest {
             }
         }
         if fields.len() != names.len() {
-            let message = format!("unnest gives {} columns, but {} are named", fields.len(), names.len());
+            let message = format!("UNNEST produces {} columns, but {} names were given", fields.len(), names.len());
             return Err(Diagnostic::new(Code::Internal, message));
         }
         let named = fields.into_iter().zip(names).map(|(field, name)| field.with_name(name)).collect::<Vec<_>>();
@@ -119,11 +119,10 @@ impl Unnest {
     }
 
     /// Unnests one slice of the lists at one depth, starting at `at`. Also returns the position to resume from.
-    fn take_apart(&self, rows: &Rows, at: Place, depth: usize) -> Result<(Rows, Place)> {
+    fn expand(&self, rows: &Rows, at: Cursor, depth: usize) -> Result<(Rows, Cursor)> {
         let open: Vec<usize> = (0..self.lists.len()).filter(|i| self.lists[*i].1 >= depth).collect();
         let of = |i: usize| rows.elements[i].as_ref().or(rows.columns[self.lists[i].0].as_ref());
-        let lists =
-            open.iter().map(|i| Spans::of(of(*i).ok_or_else(|| internal("a list that was taken apart is wanted again"))?));
+        let lists = open.iter().map(|i| Spans::of(of(*i).ok_or_else(|| Diagnostic::internal("a list was already unnested"))?));
         let lists = lists.collect::<Result<Vec<_>>>()?;
         // A column whose lists are all unnested isn't repeated: the output would be quadratic in its size.
         let is_kept = |column: usize| {
@@ -143,14 +142,15 @@ impl Unnest {
         }
         let weights = rows.weights.take(&repeat);
         let indices = UInt32Array::from(repeat);
-        let repeated =
-            |column: Option<ArrayRef>| column.map(|column| take(&column, &indices, None).map_err(internal)).transpose();
+        let repeated = |column: Option<ArrayRef>| {
+            column.map(|column| take(&column, &indices, None).map_err(Diagnostic::internal)).transpose()
+        };
         let columns = columns.into_iter().map(repeated).collect::<Result<Vec<_>>>()?;
         Ok((Rows { columns, elements, weights }, cut.next))
     }
 
     /// The extent of the slice that begins at `at`: at least one element, or one row that has none.
-    fn cut(&self, kept: &[Option<ArrayRef>], lists: &[Spans<'_>], row_count: usize, at: Place) -> Cut {
+    fn cut(&self, kept: &[Option<ArrayRef>], lists: &[Spans<'_>], row_count: usize, at: Cursor) -> Cut {
         let wanted = |row: usize| lists.iter().map(|list| self.rows_of(list.span(row))).max().unwrap_or(0);
         let repeated_bytes =
             |row: usize, count: usize| -> usize { kept.iter().flatten().map(|column| values_bytes(column, row, count)).sum() };
@@ -186,9 +186,9 @@ impl Unnest {
             self.rows_max
         };
         if lengths.len() == 1 && first > most {
-            return Cut { lengths: vec![most], next: Place { row: at.row, element: at.element + most } };
+            return Cut { lengths: vec![most], next: Cursor { row: at.row, element: at.element + most } };
         }
-        let next = Place { row: at.row + lengths.len(), element: 0 };
+        let next = Cursor { row: at.row + lengths.len(), element: 0 };
         Cut { lengths, next }
     }
 
@@ -211,11 +211,11 @@ impl Unnest {
         }
         for (column, field) in output.iter_mut().zip(self.schema.fields()) {
             if column.data_type() != field.data_type() {
-                *column = cast(column, field.data_type()).map_err(internal)?;
+                *column = cast(column, field.data_type()).map_err(Diagnostic::internal)?;
             }
         }
         let options = RecordBatchOptions::new().with_row_count(Some(rows.weights.len()));
-        let batch = RecordBatch::try_new_with_options(self.schema.clone(), output, &options).map_err(internal)?;
+        let batch = RecordBatch::try_new_with_options(self.schema.clone(), output, &options).map_err(Diagnostic::internal)?;
         Ok(DeltaBatch::new(batch, rows.weights))
     }
 
@@ -252,7 +252,7 @@ impl Operator for Unnest {
         while !emitted {
             let (rows, depth) = match self.open.pop() {
                 Some(mut level) => {
-                    let (rows, next) = self.take_apart(&level.rows, level.at, level.depth)?;
+                    let (rows, next) = self.expand(&level.rows, level.at, level.depth)?;
                     let depth = level.depth;
                     level.at = next;
                     if next.row < level.rows.weights.len() {
@@ -261,8 +261,8 @@ impl Operator for Unnest {
                     (rows, depth)
                 }
                 None if rest.num_rows() > 0 => {
-                    let at = Place { row: 0, element: self.element };
-                    let (rows, next) = self.take_apart(&Rows::of(rest, self.lists.len()), at, self.deepest)?;
+                    let at = Cursor { row: 0, element: self.element };
+                    let (rows, next) = self.expand(&Rows::of(rest, self.lists.len()), at, self.deepest)?;
                     drop(rest.take_front(next.row));
                     self.element = next.element;
                     (rows, self.deepest)
@@ -273,7 +273,7 @@ impl Operator for Unnest {
                 continue;
             }
             if depth > 1 {
-                self.open.push(Level { depth: depth - 1, rows, at: Place { row: 0, element: 0 } });
+                self.open.push(Level { depth: depth - 1, rows, at: Cursor { row: 0, element: 0 } });
             } else {
                 out.emit(PORT_MAIN, self.finish(rows)?);
                 emitted = true;
@@ -362,7 +362,7 @@ impl<'a> Spans<'a> {
     }
 
     /// The elements of a slice, with each list padded with NULL to its row's length.
-    fn elements(&self, at: Place, lengths: &[usize]) -> Result<ArrayRef> {
+    fn elements(&self, at: Cursor, lengths: &[usize]) -> Result<ArrayRef> {
         let ranges = lengths.iter().enumerate().map(|(row, length)| {
             let skipped = if row == 0 { at.element } else { 0 };
             let (start, count) = self.span(at.row + row).unwrap_or((0, 0));
@@ -382,7 +382,7 @@ impl<'a> Spans<'a> {
         ranges.for_each(|(start, count, length)| {
             indices.extend((0..length).map(|i| (i < count).then_some((start + i) as u64)));
         });
-        take(&self.values, &UInt64Array::from(indices), None).map_err(internal)
+        take(&self.values, &UInt64Array::from(indices), None).map_err(Diagnostic::internal)
     }
 }
 
@@ -392,17 +392,13 @@ fn with_nulls(member: &ArrayRef, outer: Option<&NullBuffer>) -> Result<ArrayRef>
         return Ok(member.clone());
     }
     let nulls = NullBuffer::union(member.nulls(), outer);
-    let data = member.to_data().into_builder().nulls(nulls).build().map_err(internal)?;
+    let data = member.to_data().into_builder().nulls(nulls).build().map_err(Diagnostic::internal)?;
     Ok(arrow::array::make_array(data))
 }
 
 fn not_nested(column: &str, data_type: &DataType, what: &str) -> Diagnostic {
     Diagnostic::new(Code::TypeMismatch, format!("UNNEST: column {column} is {data_type}, not {what}"))
-        .hint("UNNEST takes arrays, rows and maps")
-}
-
-fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
+        .hint("UNNEST accepts arrays, rows and maps")
 }
 
 #[cfg(test)]
@@ -421,9 +417,9 @@ mod tests {
 
     use super::*;
     use crate::allocation_watch::largest_of;
+    use crate::chain::render_row;
     use crate::ids::{CoreId, Epoch};
-    use crate::operators::chain::render_row;
-    use crate::operators::{RowAccounts, Watermark};
+    use crate::{RowAccounts, Watermark};
 
     type List = Option<Vec<Option<i64>>>;
 

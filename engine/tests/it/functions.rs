@@ -88,8 +88,8 @@ fn text_functions() {
     check("regexp_extract(s, '(&|^)channel_id=([^&]*)', 2)", ["1234567890123456", "NULL", "NULL", "NULL"]);
     check("REGEXP_EXTRACT(s, 'c+')", ["c", "NULL", "ccc", "NULL"]);
     check("REGEXP_EXTRACT(s, 'c(x)?', 1)", ["NULL", "NULL", "NULL", "NULL"]);
-    fails("REGEXP_EXTRACT(s, 'c', 1)", "has 0 groups");
-    fails("REGEXP_EXTRACT(s, '(c')", "no regular expression");
+    fails("REGEXP_EXTRACT(s, 'c', 1)", "group 1 does not exist");
+    fails("REGEXP_EXTRACT(s, '(c')", "invalid regular expression");
     check("parse_url(s, 'HOST')", ["www.nexmark.com", "NULL", "NULL", "NULL"]);
     check("parse_url(s, 'QUERY', 'channel_id')", ["1234567890123456", "NULL", "NULL", "NULL"]);
     check("xxh3(s) = xxh3(s || '')", ["true", "NULL", "true", "true"]);
@@ -142,8 +142,8 @@ fn time_functions() {
         "to_timestamp_ltz(n, 0)",
         ["1970-01-01T00:00:03Z", "1970-01-01T00:00:01Z", "1970-01-01T00:00:00Z", "1969-12-31T23:59:59Z"],
     );
-    fails("TO_TIMESTAMP_LTZ(n, 2)", "no precision 2");
-    fails("TO_TIMESTAMP_LTZ(9223372036854775807, 0)", "out of the range");
+    fails("TO_TIMESTAMP_LTZ(n, 2)", "unsupported precision 2");
+    fails("TO_TIMESTAMP_LTZ(9223372036854775807, 0)", "out of range");
     constant("TO_TIMESTAMP('2024-02-29 13:04:05')", "2024-02-29T13:04:05");
     constant("TO_TIMESTAMP('29.02.2024 13:04', 'dd.MM.yyyy HH:mm')", "2024-02-29T13:04:00");
     constant("to_timestamp('29 Feb 2024 01 PM', 'DD Mon YYYY HH12 AM')", "2024-02-29T13:00:00");
@@ -169,8 +169,8 @@ fn json_functions() {
     constant(&format!("JSON_EXISTS({doc}, '$.q')"), "false");
     constant(&format!("{doc} -> 'a' -> 'b' ->> 1"), "two");
     check("JSON_VALUE(s, '$.a')", ["NULL", "NULL", "NULL", "NULL"]);
-    fails(&format!("JSON_VALUE({doc}, 'a.b')"), "no JSON path");
-    fails("parse_json(s)", "no JSON");
+    fails(&format!("JSON_VALUE({doc}, 'a.b')"), "unsupported JSON path");
+    fails("parse_json(s)", "invalid JSON");
     check("try_parse_json(s)", ["NULL", "NULL", "NULL", "NULL"]);
 }
 
@@ -224,7 +224,7 @@ fn the_present_is_never_folded() {
         "current_watermark(ts)",
         "UNIX_TIMESTAMP()",
     ] {
-        fails(expr, "called instead of planned");
+        fails(expr, "not replaced during planning");
     }
 }
 

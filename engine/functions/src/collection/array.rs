@@ -15,16 +15,16 @@ use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 use datafusion::logical_expr::type_coercion::binary::type_union_resolution;
 
-use super::call::{Call, Function, Integer, error};
+use crate::call::{Call, Function, Integer, error};
 use crate::error::Code;
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: "array_has",
         aliases: &["list_has", "array_contains", "list_contains"],
         family: "array",
         signature: "array_has(array, element)",
-        doc: "Whether an array has the element. The same as element = ANY(array).",
+        doc: "Whether an array contains the element. The same as element = ANY(array).",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [_, _] => list_and_elements(types).map(|(args, _)| (args, DataType::Boolean)),
@@ -37,7 +37,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &["list_position", "array_indexof", "list_indexof"],
         family: "array",
         signature: "array_position(array, element [, start])",
-        doc: "Where an array has the element for the first time, from 1, or from `start` on; NULL: nowhere.",
+        doc: "The position (from 1) of the element's first occurrence, searching from `start`; NULL if not found.",
         volatility: Volatility::Immutable,
         types: |types| {
             let (mut args, _) = list_and_elements(types.get(..2)?)?;
@@ -55,7 +55,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &["list_remove", "array_remove_all", "list_remove_all"],
         family: "array",
         signature: "array_remove(array, element)",
-        doc: "An array without all elements that equal the given one; NULL removes NULLs.",
+        doc: "Removes all elements equal to the given one; NULL removes NULLs.",
         volatility: Volatility::Immutable,
         types: |types| if types.len() == 2 { list_and_elements(types) } else { None },
         eval: array_remove,
@@ -65,7 +65,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &["list_replace", "array_replace_all", "list_replace_all"],
         family: "array",
         signature: "array_replace(array, from, to)",
-        doc: "An array with `to` in the place of all elements that equal `from`, which may be NULL.",
+        doc: "Replaces all elements equal to `from`, which may be NULL, with `to`.",
         volatility: Volatility::Immutable,
         types: |types| if types.len() == 3 { list_and_elements(types) } else { None },
         eval: array_replace,
@@ -114,7 +114,7 @@ fn equal(list: &ListArray, wanted: &ArrayRef, rows: &UInt32Array) -> Result<Bool
 }
 
 fn list_of<'a>(call: &Call<'_>, list: &'a ArrayRef) -> Result<&'a ListArray> {
-    list.as_list_opt::<i32>().ok_or_else(|| error(Code::Internal, format!("a list was expected, not {}", call.return_type)))
+    list.as_list_opt::<i32>().ok_or_else(|| error(Code::Internal, format!("expected a list, got {}", call.return_type)))
 }
 
 fn array_has(call: &Call<'_>) -> Result<ArrayRef> {
@@ -148,7 +148,7 @@ fn array_remove(call: &Call<'_>) -> Result<ArrayRef> {
         return Ok(list);
     }
     let list = list_of(call, &list)?;
-    let DataType::List(field) = call.return_type else { return Err(error(Code::Internal, "array_remove gives a list")) };
+    let DataType::List(field) = call.return_type else { return Err(error(Code::Internal, "array_remove must return a list")) };
     let is_equal = equal(list, &wanted, &rows_of(list))?;
     let mut is_kept = vec![false; list.values().len()];
     let mut lengths = Vec::with_capacity(list.len());
@@ -171,7 +171,7 @@ fn array_replace(call: &Call<'_>) -> Result<ArrayRef> {
         return Ok(list);
     }
     let list = list_of(call, &list)?;
-    let DataType::List(field) = call.return_type else { return Err(error(Code::Internal, "array_replace gives a list")) };
+    let DataType::List(field) = call.return_type else { return Err(error(Code::Internal, "array_replace must return a list")) };
     let rows = rows_of(list);
     let is_equal = equal(list, &from, &rows)?;
     let values =

@@ -6,15 +6,15 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, error_with_hint};
+use crate::call::{Call, Function, error_with_hint};
 use crate::error::Code;
 
-pub(super) const FUNCTIONS: &[Function] = &[Function {
+pub(crate) const FUNCTIONS: &[Function] = &[Function {
     name: "element",
     aliases: &[],
     family: "array",
     signature: "element(array)",
-    doc: "The only element of an array; NULL when it is empty. An array of several is an error.",
+    doc: "The only element of an array; NULL if it is empty. More than one element is an error.",
     volatility: Volatility::Immutable,
     types: |types| match types {
         [DataType::Null] => Some((vec![DataType::new_list(DataType::Int64, true)], DataType::Int64)),
@@ -40,8 +40,8 @@ fn element(call: &Call<'_>) -> Result<ArrayRef> {
             count => {
                 return Err(error_with_hint(
                     Code::InvalidArgument,
-                    format!("element: the array has {count} elements, not one"),
-                    "take one by its number: a[1]",
+                    format!("element: expected at most one element, but the array has {count}"),
+                    "select an element by index: a[1]",
                 ));
             }
         });

@@ -8,9 +8,9 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType,
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, as_time, error, is_text};
-use super::time_format::{DAY_US, civil, days_from_civil, month_length};
+use super::pattern::{DAY_US, civil, days_from_civil, month_length};
 use super::zone::Zones;
+use crate::call::{Call, Function, as_time, error, is_text};
 use crate::error::Code;
 use crate::time::ZoneClock;
 
@@ -34,11 +34,12 @@ macro_rules! moved {
     };
 }
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     moved!(
         DATE_ADD,
         "date_add(time, interval [, zone])",
-        "The same as time + interval. Months and days of a TIMESTAMP_LTZ are counted on the clock of the zone (the session's when left out).",
+        "The same as time + interval. Months and days are added to a TIMESTAMP_LTZ in `zone` (default: the session \
+             time zone).",
         1
     ),
     moved!(DATE_SUBTRACT, "date_subtract(time, interval [, zone])", "The same as time - interval; see date_add.", -1),
@@ -60,7 +61,7 @@ fn types(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
 }
 
 /// Adds `months` to `clock_us`, clamping the day to the end of the month. `None` if out of range.
-pub(super) fn add_months(clock_us: i64, months: i64) -> Option<i64> {
+pub(crate) fn add_months(clock_us: i64, months: i64) -> Option<i64> {
     let (year, month, day) = civil(clock_us.div_euclid(DAY_US));
     let months = (year * 12 + month - 1).checked_add(months)?;
     let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
@@ -96,9 +97,9 @@ fn moved(call: &Call<'_>, sign: i64) -> Result<ArrayRef> {
             continue;
         };
         let moved = add(times.value(row), spans.value(row), sign, zones.get(name)?);
-        out.append_value(
-            moved.ok_or_else(|| error(Code::Overflow, "a time and an interval are out of the range of a TIMESTAMP"))?,
-        );
+        out.append_value(moved.ok_or_else(|| {
+            error(Code::Overflow, "the result of adding or subtracting an interval is out of range for TIMESTAMP")
+        })?);
     }
     Ok(Arc::new(out.finish().with_data_type(call.return_type.clone())))
 }

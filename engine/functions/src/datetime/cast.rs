@@ -7,12 +7,12 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringViewBuilder, Times
 use arrow::compute::cast;
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, Field, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType};
-use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::common::Result;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
-use super::call::{error, error_with_hint};
-use super::time::read_time_in;
-use super::time_format::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil};
+use super::convert::read_time_in;
+use super::pattern::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil};
+use crate::call::{error, error_with_hint, one_argument};
 use crate::error::Code;
 use crate::time::Zone;
 use crate::types::timestamp_ltz;
@@ -112,7 +112,7 @@ impl TimeText {
             DataType::Time64(TimeUnit::Microsecond) => {
                 write(times.as_primitive::<Time64MicrosecondType>().values(), time_of_day)?;
             }
-            other => return Err(error(Code::Internal, format!("{TIME_TEXT} of {other}"))),
+            other => return Err(error(Code::Internal, format!("{TIME_TEXT}: unexpected type {other}"))),
         }
         let texts: ArrayRef = Arc::new(out.finish());
         Ok(if self.to == DataType::Utf8View { texts } else { cast(&texts, &self.to)? })
@@ -176,7 +176,7 @@ impl ScalarUDFImpl for ListText {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         one_argument(args, |lists| {
-            let lists = lists.as_list_opt::<i32>().ok_or_else(|| error(Code::Internal, "list_text of what is no list"))?;
+            let lists = lists.as_list_opt::<i32>().ok_or_else(|| error(Code::Internal, "list_text: expected a list"))?;
             let is_instant = matches!(lists.value_type(), DataType::Timestamp(_, Some(_)));
             let times = cast(lists.values(), &DataType::Timestamp(TimeUnit::Microsecond, None))?;
             let times = times.as_primitive::<TimestampMicrosecondType>();
@@ -237,8 +237,8 @@ impl ScalarUDFImpl for ReadInstant {
                         let shown: String = text.chars().take(80).collect();
                         return Err(error_with_hint(
                             Code::InvalidCast,
-                            format!("'{shown}' is no TIMESTAMP_LTZ"),
-                            "TRY_CAST gives NULL instead",
+                            format!("cannot parse '{shown}' as TIMESTAMP_LTZ"),
+                            "use TRY_CAST to get NULL instead",
                         ));
                     }
                 }
@@ -318,15 +318,6 @@ pub fn with_seconds(text: &str) -> Option<String> {
         && [11, 12, 14, 15].into_iter().all(is_digit)
         && !matches!(bytes.get(16), Some(b':' | b'0'..=b'9' | b'.'));
     has_minutes.then(|| format!("{}:00{}", &text[..16], &text[16..]))
-}
-
-/// Calls a function of one argument on arrays; a scalar argument gives a scalar result.
-pub(super) fn one_argument(args: ScalarFunctionArgs, eval: impl FnOnce(ArrayRef) -> Result<ArrayRef>) -> Result<ColumnarValue> {
-    let is_scalar = matches!(args.args.first(), Some(ColumnarValue::Scalar(_)));
-    let rows = if is_scalar { 1 } else { args.number_rows };
-    let value = args.args.into_iter().next().ok_or_else(|| DataFusionError::Internal("it takes one argument".into()))?;
-    let out = eval(value.into_array(rows)?)?;
-    Ok(if is_scalar { ColumnarValue::Scalar(ScalarValue::try_from_array(&out, 0)?) } else { ColumnarValue::Array(out) })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, error};
+use crate::call::{Call, Function, error};
 use crate::error::Code;
 use crate::types::{timestamp, timestamp_ltz};
 
@@ -25,13 +25,13 @@ macro_rules! clock {
     };
 }
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     clock!(
         "now",
         &["current_timestamp", "current_row_timestamp"],
         "now()",
         |types| types.is_empty().then(|| (vec![], timestamp_ltz())),
-        "Epoch time: when the rows of this tick were taken in, the same for all of them and again after a restart."
+        "Epoch time: when the rows of this tick were read. It is the same for all of them, also after a restart."
     ),
     clock!(
         "localtimestamp",
@@ -45,7 +45,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         &[],
         "proctime()",
         |types| types.is_empty().then(|| (vec![], timestamp_ltz())),
-        "Epoch time as a time attribute: windows over it close as time goes by."
+        "Epoch time as a time attribute, for processing-time windows."
     ),
     clock!(
         "current_date",
@@ -69,10 +69,10 @@ pub(super) const FUNCTIONS: &[Function] = &[
             [one @ DataType::Timestamp(..)] => Some((vec![one.clone()], one.clone())),
             _ => None,
         },
-        "The watermark that rows are judged by; NULL before the first."
+        "The watermark that decides whether a row is late; NULL before the first watermark."
     ),
 ];
 
 fn bound_by_the_planner(_call: &Call<'_>) -> Result<ArrayRef> {
-    Err(error(Code::Internal, "a function of the present time was called instead of planned"))
+    Err(error(Code::Internal, "a current-time function was not replaced during planning"))
 }

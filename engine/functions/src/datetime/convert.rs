@@ -12,12 +12,12 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type, TimestampMicrosecondTyp
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, Text, as_time, error, error_with_hint, is_integer, is_text};
-use super::substrings::Substrings;
-use super::time_format::{DAY_US, HOUR_US, MINUTE_US, Pattern, SECOND_US, civil, day_of_year, iso_week, weekday};
-use super::time_text::with_seconds;
+use super::cast::with_seconds;
+use super::pattern::{DAY_US, HOUR_US, MINUTE_US, Pattern, SECOND_US, civil, day_of_year, iso_week, weekday};
 use super::zone::{Zones, out_of_range, zone_named};
+use crate::call::{Call, Function, Text, as_time, error, error_with_hint, is_integer, is_text};
 use crate::error::Code;
+use crate::text::substrings::Substrings;
 use crate::time::Zone;
 use crate::types::{timestamp, timestamp_ltz};
 
@@ -67,7 +67,7 @@ fn time_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     }
 }
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     part!("year", &[], "The year.", |t| civil(days(t)).0),
     part!("quarter", &[], "The quarter of the year, from 1.", |t| (civil(days(t)).1 + 2) / 3),
     part!("month", &[], "The month, from 1.", |t| civil(days(t)).1),
@@ -83,7 +83,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "date_format(time, pattern)",
-        doc: "A time as text, by a pattern of Java: 'yyyy-MM-dd HH:mm:ss'.",
+        doc: "Formats a time with a Java pattern: 'yyyy-MM-dd HH:mm:ss'.",
         volatility: Volatility::Immutable,
         types: time_and_pattern,
         eval: |call| format(call, Pattern::java),
@@ -93,10 +93,11 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "to_char(time or number, pattern)",
-        doc: "A time or a number as text, by a pattern of PostgreSQL: 'YYYY-MM-DD HH24:MI:SS', '9,990.00'. A number with more digits than its pattern shows #.",
+        doc: "Formats a time or a number with a PostgreSQL pattern: 'YYYY-MM-DD HH24:MI:SS', '9,990.00'. A number with \
+             more digits than the pattern is printed as #.",
         volatility: Volatility::Immutable,
-        types: |types| super::number_format::number_and_pattern(types).or_else(|| time_and_pattern(types)),
-        eval: |call| match super::number_format::to_char(call)? {
+        types: |types| crate::number::format::number_and_pattern(types).or_else(|| time_and_pattern(types)),
+        eval: |call| match crate::number::format::to_char(call)? {
             Some(texts) => Ok(texts),
             None => format(call, Pattern::postgres),
         },
@@ -106,7 +107,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "to_timestamp(text [, pattern])  or  to_timestamp(seconds)",
-        doc: "A text as TIMESTAMP, as ISO 8601 or by a pattern of Java or PostgreSQL; or seconds since 1970 as TIMESTAMP_LTZ. A text that does not fit is an error.",
+        doc: "Parses a string as a TIMESTAMP, in ISO 8601 or with a Java or PostgreSQL pattern; or converts seconds since \
+             1970 to a TIMESTAMP_LTZ. A string that does not match is an error.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [time @ DataType::Timestamp(..)] => Some((vec![as_time(time)?], as_time(time)?)),
@@ -121,7 +123,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "try_to_timestamp(text [, pattern])",
-        doc: "As to_timestamp, but NULL where the text does not fit.",
+        doc: "Like to_timestamp, but returns NULL if the string does not match.",
         volatility: Volatility::Immutable,
         types: |types| text_and_pattern(types, timestamp()),
         eval: |call| to_timestamp(call, true),
@@ -131,7 +133,9 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "to_timestamp_ltz(number [, precision])  or  to_timestamp_ltz(text [, pattern [, zone]])",
-        doc: "A number since 1970 as TIMESTAMP_LTZ: seconds with precision 0, milliseconds with 3 (the default), microseconds with 6; or a text, read on the clock of the zone (the session's when left out) where it says no other.",
+        doc: "Converts Unix time to a TIMESTAMP_LTZ: seconds with precision 0, milliseconds with 3 (the default), \
+             microseconds with 6. Or parses a string; one without a zone of its own is read in `zone` (default: the \
+             session time zone).",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [number] if number.is_integer() => Some((vec![DataType::Int64], timestamp_ltz())),
@@ -147,7 +151,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "to_date(text [, pattern])",
-        doc: "A text as DATE, as ISO 8601 or by a pattern of Java or PostgreSQL. A text that does not fit is an error.",
+        doc: "Parses a string as a DATE, in ISO 8601 or with a Java or PostgreSQL pattern. A string that does not match \
+             is an error.",
         volatility: Volatility::Immutable,
         types: |types| text_and_pattern(types, DataType::Date32),
         eval: |call| to_date(call, false),
@@ -157,7 +162,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "try_to_date(text [, pattern])",
-        doc: "As to_date, but NULL where the text does not fit.",
+        doc: "Like to_date, but returns NULL if the string does not match.",
         volatility: Volatility::Immutable,
         types: |types| text_and_pattern(types, DataType::Date32),
         eval: |call| to_date(call, true),
@@ -167,7 +172,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "unix_timestamp()  or  unix_timestamp(time)  or  unix_timestamp(text [, pattern [, zone]])",
-        doc: "Whole seconds since 1970, of epoch time, of a time, or of a text such as '2024-02-29 13:04:05', read on the clock of the zone (the session's when left out).",
+        doc: "Whole seconds since 1970 for the current epoch time, a time, or a string such as '2024-02-29 13:04:05', \
+             read in `zone` (default: the session time zone).",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [time @ (DataType::Timestamp(..) | DataType::Date32)] => Some((vec![as_time(time)?], DataType::Int64)),
@@ -180,7 +186,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "from_unixtime(seconds [, pattern [, zone]])",
-        doc: "Seconds since 1970 as text, by a pattern of Java; 'yyyy-MM-dd HH:mm:ss' when left out. On the clock of the zone; the session's when left out.",
+        doc: "Formats seconds since 1970 with a Java pattern (default: 'yyyy-MM-dd HH:mm:ss') in `zone` (default: the \
+             session time zone).",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [number] if is_integer(number) => Some((vec![DataType::Int64], DataType::Utf8View)),
@@ -199,7 +206,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "timestampdiff(unit, from, to)",
-        doc: "How many whole units lie between two times: SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER or YEAR.",
+        doc: "The number of whole units between two times: SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER or YEAR.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [unit, from, to] if is_text(unit) => Some((vec![DataType::Utf8View, as_time(from)?, as_time(to)?], DataType::Int64)),
@@ -226,7 +233,7 @@ impl<'p> Patterns<'p> {
         }
         match &self.current {
             Some((_, pattern)) => Ok(pattern),
-            None => Err(error(Code::Internal, "a pattern was lost")),
+            None => Err(error(Code::Internal, "missing pattern")),
         }
     }
 }
@@ -294,7 +301,7 @@ fn from_unixtime(call: &Call<'_>) -> Result<ArrayRef> {
         };
         let time_us = seconds
             .checked_mul(SECOND_US)
-            .ok_or_else(|| error(Code::Overflow, format!("{seconds} seconds are out of the range of a time")))?;
+            .ok_or_else(|| error(Code::Overflow, format!("Unix time {seconds} is out of range for TIMESTAMP")))?;
         let time_us = zones.get(zone)?.clock_us(time_us).ok_or_else(out_of_range)?;
         buffer.clear();
         patterns.get(text)?.write(time_us, &mut buffer);
@@ -317,7 +324,7 @@ fn read_time(text: &str, pattern: Option<&Pattern>) -> Option<i64> {
 }
 
 /// Parses an instant. `zone` applies unless the text specifies its own.
-pub(super) fn read_time_in(text: &str, pattern: Option<&Pattern>, zone: Zone) -> Option<i64> {
+pub(crate) fn read_time_in(text: &str, pattern: Option<&Pattern>, zone: Zone) -> Option<i64> {
     let read = read_time(text, pattern)?;
     let says_zone = match pattern {
         Some(pattern) => pattern.has_zone(),
@@ -366,8 +373,12 @@ fn read_times(call: &Call<'_>, lenient: bool, what: &str, mut push: impl FnMut(O
             None if lenient => push(None),
             None => {
                 let shown: String = text.chars().take(80).collect();
-                let hint = format!("try_{what} gives NULL instead");
-                return Err(error_with_hint(Code::InvalidCast, format!("{what}: '{shown}' is no time of that form"), &hint));
+                let hint = format!("use try_{what} to get NULL instead");
+                return Err(error_with_hint(
+                    Code::InvalidCast,
+                    format!("{what}: cannot parse '{shown}' in the expected format"),
+                    &hint,
+                ));
             }
         }
     }
@@ -391,7 +402,7 @@ fn to_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
                 if micros.abs() < 9.2e18 {
                     Ok(micros as i64)
                 } else {
-                    Err(error(Code::Overflow, format!("{seconds} seconds are out of the range of a time")))
+                    Err(error(Code::Overflow, format!("Unix time {seconds} is out of range for TIMESTAMP")))
                 }
             })?;
             return Ok(times(out, call.return_type));
@@ -409,9 +420,9 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
         read_times(call, false, "to_timestamp_ltz", |time| out.append_option(time))?;
         return Ok(times(out.finish(), call.return_type));
     };
-    let precision = if call.arity() == 2 { call.integer(1)? } else { super::call::Integer::Constant(Some(3)) };
+    let precision = if call.arity() == 2 { call.integer(1)? } else { crate::call::Integer::Constant(Some(3)) };
     // Many tables compute event time this way, so it gets a single branchless pass.
-    if let (super::call::Integer::Column(numbers), super::call::Integer::Constant(Some(digits @ (0 | 3 | 6)))) =
+    if let (crate::call::Integer::Column(numbers), crate::call::Integer::Constant(Some(digits @ (0 | 3 | 6)))) =
         (number, precision)
     {
         let (unit_us, mut overflows) = (10_i64.pow(6 - digits as u32), false);
@@ -437,14 +448,14 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
             _ => {
                 return Err(error_with_hint(
                     Code::InvalidArgument,
-                    format!("to_timestamp_ltz: there is no precision {precision}"),
-                    "0 is for seconds, 3 for milliseconds, 6 for microseconds",
+                    format!("to_timestamp_ltz: unsupported precision {precision}"),
+                    "use 0 for seconds, 3 for milliseconds or 6 for microseconds",
                 ));
             }
         };
         let micros = number
             .checked_mul(unit_us)
-            .ok_or_else(|| error(Code::Overflow, format!("to_timestamp_ltz: {number} is out of the range of a time")))?;
+            .ok_or_else(|| error(Code::Overflow, format!("to_timestamp_ltz: {number} is out of range for TIMESTAMP_LTZ")))?;
         out.append_value(micros);
     }
     Ok(times(out.finish(), call.return_type))
@@ -462,7 +473,7 @@ fn to_date(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
         None => out.append_null(),
     })?;
     if is_out_of_range && !lenient {
-        return Err(error(Code::Overflow, "to_date: a date is out of range"));
+        return Err(error(Code::Overflow, "to_date: date out of range"));
     }
     Ok(Arc::new(out.finish()))
 }
@@ -505,7 +516,7 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
             _ => {
                 return Err(error_with_hint(
                     Code::InvalidArgument,
-                    format!("timestampdiff: '{unit}' is no unit"),
+                    format!("timestampdiff: unknown unit '{unit}'"),
                     "the units are SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER and YEAR",
                 ));
             }

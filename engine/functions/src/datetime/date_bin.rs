@@ -12,19 +12,20 @@ use arrow::datatypes::{
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, as_time, error, error_with_hint, is_text};
-use super::time_add::add_months;
-use super::time_format::{DAY_US, HOUR_US, civil};
+use super::add::add_months;
+use super::pattern::{DAY_US, HOUR_US, civil};
 use super::zone::Zones;
+use crate::call::{Call, Function, as_time, error, error_with_hint, is_text};
 use crate::error::Code;
 use crate::time::ZoneClock;
 
-pub(super) const FUNCTIONS: &[Function] = &[Function {
+pub(crate) const FUNCTIONS: &[Function] = &[Function {
     name: "date_bin",
     aliases: &[],
     family: "time",
     signature: "date_bin(interval, time [, origin [, zone]])",
-    doc: "The start of the bin that a time is in. Bins are as long as the interval, counted from the origin; without one from 1970-01-01 00:00 on the session's clock.",
+    doc: "The start of the bin that contains a time. Bins have the length of the interval and are aligned to the origin \
+         (default: 1970-01-01 00:00 in the session time zone).",
     volatility: Volatility::Immutable,
     types,
     eval: date_bin,
@@ -53,7 +54,7 @@ fn types(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
 }
 
 fn out_of_range() -> DataFusionError {
-    error(Code::Overflow, "date_bin: a bin is out of the range of a TIMESTAMP")
+    error(Code::Overflow, "date_bin: the result is out of range for TIMESTAMP")
 }
 
 /// The bin width.
@@ -66,20 +67,20 @@ enum Stride {
 impl Stride {
     fn read(span: IntervalMonthDayNano) -> Result<Self> {
         let wrong = |what: &str| {
-            error_with_hint(Code::InvalidArgument, format!("date_bin: {what}"), "write INTERVAL '15 minutes', for example")
+            error_with_hint(Code::InvalidArgument, format!("date_bin: {what}"), "for example, INTERVAL '15 minutes'")
         };
         let micros = i64::from(span.days) * DAY_US + span.nanoseconds / 1000;
         if span.months != 0 {
             if micros != 0 {
-                return Err(wrong("an interval is of months alone, or without months"));
+                return Err(wrong("the interval cannot mix months with smaller units"));
             }
             return if span.months > 0 {
                 Ok(Self::Months(span.months.into()))
             } else {
-                Err(wrong("the interval is not longer than nothing"))
+                Err(wrong("the interval must be greater than zero"))
             };
         }
-        if micros > 0 { Ok(Self::Micros(micros)) } else { Err(wrong("the interval is not longer than nothing")) }
+        if micros > 0 { Ok(Self::Micros(micros)) } else { Err(wrong("the interval must be greater than zero")) }
     }
 
     /// The start of the bin of `time_us`, counted from `origin_us`.

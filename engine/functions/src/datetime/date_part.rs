@@ -11,14 +11,14 @@ use arrow::datatypes::{
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 
-use super::call::{as_time, error, error_with_hint, is_text};
-use super::time_format::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil, day_of_year, iso_week, weekday};
-use super::time_unit::Unit;
+use super::pattern::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil, day_of_year, iso_week, weekday};
+use super::unit::Unit;
+use crate::call::{as_time, error, error_with_hint, is_text, no_overload};
 use crate::error::Code;
 
-pub(super) const NAME: &str = "date_part";
-pub(super) const SIGNATURE: &str = "date_part('part', time or interval)  or  EXTRACT(part FROM time or interval)";
-pub(super) const DOC: &str = "A part of a time: YEAR, QUARTER, MONTH, WEEK (ISO), DAY, HOUR, MINUTE, SECOND with its fraction, DOW (Sunday is 0), ISODOW (Monday is 1), DOY, EPOCH (seconds since 1970), ISOYEAR, DECADE, CENTURY, MILLENNIUM, JULIAN, MILLISECOND, MICROSECOND.";
+pub(crate) const NAME: &str = "date_part";
+pub(crate) const SIGNATURE: &str = "date_part('part', time or interval)  or  EXTRACT(part FROM time or interval)";
+pub(crate) const DOC: &str = "A part of a time: YEAR, QUARTER, MONTH, WEEK (ISO), DAY, HOUR, MINUTE, SECOND with its fraction, DOW (Sunday is 0), ISODOW (Monday is 1), DOY, EPOCH (seconds since 1970), ISOYEAR, DECADE, CENTURY, MILLENNIUM, JULIAN, MILLISECOND, MICROSECOND.";
 
 /// A field that can be extracted from a time.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -154,25 +154,26 @@ fn of_duration(part: Part, duration_us: i64) -> Option<Value> {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) struct DatePart {
+pub(crate) struct DatePart {
     signature: Signature,
     aliases: Vec<String>,
 }
 
 impl DatePart {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { signature: Signature::user_defined(Volatility::Immutable), aliases: vec!["datepart".to_owned()] }
     }
 }
 
 fn part_of(value: Option<&ScalarValue>) -> Result<Part> {
-    let hint = "write EXTRACT(HOUR FROM time); the parts are YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND, DOW, ISODOW, DOY, EPOCH, ISOYEAR, DECADE, CENTURY, MILLENNIUM, JULIAN, MILLISECOND and MICROSECOND";
+    let hint = "for example, EXTRACT(HOUR FROM time); the parts are YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND, DOW, \
+         ISODOW, DOY, EPOCH, ISOYEAR, DECADE, CENTURY, MILLENNIUM, JULIAN, MILLISECOND and MICROSECOND";
     let Some(text) = value.and_then(|value| value.try_as_str().flatten()) else {
-        return Err(error_with_hint(Code::InvalidArgument, "date_part: the part is a text that is written out", hint));
+        return Err(error_with_hint(Code::InvalidArgument, "date_part: the part must be a string literal", hint));
     };
     Part::parse(text).ok_or_else(|| {
         let shown: String = text.chars().take(80).collect();
-        error_with_hint(Code::InvalidArgument, format!("date_part: a time has no part '{shown}'"), hint)
+        error_with_hint(Code::InvalidArgument, format!("date_part: unknown part '{shown}'"), hint)
     })
 }
 
@@ -203,8 +204,7 @@ fn values<T: ArrowPrimitiveType>(
         }
         _ => {
             let out: Int32Array = array.try_unary::<_, Int32Type, DataFusionError>(|value| {
-                i32::try_from(whole(value)?)
-                    .map_err(|_| error(Code::Overflow, "date_part: the part is out of the range of an INT"))
+                i32::try_from(whole(value)?).map_err(|_| error(Code::Overflow, "date_part: the result is out of range for INT"))
             })?;
             Arc::new(out)
         }
@@ -235,11 +235,7 @@ impl ScalarUDFImpl for DatePart {
             },
             _ => None,
         };
-        let time = time.ok_or_else(|| {
-            let types: Vec<String> = types.iter().map(crate::types::data_type_name).collect();
-            let message = format!("{NAME}({}) can't be called so", types.join(", "));
-            error_with_hint(Code::UnknownFunction, message, &format!("write {SIGNATURE}"))
-        })?;
+        let time = time.ok_or_else(|| no_overload(NAME, types, SIGNATURE))?;
         // Leave the part's type alone: wrapped in a cast, it would no longer be a constant.
         Ok(vec![types[0].clone(), time])
     }
@@ -264,7 +260,7 @@ impl ScalarUDFImpl for DatePart {
         let found = |value: Option<Value>| {
             value.ok_or_else(|| {
                 let kind = crate::types::data_type_name(times.data_type());
-                error(Code::InvalidArgument, format!("date_part: {kind} has no such part"))
+                error(Code::InvalidArgument, format!("date_part: this part is not supported for {kind}"))
             })
         };
         let kind = part.kind();
@@ -284,7 +280,7 @@ impl ScalarUDFImpl for DatePart {
             DataType::Duration(_) => {
                 values(times.as_primitive::<DurationMicrosecondType>(), &kind, |span| found(of_duration(part, span)))?
             }
-            other => return Err(error(Code::Internal, format!("date_part of {other}"))),
+            other => return Err(error(Code::Internal, format!("date_part: unexpected type {other}"))),
         };
         Ok(if is_constant { ColumnarValue::Scalar(ScalarValue::try_from_array(&out, 0)?) } else { ColumnarValue::Array(out) })
     }

@@ -10,8 +10,8 @@ use arrow::datatypes::{
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, error};
-use super::time_format::DAY_US;
+use super::pattern::DAY_US;
+use crate::call::{Call, Function, error};
 use crate::error::Code;
 use crate::time::interval_text::{DURATION, SPAN, texts};
 
@@ -45,13 +45,13 @@ fn interval_and_number(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> 
     }
 }
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: INTERVAL_LENGTH,
         aliases: &[],
         family: "time",
         signature: "interval_length(interval)",
-        doc: "The microseconds of an interval, by which intervals are compared: a month has 30 days, a day 24 hours.",
+        doc: "The length of an interval in microseconds, as used in comparisons: a month counts as 30 days, a day as 24 hours.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [interval] => Some((vec![as_interval(interval)?], DataType::Int64)),
@@ -64,7 +64,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "time",
         signature: "justify_interval(interval)",
-        doc: "The same length with 24 hours as a day and 30 days as a month: 1 day 01:00:00 for 25 hours.",
+        doc: "Converts 24 hours to a day and 30 days to a month: 25 hours become 1 day 01:00:00.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [interval] => as_interval(interval).map(|kind| (vec![kind.clone()], kind)),
@@ -106,7 +106,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         eval: |call| {
             let numbers = call.column(1)?;
             if numbers.as_primitive::<Float64Type>().iter().flatten().any(|number| number == 0.0) {
-                return Err(error(Code::DivisionByZero, "an interval is divided by zero"));
+                return Err(error(Code::DivisionByZero, "division by zero"));
             }
             scaled(call, |value, factor| value / factor)
         },
@@ -148,7 +148,7 @@ fn justified(call: &Call<'_>) -> Result<ArrayRef> {
     };
     let mut out = IntervalMonthDayNanoArray::builder(call.rows);
     for span in intervals {
-        let out_of_range = || error(Code::Overflow, "an interval is out of range");
+        let out_of_range = || error(Code::Overflow, "interval out of range");
         out.append_option(span.map(|span| justify(span).ok_or_else(out_of_range)).transpose()?);
     }
     Ok(Arc::new(out.finish()))
@@ -172,7 +172,7 @@ fn scale(span: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Option<Interval
 fn scaled(call: &Call<'_>, by: fn(f64, f64) -> f64) -> Result<ArrayRef> {
     let (spans, numbers) = (call.column(0)?, call.column(1)?);
     let numbers = numbers.as_primitive::<Float64Type>();
-    let out_of_range = || error(Code::Overflow, "an interval is out of range");
+    let out_of_range = || error(Code::Overflow, "interval out of range");
     if let Some(durations) = spans.as_primitive_opt::<DurationMicrosecondType>() {
         let mut out = DurationMicrosecondArray::builder(call.rows);
         for row in 0..call.rows {

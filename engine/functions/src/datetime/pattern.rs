@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 
 use datafusion::common::Result;
 
-use super::call::{error, error_with_hint};
+use crate::call::{error, error_with_hint};
 use crate::error::Code;
 
-pub(super) use crate::time::{DAY_US, HOUR_US, MINUTE_US, SECOND_US};
+pub(crate) use crate::time::{DAY_US, HOUR_US, MINUTE_US, SECOND_US};
 
 const MONTHS: [&str; 12] =
     ["January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December"];
@@ -89,14 +89,14 @@ impl Item {
 
 /// A parsed pattern.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Pattern {
+pub(crate) struct Pattern {
     items: Vec<Item>,
     /// The pattern's resolution: times within one granule format identically.
     pub granule_us: i64,
 }
 
 /// Year, month 1–12, day 1–31 of a day since 1970.
-pub(super) fn civil(days: i64) -> (i64, i64, i64) {
+pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
     // Days since 0000-03-01, in eras of 400 years.
     let z = days + 719_468;
     let era = z.div_euclid(146_097);
@@ -110,7 +110,7 @@ pub(super) fn civil(days: i64) -> (i64, i64, i64) {
 }
 
 /// The day since 1970 of a year, month and day; the inverse of [`civil`].
-pub(super) fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
+pub(crate) fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = year - i64::from(month <= 2);
     let era = year.div_euclid(400);
     let year_of_era = year.rem_euclid(400);
@@ -120,17 +120,17 @@ pub(super) fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
 }
 
 /// 0 is Sunday.
-pub(super) fn weekday(days: i64) -> i64 {
+pub(crate) fn weekday(days: i64) -> i64 {
     (days + 4).rem_euclid(7)
 }
 
 /// 1-based.
-pub(super) fn day_of_year(days: i64) -> i64 {
+pub(crate) fn day_of_year(days: i64) -> i64 {
     days - days_from_civil(civil(days).0, 1, 1) + 1
 }
 
 /// The ISO week and the year that it belongs to.
-pub(super) fn iso_week(days: i64) -> (i64, i64) {
+pub(crate) fn iso_week(days: i64) -> (i64, i64) {
     // The week's Thursday decides.
     let thursday = days - (weekday(days) + 6) % 7 + 3;
     let year = civil(thursday).0;
@@ -141,7 +141,7 @@ fn is_leap(year: i64) -> bool {
     (year % 4 == 0 && year % 100 != 0) || year % 400 == 0
 }
 
-pub(super) fn month_length(year: i64, month: i64) -> i64 {
+pub(crate) fn month_length(year: i64, month: i64) -> i64 {
     match month {
         4 | 6 | 9 | 11 => 30,
         2 => 28 + i64::from(is_leap(year)),
@@ -156,12 +156,12 @@ impl Pattern {
     }
 
     /// Whether it writes or reads a time zone.
-    pub(super) fn has_zone(&self) -> bool {
+    pub(crate) fn has_zone(&self) -> bool {
         self.items.iter().any(|item| matches!(item, Item::Zone(_)))
     }
 
     /// Parses either syntax: PostgreSQL's if the pattern has one of its keywords, which make no sense in Java.
-    pub(super) fn either(text: &str) -> Result<Self> {
+    pub(crate) fn either(text: &str) -> Result<Self> {
         let is_postgres =
             ["HH24", "HH12", "YYYY", "MI", "DD", "Mon", "Day", "MON", "MONTH", "Month"].iter().any(|word| text.contains(word));
         // In a mixed pattern such as `YYYY-MM-dd HH:mm`, `mm` must not be read as the month.
@@ -169,13 +169,13 @@ impl Pattern {
     }
 
     /// Parses a pattern of Java's `DateTimeFormatter`.
-    pub(super) fn java(text: &str) -> Result<Self> {
+    pub(crate) fn java(text: &str) -> Result<Self> {
         let mut items = Vec::new();
         let mut rest = text;
         while let Some(letter) = rest.chars().next() {
             if letter == '\'' {
                 let Some(end) = rest[1..].find('\'') else {
-                    return Err(error(Code::InvalidArgument, format!("the pattern '{text}' has an open quote")));
+                    return Err(error(Code::InvalidArgument, format!("unterminated quote in the pattern '{text}'")));
                 };
                 items.push(Item::Literal(if end == 0 { "'".to_owned() } else { rest[1..=end].to_owned() }));
                 rest = &rest[end + 2..];
@@ -215,8 +215,9 @@ impl Pattern {
                     let run = letter.to_string().repeat(count);
                     return Err(error_with_hint(
                         Code::InvalidArgument,
-                        format!("'{run}' in the time pattern '{text}' is not known"),
-                        "known are yyyy, MM, dd, HH, hh, mm, ss, SSS, a, E, D, Q, w; text stands in single quotes",
+                        format!("unknown field '{run}' in the time pattern '{text}'"),
+                        "the fields are yyyy, MM, dd, HH, hh, mm, ss, SSS, a, E, D, Q and w; put literal text in \
+                             single quotes",
                     ));
                 }
                 (other, count) => Item::Literal(other.to_string().repeat(count)),
@@ -226,7 +227,7 @@ impl Pattern {
     }
 
     /// Parses a pattern of PostgreSQL's `to_char`.
-    pub(super) fn postgres(text: &str) -> Result<Self> {
+    pub(crate) fn postgres(text: &str) -> Result<Self> {
         Self::postgres_with(text, true)
     }
 
@@ -237,7 +238,7 @@ impl Pattern {
         'next: while let Some(letter) = rest.chars().next() {
             if letter == '"' {
                 let Some(end) = rest[1..].find('"') else {
-                    return Err(error(Code::InvalidArgument, format!("the pattern '{text}' has an open quote")));
+                    return Err(error(Code::InvalidArgument, format!("unterminated quote in the pattern '{text}'")));
                 };
                 items.push(Item::Literal(rest[1..=end].to_owned()));
                 rest = &rest[end + 2..];
@@ -298,7 +299,7 @@ impl Pattern {
                 return Err(error_with_hint(
                     Code::InvalidArgument,
                     format!("'mm' in the time pattern '{text}' is the month, not the minute"),
-                    "write HH24:MI:SS, or use DATE_FORMAT, which takes Java's patterns",
+                    "use HH24:MI:SS, or DATE_FORMAT, which takes Java patterns",
                 ));
             }
             for (word, item) in known {
@@ -323,8 +324,9 @@ impl Pattern {
                     let word = &text[text.len() - rest.len() - usize::from(follows_i)..text.len() - rest.len() + word.len()];
                     return Err(error_with_hint(
                         Code::InvalidArgument,
-                        format!("'{word}' in the time pattern '{text}' is not known"),
-                        "known are YYYY, MM, Mon, Month, DD, DDD, Dy, Day, HH24, HH12, MI, SS, MS, US, AM, Q, IYYY, IW, ID, FM; text stands in double quotes",
+                        format!("unknown field '{word}' in the time pattern '{text}'"),
+                        "the fields are YYYY, MM, Mon, Month, DD, DDD, Dy, Day, HH24, HH12, MI, SS, MS, US, AM, Q, \
+                             IYYY, IW, ID and FM; put literal text in double quotes",
                     ));
                 }
             }
@@ -335,7 +337,7 @@ impl Pattern {
     }
 
     /// Appends a time, in µs since 1970, to `out`.
-    pub(super) fn write(&self, time_us: i64, out: &mut String) {
+    pub(crate) fn write(&self, time_us: i64, out: &mut String) {
         let days = time_us.div_euclid(DAY_US);
         let of_day = time_us.rem_euclid(DAY_US);
         let (year, month, day) = civil(days);
@@ -377,7 +379,7 @@ impl Pattern {
     }
 
     /// Parses a time into µs since 1970. `None` if the text doesn't match the pattern or is not a valid time.
-    pub(super) fn read(&self, text: &str) -> Option<i64> {
+    pub(crate) fn read(&self, text: &str) -> Option<i64> {
         let mut rest = text;
         let (mut year, mut month, mut day) = (1970, 1, 1);
         let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);

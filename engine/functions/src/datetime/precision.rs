@@ -11,7 +11,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use super::time_text::one_argument;
+use crate::call::one_argument;
 use crate::types::{TIME_DIGITS_MAX, time_digits};
 
 /// The name of the function that truncates times, for EXPLAIN.
@@ -114,11 +114,11 @@ impl ScalarUDFImpl for TimeCut {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        types.first().cloned().ok_or_else(|| DataFusionError::Internal("it takes one argument".into()))
+        types.first().cloned().ok_or_else(|| DataFusionError::Internal("expected one argument".into()))
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let given = args.arg_fields.first().ok_or_else(|| DataFusionError::Internal("it takes one argument".into()))?;
+        let given = args.arg_fields.first().ok_or_else(|| DataFusionError::Internal("expected one argument".into()))?;
         let field = Field::new(self.name(), given.data_type().clone(), given.is_nullable());
         Ok(Arc::new(field.with_metadata(self.field.metadata().clone())))
     }

@@ -11,10 +11,10 @@ use arrow::datatypes::{DataType, Date32Type, Time64MicrosecondType, TimeUnit, Ti
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, Text, as_time, error, is_text};
-use super::time_format::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil, days_from_civil, weekday};
-use super::time_unit::{Unit, no_unit};
+use super::pattern::{DAY_US, HOUR_US, MINUTE_US, SECOND_US, civil, days_from_civil, weekday};
+use super::unit::{Unit, no_unit};
 use super::zone::Zones;
+use crate::call::{Call, Function, Text, as_time, error, is_text};
 use crate::error::Code;
 use crate::time::ZoneClock;
 
@@ -55,25 +55,23 @@ macro_rules! round {
     };
 }
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     round!(
         "floor_time",
         "FLOOR(time TO unit)",
-        "The start of the SECOND, MINUTE, HOUR, DAY, WEEK (from Sunday), MONTH, QUARTER, YEAR, DECADE, CENTURY or MILLENNIUM that a time is in.",
+        "Rounds a time down to a SECOND, MINUTE, HOUR, DAY, WEEK (from Sunday), MONTH, QUARTER, YEAR, DECADE, \
+             CENTURY or MILLENNIUM.",
         false
     ),
-    round!(
-        "ceil_time",
-        "CEIL(time TO unit)",
-        "The first start of such a unit that is not before the time; see FLOOR(time TO unit).",
-        true
-    ),
+    round!("ceil_time", "CEIL(time TO unit)", "Rounds a time up to a unit; see FLOOR(time TO unit).", true),
     Function {
         name: "date_trunc",
         aliases: &["datetrunc"],
         family: "time",
         signature: "date_trunc(unit, time [, zone])",
-        doc: "The start of the 'second', 'minute', 'hour', 'day', 'week' (from Monday), 'month', 'quarter', 'year', 'decade', 'century' or 'millennium' that a time is in; of a TIMESTAMP_LTZ on the clock of the zone (the session's when left out).",
+        doc: "Truncates a time to a 'second', 'minute', 'hour', 'day', 'week' (from Monday), 'month', 'quarter', 'year', \
+             'decade', 'century' or 'millennium'. A TIMESTAMP_LTZ is truncated in `zone` (default: the session time \
+             zone).",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [unit, DataType::Time64(_) | DataType::Time32(_)] if is_text(unit) => {
@@ -153,7 +151,7 @@ impl Step {
 }
 
 fn out_of_range() -> DataFusionError {
-    error(Code::Overflow, "a time is out of the range of a TIMESTAMP when it is rounded")
+    error(Code::Overflow, "the rounded time is out of range for TIMESTAMP")
 }
 
 /// The unit in use, which seldom changes between rows.
@@ -195,11 +193,11 @@ fn round(call: &Call<'_>, function: &'static str, first_weekday: i64, up: bool) 
     }
     if let Some(times) = times.as_primitive_opt::<Time64MicrosecondType>() {
         let Text::Constant(Some(unit)) = units else {
-            return Err(error(Code::InvalidArgument, format!("{function}: the unit of a TIME is a text that is written out")));
+            return Err(error(Code::InvalidArgument, format!("{function}: the unit for a TIME must be a string literal")));
         };
         let step = steps.get(unit)?;
         if !step.is_of_time() {
-            return Err(error(Code::InvalidArgument, format!("{function}: a TIME has no {unit}")));
+            return Err(error(Code::InvalidArgument, format!("{function}: unit {unit} is not supported for TIME")));
         }
         let cut =
             times.try_unary::<_, Time64MicrosecondType, DataFusionError>(|time| step.round(time, up).ok_or_else(out_of_range))?;

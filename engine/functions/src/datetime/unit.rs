@@ -1,11 +1,11 @@
 //! Time unit names as PostgreSQL accepts them: case-insensitive, with plurals and abbreviations.
 
-use super::call::error_with_hint;
+use crate::call::error_with_hint;
 use crate::error::Code;
 
 /// A unit to truncate a time to, or a field to extract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(crate) enum Unit {
     Nanosecond,
     Microsecond,
     Millisecond,
@@ -23,7 +23,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         Some(match text.trim().to_ascii_lowercase().as_str() {
             "nanosecond" | "nanoseconds" | "nsec" | "nsecs" | "ns" => Self::Nanosecond,
             "microsecond" | "microseconds" | "us" | "usec" | "usecs" | "usecond" | "useconds" => Self::Microsecond,
@@ -44,7 +44,7 @@ impl Unit {
     }
 
     /// Whether the unit has the same length in every zone, i.e. is an hour or shorter.
-    pub(super) fn is_of_time(self) -> bool {
+    pub(crate) fn is_of_time(self) -> bool {
         matches!(self, Self::Nanosecond | Self::Microsecond | Self::Millisecond | Self::Second | Self::Minute | Self::Hour)
     }
 }
@@ -54,11 +54,11 @@ pub fn is_unit_of_time(text: &str) -> bool {
     Unit::parse(text).is_some_and(Unit::is_of_time)
 }
 
-pub(super) fn no_unit(function: &str, text: &str) -> datafusion::common::DataFusionError {
+pub(crate) fn no_unit(function: &str, text: &str) -> datafusion::common::DataFusionError {
     let shown: String = text.chars().take(80).collect();
     error_with_hint(
         Code::InvalidArgument,
-        format!("{function}: '{shown}' is no unit of time"),
+        format!("{function}: unknown time unit '{shown}'"),
         "the units are MICROSECOND, MILLISECOND, SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER, YEAR, DECADE, CENTURY and MILLENNIUM",
     )
 }

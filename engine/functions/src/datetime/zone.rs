@@ -7,7 +7,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, error, error_with_hint, is_text};
+use crate::call::{Call, Function, error, error_with_hint, is_text};
 use crate::error::Code;
 use crate::time::{Zone, ZoneClock};
 use crate::types::{timestamp, timestamp_ltz};
@@ -15,12 +15,13 @@ use crate::types::{timestamp, timestamp_ltz};
 /// The function that implements `AT TIME ZONE`.
 pub const AT_TIME_ZONE: &str = "at_time_zone";
 
-pub(super) const FUNCTIONS: &[Function] = &[Function {
+pub(crate) const FUNCTIONS: &[Function] = &[Function {
     name: AT_TIME_ZONE,
     aliases: &[],
     family: "time",
     signature: "time AT TIME ZONE zone",
-    doc: "A TIMESTAMP_LTZ as the TIMESTAMP that the zone's clock shows then; a TIMESTAMP, read on that clock, as the TIMESTAMP_LTZ. Zones are names ('Europe/Berlin') or differences ('+02:00').",
+    doc: "Converts a TIMESTAMP_LTZ to the local TIMESTAMP in a zone, or a local TIMESTAMP in that zone to a \
+         TIMESTAMP_LTZ. A zone is a name ('Europe/Berlin') or an offset ('+02:00').",
     volatility: Volatility::Immutable,
     types: |types| match types {
         [DataType::Timestamp(_, Some(_)), zone] if is_text(zone) => {
@@ -33,38 +34,38 @@ pub(super) const FUNCTIONS: &[Function] = &[Function {
 }];
 
 /// Looks up a zone by name. The error describes the accepted forms.
-pub(super) fn zone_named(text: &str) -> Result<Zone> {
+pub(crate) fn zone_named(text: &str) -> Result<Zone> {
     Zone::parse(text).ok_or_else(|| {
         let shown: String = text.chars().take(80).collect();
         error_with_hint(
             Code::InvalidArgument,
-            format!("there is no time zone '{shown}'"),
-            "zones are names, as 'Europe/Berlin', or differences from UTC, as '+02:00'",
+            format!("unknown time zone '{shown}'"),
+            "use a name such as 'Europe/Berlin', or a UTC offset such as '+02:00'",
         )
     })
 }
 
 /// The zone in use, which seldom changes between rows.
 #[derive(Default)]
-pub(super) struct Zones<'z> {
+pub(crate) struct Zones<'z> {
     current: Option<(&'z str, ZoneClock)>,
 }
 
 impl<'z> Zones<'z> {
-    pub(super) fn get(&mut self, text: &'z str) -> Result<&mut ZoneClock> {
+    pub(crate) fn get(&mut self, text: &'z str) -> Result<&mut ZoneClock> {
         if self.current.as_ref().is_none_or(|(known, _)| *known != text) {
             self.current = Some((text, ZoneClock::new(zone_named(text)?)));
         }
         match &mut self.current {
             Some((_, clock)) => Ok(clock),
-            None => Err(error(Code::Internal, "a time zone was lost")),
+            None => Err(error(Code::Internal, "missing time zone")),
         }
     }
 }
 
 /// The error for a zone conversion that leaves the range of TIMESTAMP.
-pub(super) fn out_of_range() -> datafusion::common::DataFusionError {
-    error(Code::Overflow, "a time is out of the range of a TIMESTAMP in that time zone")
+pub(crate) fn out_of_range() -> datafusion::common::DataFusionError {
+    error(Code::Overflow, "the time is out of range for TIMESTAMP in that time zone")
 }
 
 fn at_time_zone(call: &Call<'_>) -> Result<ArrayRef> {

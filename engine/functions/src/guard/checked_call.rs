@@ -18,8 +18,8 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, Volatility};
 use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_plan::PhysicalExpr;
 
-use super::call::error;
 use super::value_limit::{self, Demand};
+use crate::call::error;
 use crate::error::Code;
 
 thread_local! {
@@ -41,7 +41,7 @@ impl CheckedCall {
     pub fn around(call: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
         let call = call.downcast_ref::<ScalarFunctionExpr>()?;
         let is_limited = value_limit::is_limited(call.fun().name());
-        if !is_limited && call.fun().inner().downcast_ref::<super::call::Builtin>().is_some() {
+        if !is_limited && call.fun().inner().downcast_ref::<crate::call::Builtin>().is_some() {
             return None;
         }
         let options = Arc::new(call.config_options().clone());
@@ -52,13 +52,13 @@ impl CheckedCall {
             call.return_field(&Schema::empty()).ok()?,
             options.clone(),
         );
-        keep_quiet_inside();
+        silence_caught_panics();
         Some(Arc::new(Self { is_limited, call: Arc::new(copy), options }))
     }
 }
 
 /// Makes the panic hook skip the panics caught here. Installed once per process.
-fn keep_quiet_inside() {
+fn silence_caught_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
@@ -77,14 +77,14 @@ fn caught<T>(function: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     let done = catch_unwind(AssertUnwindSafe(body));
     IS_INSIDE.set(false);
     done.unwrap_or_else(|panic| {
-        let said = panic
+        let reason = panic
             .downcast_ref::<String>()
             .map(String::as_str)
             .or_else(|| panic.downcast_ref::<&str>().copied())
-            .and_then(|said| said.lines().next())
+            .and_then(|reason| reason.lines().next())
             .unwrap_or("no reason given");
-        let said: String = said.chars().take(200).collect();
-        Err(error(Code::RowExpression, format!("{function} can't take these values: {said}")))
+        let reason: String = reason.chars().take(200).collect();
+        Err(error(Code::RowExpression, format!("{function} failed on these arguments: {reason}")))
     })
 }
 
@@ -124,7 +124,7 @@ impl PhysicalExpr for CheckedCall {
         let fields = call.args().iter().map(|arg| arg.return_field(batch.schema_ref())).collect::<Result<Vec<_>>>()?;
         let function = call.fun().name();
         if self.is_limited && value_limit::check(function, &mut args, rows)? == Demand::TooMuchTogether {
-            return Err(error(Code::RowExpression, format!("{function}: the values of {rows} rows are too long for one call")));
+            return Err(error(Code::RowExpression, format!("{function}: the results of {rows} rows are too large for one call")));
         }
         let all_constant = !args.is_empty() && args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let output = caught(function, || {
@@ -141,7 +141,7 @@ impl PhysicalExpr for CheckedCall {
                 if array.len() == 1 && all_constant {
                     return Ok(ColumnarValue::Scalar(datafusion::common::ScalarValue::try_from_array(&array, 0)?));
                 }
-                Err(error(Code::Internal, format!("{function} gave {} values for {rows} rows", array.len())))
+                Err(error(Code::Internal, format!("{function} returned {} values for {rows} rows", array.len())))
             }
             fine => Ok(fine),
         }

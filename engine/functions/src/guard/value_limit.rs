@@ -9,18 +9,18 @@ use arrow::datatypes::{DataType, Date32Type, IntervalMonthDayNanoType, TimeUnit,
 use datafusion::common::Result;
 use datafusion::logical_expr::ColumnarValue;
 
-use super::call::{error, error_with_hint};
+use crate::call::{error, error_with_hint};
 use crate::error::Code;
 
 /// The maximum size of such a result, in bytes; an element of an array counts as at least 8.
 pub const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// The maximum bytes that one call may reserve for a batch of several rows. A batch that needs more is computed in parts.
-pub(super) const CALL_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const CALL_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of character pairs that `levenshtein` compares for one row.
 const COMPARED_PAIRS_MAX: u64 = 1 << 28;
 
 /// The functions that are checked.
-pub(super) fn is_limited(function: &str) -> bool {
+pub(crate) fn is_limited(function: &str) -> bool {
     matches!(
         function,
         "lpad"
@@ -59,7 +59,7 @@ pub fn longest_value(value: &ColumnarValue) -> Result<u64> {
 
 /// The memory demand of a call over a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Demand {
+pub(crate) enum Demand {
     /// The batch can be evaluated at once.
     Fine,
     /// Each value is within the limit, but the batch as a whole is not.
@@ -67,7 +67,7 @@ pub(super) enum Demand {
 }
 
 /// Checks a call of a limited function; meaningless lengths in `args`, such as a negative one for `lpad`, are clamped.
-pub(super) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> Result<Demand> {
+pub(crate) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> Result<Demand> {
     if matches!(function, "lpad" | "rpad") {
         // As in PostgreSQL, a negative length counts as 0. A length over the limit is rejected below unless the fill is empty. In
         // that case clamping doesn't change the result, provided that no input string is longer.
@@ -106,8 +106,8 @@ pub(super) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
         if bytes > VALUE_BYTES_MAX && bytes > longest {
             return Err(error_with_hint(
                 Code::RowExpression,
-                format!("{function}: the value would be about {bytes} bytes long; a function makes at most {VALUE_BYTES_MAX}"),
-                "limit the argument that says how long: LEAST(n, 1000)",
+                format!("{function}: the result would be about {bytes} bytes long; the limit is {VALUE_BYTES_MAX}"),
+                "limit the length argument, for example with LEAST(n, 1000)",
             ));
         }
         together = together.saturating_add(bytes);
@@ -168,7 +168,7 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
             Box::new(move |row| {
                 let (Some(array), Some(count)) = (array.get(row), count.get(row)) else { return Ok(None) };
                 let Ok(count) = u64::try_from(count) else {
-                    return Err(error(Code::RowExpression, format!("array_resize: an array can't have {count} elements")));
+                    return Err(error(Code::RowExpression, format!("array_resize: invalid array size {count}")));
                 };
                 Ok(Some(array.saturating_add(element_bytes(fill.get(row)).saturating_mul(count))))
             })
@@ -179,8 +179,8 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
             let (text, from, to) = (Texts::of(text)?, Texts::of(from)?, Texts::of(to)?);
             Box::new(move |row| {
                 let (Some(text), Some(from), Some(to)) = (text.get(row), from.get(row), to.get(row)) else { return Ok(None) };
-                let (len, places) = (text.len() as u64, (text.len() / from.len().max(1) + 1) as u64);
-                let most = len.saturating_add(places.saturating_mul(to.len() as u64));
+                let (len, matches) = (text.len() as u64, (text.len() / from.len().max(1) + 1) as u64);
+                let most = len.saturating_add(matches.saturating_mul(to.len() as u64));
                 if most <= VALUE_BYTES_MAX {
                     return Ok(Some(most));
                 }
@@ -215,7 +215,8 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
                     return Err(error(
                         Code::RowExpression,
                         format!(
-                            "levenshtein: texts of {a} and {b} bytes are too long to compare: their product may be {COMPARED_PAIRS_MAX}"
+                            "levenshtein: strings of {a} and {b} bytes are too long to compare; the product of their \
+                                 lengths must not exceed {COMPARED_PAIRS_MAX}"
                         ),
                     ));
                 }
@@ -322,7 +323,7 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
         let step = step.array.as_primitive::<IntervalMonthDayNanoType>().value(at);
         let parts = [i128::from(step.months) * 28 * DAY_NS, i128::from(step.days) * DAY_NS, i128::from(step.nanoseconds)];
         if parts.iter().any(|part| *part < 0) && parts.iter().any(|part| *part > 0) {
-            return Err(error(Code::RowExpression, "range: the parts of the step have different signs"));
+            return Err(error(Code::RowExpression, "range: all fields of the step interval must have the same sign"));
         }
         // A series of dates ignores the step's time part.
         let length: i128 = if is_date { parts[..2].iter().sum() } else { parts.iter().sum() };

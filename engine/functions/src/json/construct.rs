@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, error, is_text};
+use crate::call::{Call, Function, error, is_text};
 use crate::error::Code;
 use crate::format::cells::{Cells, check_type, write_json_string};
 use crate::format::scalar::TimestampStandard;
@@ -16,13 +16,14 @@ use crate::format::scalar::TimestampStandard;
 /// The name of the field that wraps a value to be embedded verbatim.
 pub const EMBEDDED: &str = "$json";
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: "json_object",
         aliases: &[],
         family: "json",
         signature: "json_object(key VALUE value, … [NULL|ABSENT ON NULL])",
-        doc: "A JSON object of keys and values; also json_object('key', value, …). A NULL value becomes null, or with ABSENT ON NULL is left out.",
+        doc: "Builds a JSON object from keys and values; also json_object('key', value, …). NULL values become null, or \
+             are omitted with ABSENT ON NULL.",
         volatility: Volatility::Immutable,
         types: |types| pairs(types),
         eval: |call| object(call, false),
@@ -32,7 +33,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "json_object_absent(key, value, …)",
-        doc: "As json_object(… ABSENT ON NULL).",
+        doc: "The same as json_object(… ABSENT ON NULL).",
         volatility: Volatility::Immutable,
         types: |types| pairs(types),
         eval: |call| object(call, true),
@@ -42,7 +43,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "json_array(value, … [NULL|ABSENT ON NULL])",
-        doc: "A JSON array of values. A NULL is left out, or with NULL ON NULL becomes null.",
+        doc: "Builds a JSON array. NULL values are omitted, or become null with NULL ON NULL.",
         volatility: Volatility::Immutable,
         types: |types| types.iter().all(is_writable).then(|| (types.iter().map(plain).collect(), DataType::Utf8View)),
         eval: |call| array(call, true),
@@ -52,7 +53,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "json_array_null(value, …)",
-        doc: "As json_array(… NULL ON NULL).",
+        doc: "The same as json_array(… NULL ON NULL).",
         volatility: Volatility::Immutable,
         types: |types| types.iter().all(is_writable).then(|| (types.iter().map(plain).collect(), DataType::Utf8View)),
         eval: |call| array(call, false),
@@ -127,7 +128,7 @@ fn object(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
         text.push('{');
         for (at, value) in values.iter().enumerate() {
             let Some(key) = call.text(at * 2)?.get(row) else {
-                return Err(error(Code::RowExpression, "json_object: a key is NULL"));
+                return Err(error(Code::RowExpression, "json_object: a key cannot be NULL"));
             };
             let start = text.len();
             if start > 1 {

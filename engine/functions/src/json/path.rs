@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use datafusion::common::Result;
 
-use super::call::error_with_hint;
+use crate::call::error_with_hint;
 use crate::error::Code;
 
 /// One step.
@@ -16,16 +16,16 @@ enum Step {
 
 /// A parsed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Path(Vec<Step>);
+pub(crate) struct Path(Vec<Step>);
 
 impl Path {
     /// Parses a path. Wildcards and filters are refused.
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         Self::steps(text).map(Self).ok_or_else(|| {
             error_with_hint(
                 Code::InvalidArgument,
-                format!("'{text}' is no JSON path that is known here"),
-                "write $.field, $.field.field, $.field[0] or $['field']",
+                format!("invalid or unsupported JSON path '{text}'"),
+                "use $.field, $.field.field, $.field[0] or $['field']",
             )
         })
     }
@@ -62,7 +62,7 @@ impl Path {
     }
 
     /// The value at this path.
-    pub(super) fn follow<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+    pub(crate) fn follow<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         self.0.iter().try_fold(value, |value, step| match step {
             Step::Field(name) => value.get(name),
             Step::Index(index) => value.get(index),

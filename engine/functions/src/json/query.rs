@@ -9,22 +9,22 @@ use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 use serde_json::Value;
 
-use super::call::{Call, Function, error_with_hint, is_text};
-use super::json_path::Path;
+use super::path::Path;
+use crate::call::{Call, Function, error_with_hint, is_text};
 use crate::error::Code;
 
 /// Functions of datafusion-functions-json: name, signature, meaning.
-pub(super) const FOREIGN: &[(&str, &str, &str)] = &[
-    ("json_get", "json_get(json, key, …)", "What stands under a key or index; the same as json -> key."),
-    ("json_as_text", "json_as_text(json, key, …)", "What stands under a key or index, as text; the same as json ->> key."),
-    ("json_get_str", "json_get_str(json, key, …)", "The text under a key or index; NULL when it is none."),
-    ("json_get_int", "json_get_int(json, key, …)", "The whole number under a key or index; NULL when it is none."),
-    ("json_get_float", "json_get_float(json, key, …)", "The number under a key or index; NULL when it is none."),
-    ("json_get_bool", "json_get_bool(json, key, …)", "The truth value under a key or index; NULL when it is none."),
-    ("json_get_json", "json_get_json(json, key, …)", "The JSON text under a key or index."),
-    ("json_get_array", "json_get_array(json, key, …)", "The elements of the array under a key or index, as JSON texts."),
-    ("json_contains", "json_contains(json, key, …)", "Whether there is such a key; the same as json ? key."),
-    ("json_length", "json_length(json, key, …)", "How many elements the array or object has."),
+pub(crate) const FOREIGN: &[(&str, &str, &str)] = &[
+    ("json_get", "json_get(json, key, …)", "The value at a key or index; the same as json -> key."),
+    ("json_as_text", "json_as_text(json, key, …)", "The value at a key or index, as text; the same as json ->> key."),
+    ("json_get_str", "json_get_str(json, key, …)", "The string at a key or index; NULL if it is not a string."),
+    ("json_get_int", "json_get_int(json, key, …)", "The integer at a key or index; NULL if it is not an integer."),
+    ("json_get_float", "json_get_float(json, key, …)", "The number at a key or index; NULL if it is not a number."),
+    ("json_get_bool", "json_get_bool(json, key, …)", "The boolean at a key or index; NULL if it is not a boolean."),
+    ("json_get_json", "json_get_json(json, key, …)", "The JSON text at a key or index."),
+    ("json_get_array", "json_get_array(json, key, …)", "The elements of the array at a key or index, as JSON strings."),
+    ("json_contains", "json_contains(json, key, …)", "Whether the key exists; the same as json ? key."),
+    ("json_length", "json_length(json, key, …)", "The number of elements in the array or object."),
     ("json_object_keys", "json_object_keys(json, key, …)", "The keys of the object."),
 ];
 
@@ -42,13 +42,14 @@ fn one_text(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     }
 }
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: "json_value",
         aliases: &[],
         family: "json",
         signature: "json_value(json, path)",
-        doc: "The text, number or truth value that a path such as '$.a.b[0]' leads to, as text; NULL when it leads to nothing, an array or an object, or when the text is no JSON.",
+        doc: "The string, number or boolean at a path such as '$.a.b[0]', as text; NULL if it is missing, an array or an \
+             object, or if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Utf8View),
         eval: json_value,
@@ -58,7 +59,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "json_query(json, path)",
-        doc: "The array or object that a path leads to, as JSON; NULL when it leads to something else, or when the text is no JSON.",
+        doc: "The array or object at a path, as JSON; NULL for any other value, or if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Utf8View),
         eval: json_query,
@@ -68,7 +69,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "json_exists(json, path)",
-        doc: "Whether a path leads to anything; false when the text is no JSON.",
+        doc: "Whether a path exists; false if the input is not valid JSON.",
         volatility: Volatility::Immutable,
         types: |types| json_and_path(types, DataType::Boolean),
         eval: json_exists,
@@ -78,7 +79,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "parse_json(text)",
-        doc: "A text as JSON in its shortest form. A text that is no JSON is an error.",
+        doc: "Parses a string as JSON and returns it in compact form. Invalid JSON is an error.",
         volatility: Volatility::Immutable,
         types: one_text,
         eval: |call| parse_json(call, false),
@@ -88,7 +89,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "json",
         signature: "try_parse_json(text)",
-        doc: "As parse_json, but NULL where the text is no JSON.",
+        doc: "Like parse_json, but returns NULL for invalid JSON.",
         volatility: Volatility::Immutable,
         types: one_text,
         eval: |call| parse_json(call, true),
@@ -160,8 +161,8 @@ fn parse_json(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
             Some(Err(error)) => {
                 return Err(error_with_hint(
                     Code::InvalidCast,
-                    format!("parse_json: the text is no JSON: {error}"),
-                    "try_parse_json gives NULL instead",
+                    format!("parse_json: invalid JSON: {error}"),
+                    "use try_parse_json to get NULL instead",
                 ));
             }
         }

@@ -15,9 +15,8 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use super::call::error;
 use super::decimal::{self, DOUBLE_DIGITS, NoDecimal, REAL_DIGITS};
-use super::time_text::one_argument;
+use crate::call::{error, one_argument};
 use crate::error::Code;
 use crate::types::data_type_name;
 
@@ -76,7 +75,7 @@ impl NumberCast {
             DataType::Float32 => values.of_doubles::<Float32Type>(from.as_primitive(), f64::from, REAL_DIGITS),
             DataType::Utf8View => values.of_texts(from.as_string_view()),
             DataType::Utf8 | DataType::LargeUtf8 => values.of_texts(cast(from, &DataType::Utf8View)?.as_string_view()),
-            other => Err(error(Code::Internal, format!("{NUMBER_CAST} of {other}"))),
+            other => Err(error(Code::Internal, format!("{NUMBER_CAST}: unexpected source type {other}"))),
         }
     }
 }
@@ -85,9 +84,9 @@ impl NumberCast {
 fn refusal(because: NoDecimal, value: &str, to: &DataType) -> DataFusionError {
     let kind = data_type_name(to);
     match because {
-        NoDecimal::Unreadable => error(Code::InvalidCast, format!("'{value}' can't be read as {kind}")),
-        _ if matches!(to, DataType::Decimal128(..)) => error(Code::Overflow, format!("{value} has more digits than {kind}")),
-        _ => error(Code::InvalidCast, format!("{value} is out of the range of {kind}")),
+        NoDecimal::Unreadable => error(Code::InvalidCast, format!("cannot parse '{value}' as {kind}")),
+        _ if matches!(to, DataType::Decimal128(..)) => error(Code::Overflow, format!("{value} has too many digits for {kind}")),
+        _ => error(Code::InvalidCast, format!("{value} is out of range for {kind}")),
     }
 }
 
@@ -109,7 +108,7 @@ macro_rules! whole_numbers {
             DataType::UInt16 => $values.each::<_, _, UInt16Type>($column, $show, |v, _| whole(v).and_then(narrowed)),
             DataType::UInt32 => $values.each::<_, _, UInt32Type>($column, $show, |v, _| whole(v).and_then(narrowed)),
             DataType::UInt64 => $values.each::<_, _, UInt64Type>($column, $show, |v, _| whole(v).and_then(narrowed)),
-            other => Err(error(Code::Internal, format!("{NUMBER_CAST} to {other}"))),
+            other => Err(error(Code::Internal, format!("{NUMBER_CAST}: unexpected target type {other}"))),
         }
     }};
 }

@@ -12,9 +12,8 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-use super::call::{error, error_with_hint};
 use super::decimal::{self, DIGITS_MAX, NoDecimal};
-use super::time_text::one_argument;
+use crate::call::{error, error_with_hint, one_argument};
 use crate::error::Code;
 
 /// The operation.
@@ -96,7 +95,7 @@ impl<'a> Operand<'a> {
 }
 
 fn no_decimal(kind: &DataType) -> DataFusionError {
-    error(Code::Internal, format!("an argument of decimal arithmetic has the type {kind}"))
+    error(Code::Internal, format!("decimal arithmetic: unexpected argument type {kind}"))
 }
 
 fn scale_of(kind: &DataType) -> u32 {
@@ -108,8 +107,8 @@ fn refusal(because: NoDecimal) -> DataFusionError {
         NoDecimal::DividedByZero => ArrowError::DivideByZero.into(),
         NoDecimal::TooLong | NoDecimal::Unreadable => error_with_hint(
             Code::Overflow,
-            format!("a DECIMAL has more than {DIGITS_MAX} digits"),
-            "cast to a DECIMAL with fewer digits before, or to DOUBLE",
+            format!("DECIMAL overflow: the result has more than {DIGITS_MAX} digits"),
+            "cast the operands to a DECIMAL with fewer digits, or to DOUBLE",
         ),
     }
 }
@@ -181,7 +180,7 @@ impl DecimalCall {
                 DataType::Float64 => {
                     Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
                 }
-                other => Err(error(Code::Internal, format!("round of {other}"))),
+                other => Err(error(Code::Internal, format!("round: unexpected type {other}"))),
             },
             DecimalMath::Quotient | DecimalMath::Product => Err(error(Code::Internal, "decimal arithmetic takes two arguments")),
         }

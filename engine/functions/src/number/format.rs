@@ -6,11 +6,11 @@ use arrow::array::{Array, ArrayRef, AsArray, StringViewBuilder};
 use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type};
 use datafusion::common::Result;
 
-use super::call::{Call, error_with_hint, is_text};
+use crate::call::{Call, error_with_hint, is_text};
 use crate::error::Code;
 
 /// The types of `to_char(number, pattern)`, or `None` for a non-numeric argument.
-pub(super) fn number_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
+pub(crate) fn number_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     let [number, pattern] = types else { return None };
     let number = match number {
         DataType::UInt64 => DataType::Decimal128(20, 0),
@@ -23,7 +23,7 @@ pub(super) fn number_and_pattern(types: &[DataType]) -> Option<(Vec<DataType>, D
 }
 
 /// Formats numbers. Returns `None` for a non-numeric argument.
-pub(super) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
+pub(crate) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
     let numbers = call.column(0)?;
     // The value at the given scale. On overflow, a value too wide for any pattern.
     let unscaled: Box<dyn Fn(usize, usize) -> i128 + '_> = match numbers.data_type() {
@@ -92,7 +92,7 @@ enum Part {
 
 /// A parsed pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NumberPattern {
+pub(crate) struct NumberPattern {
     parts: Vec<Part>,
     /// `FM`: no leading blanks and no trailing zeros in the fraction.
     fill: bool,
@@ -105,12 +105,12 @@ impl NumberPattern {
     const DIGITS_MAX: usize = 38;
 
     /// Parses a pattern.
-    pub(super) fn parse(pattern: &str) -> Result<Self> {
+    pub(crate) fn parse(pattern: &str) -> Result<Self> {
         let refuse = |what: &str| {
             error_with_hint(
                 Code::InvalidArgument,
-                format!("to_char: {what} in the pattern '{pattern}'"),
-                "a number's pattern is made of 9 0 . D , G S MI PR $ FM, for example '9,990.00'",
+                format!("to_char: invalid pattern '{pattern}': {what}"),
+                "a number pattern consists of 9 0 . D , G S MI PR $ FM, for example '9,990.00'",
             )
         };
         let mut read = Self { parts: Vec::new(), fill: false, whole_digits: 0, fraction_digits: 0 };
@@ -136,7 +136,7 @@ impl NumberPattern {
                     read.parts.push(Part::Digit { zero: ch == '0' });
                     *(if has_point { &mut read.fraction_digits } else { &mut read.whole_digits }) += 1;
                 }
-                (_, '.' | 'D' | 'd') if has_point => return Err(refuse("a second point")),
+                (_, '.' | 'D' | 'd') if has_point => return Err(refuse("more than one decimal point")),
                 (_, '.' | 'D' | 'd') => {
                     has_point = true;
                     read.parts.push(Part::Point);
@@ -144,26 +144,26 @@ impl NumberPattern {
                 (_, ',' | 'G' | 'g') => read.parts.push(Part::Group),
                 (_, 'S' | 's') => read.parts.push(Part::Sign),
                 (_, ' ' | '$' | '%' | '-' | '/' | ':' | '(' | ')') => read.parts.push(Part::Literal(ch)),
-                _ => return Err(refuse(&format!("'{ch}' is not known"))),
+                _ => return Err(refuse(&format!("unknown character '{ch}'"))),
             }
             rest = &rest[taken..];
         }
         if read.whole_digits + read.fraction_digits == 0 {
-            return Err(refuse("there is no digit"));
+            return Err(refuse("no digits"));
         }
         if read.whole_digits + read.fraction_digits > Self::DIGITS_MAX {
-            return Err(refuse("there are more than 38 digits"));
+            return Err(refuse("more than 38 digits"));
         }
         Ok(read)
     }
 
     /// The number of decimal places. Round numbers to this scale before calling [`Self::write`].
-    pub(super) fn fraction_digits(&self) -> usize {
+    pub(crate) fn fraction_digits(&self) -> usize {
         self.fraction_digits
     }
 
     /// Appends a number: `unscaled` × 10^-fraction_digits. Writes `#` if the integer part is too wide for the pattern.
-    pub(super) fn write(&self, unscaled: i128, out: &mut String) {
+    pub(crate) fn write(&self, unscaled: i128, out: &mut String) {
         let negative = unscaled < 0;
         let mut digits = unscaled.unsigned_abs().to_string();
         if digits.len() <= self.fraction_digits {

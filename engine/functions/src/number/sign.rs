@@ -8,14 +8,14 @@ use arrow::datatypes::{DataType, Decimal128Type, Float32Type, Float64Type, Int64
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function};
+use crate::call::{Call, Function};
 
-pub(super) const FUNCTIONS: &[Function] = &[Function {
+pub(crate) const FUNCTIONS: &[Function] = &[Function {
     name: "sign",
     aliases: &[],
     family: "math",
     signature: "sign(number)",
-    doc: "-1, 0 or 1, in the number's own type.",
+    doc: "The sign of a number: -1, 0 or 1, in the argument's type.",
     volatility: Volatility::Immutable,
     types: |types| match types {
         [DataType::Null] => Some((vec![DataType::Int64], DataType::Int64)),

@@ -7,14 +7,14 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, is_text};
+use crate::call::{Call, Function, is_text};
 
-pub(super) const FUNCTIONS: &[Function] = &[Function {
+pub(crate) const FUNCTIONS: &[Function] = &[Function {
     name: "xxh3",
     aliases: &["xxhash64"],
     family: "hashing",
     signature: "xxh3(text)",
-    doc: "The 64-bit XXH3 hash of a text's bytes, seed 0, as BIGINT.",
+    doc: "The 64-bit XXH3 hash of a string's bytes, with seed 0, as a BIGINT.",
     volatility: Volatility::Immutable,
     types: |types| match types {
         [a] if is_text(a) => Some((vec![DataType::Utf8View], DataType::Int64)),

@@ -19,8 +19,8 @@ use regex_automata::{Anchored, Input, MatchKind};
 use regex_syntax::hir::Hir;
 use regex_syntax::hir::literal::{ExtractKind, Extractor};
 
-use super::call::{Call, Function, Integer, Text, error_with_hint, is_integer, is_text};
 use super::substrings::Substrings;
+use crate::call::{Call, Function, Integer, Text, error_with_hint, is_integer, is_text};
 use crate::error::Code;
 
 /// How many compiled expressions a thread keeps.
@@ -31,13 +31,15 @@ const COMPILED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The function that implements `text SIMILAR TO pattern`.
 pub const SIMILAR_TO: &str = "similar_to";
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: "regexp_replace",
         aliases: &[],
         family: "text",
         signature: "regexp_replace(text, expression, new [, flags])",
-        doc: "A text with `new` in the place of the first match of a regular expression; of all matches with the flag 'g'. Flags: i (in any case), n (. is no line break, ^ and $ stand at lines), x (blanks don't count). In `new` \\1 is a group, \\& the whole match.",
+        doc: "Replaces the first match of a regular expression with `new`, or all matches with the flag 'g'. Other flags: \
+             i (ignore case), n (. does not match a newline, ^ and $ match at line boundaries), x (ignore whitespace). In \
+             `new`, \\1 is a group and \\& the whole match.",
         volatility: Volatility::Immutable,
         types: |types| {
             (matches!(types.len(), 3 | 4) && types.iter().all(is_text))
@@ -50,7 +52,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "text",
         signature: "text SIMILAR TO pattern",
-        doc: "Whether a whole text matches a pattern of the standard: % is any text, _ any character, and | * + ? {n} ( ) [ ] are as in regular expressions.",
+        doc: "Whether the whole string matches a SQL pattern: % matches any string, _ any character, and | * + ? {n} ( ) \
+             [ ] work as in regular expressions.",
         volatility: Volatility::Immutable,
         types: |types| {
             (matches!(types.len(), 2 | 3) && types.iter().all(is_text))
@@ -63,7 +66,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &["regexp_substr"],
         family: "text",
         signature: "regexp_extract(text, expression [, group])",
-        doc: "What a group of a regular expression matches in a text; group 0, the default, is the whole match; NULL without a match.",
+        doc: "The substring matched by a group of a regular expression; group 0, the default, is the whole match. NULL if \
+             there is no match.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [a, b] if is_text(a) && is_text(b) => Some((vec![DataType::Utf8View; 2], DataType::Utf8View)),
@@ -127,8 +131,8 @@ fn with_flags(pattern: &str, flags: &str) -> Result<(String, bool)> {
             _ => {
                 return Err(error_with_hint(
                     Code::InvalidArgument,
-                    format!("regexp_replace: there is no flag '{flag}'"),
-                    "the flags are g (all matches), i (in any case), n (line by line) and x (blanks don't count)",
+                    format!("regexp_replace: unknown flag '{flag}'"),
+                    "the flags are g (all matches), i (ignore case), n (multi-line) and x (ignore whitespace)",
                 ));
             }
         }
@@ -345,8 +349,8 @@ fn compiled(pattern: &str) -> Result<Rc<Pattern>> {
             let reason = reason.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
             error_with_hint(
                 Code::InvalidArgument,
-                format!("'{pattern}' is no regular expression: {reason}"),
-                "the syntax is that of Rust's regex crate: no look-around, no back references",
+                format!("invalid regular expression '{pattern}': {reason}"),
+                "patterns use the syntax of Rust's regex crate, which has no look-around or backreferences",
             )
         })?;
         if cache.len() == CACHED_MAX {
@@ -412,7 +416,8 @@ fn regexp_extract(call: &Call<'_>) -> Result<ArrayRef> {
         let found = match usize::try_from(group) {
             Ok(group) if group < matcher.groups() => matcher.find(text, group),
             _ => {
-                let message = format!("'{pattern}' has {} groups, not {group}", matcher.groups() - 1);
+                let message =
+                    format!("group {group} does not exist: the number of groups in '{pattern}' is {}", matcher.groups() - 1);
                 return Err(error_with_hint(
                     Code::InvalidArgument,
                     message,

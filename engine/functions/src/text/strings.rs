@@ -7,16 +7,16 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, Integer, Text, is_integer, is_text};
 use super::substrings::Substrings;
+use crate::call::{Call, Function, Integer, Text, is_integer, is_text};
 
-pub(super) const FUNCTIONS: &[Function] = &[
+pub(crate) const FUNCTIONS: &[Function] = &[
     Function {
         name: "count_char",
         aliases: &[],
         family: "text",
         signature: "count_char(text, character)",
-        doc: "How often a character stands in a text; Nexmark's CountChar.",
+        doc: "The number of occurrences of a character in a string; Nexmark's CountChar.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [a, b] if is_text(a) && is_text(b) => Some((vec![DataType::Utf8View; 2], DataType::Int64)),
@@ -29,7 +29,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &["lcase"],
         family: "text",
         signature: "lower(text)",
-        doc: "A text with every letter in lower case.",
+        doc: "Converts a string to lower case.",
         volatility: Volatility::Immutable,
         types: one_text,
         eval: |call| change_case(call, &LOWER),
@@ -39,7 +39,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &["ucase"],
         family: "text",
         signature: "upper(text)",
-        doc: "A text with every letter in upper case.",
+        doc: "Converts a string to upper case.",
         volatility: Volatility::Immutable,
         types: one_text,
         eval: |call| change_case(call, &UPPER),
@@ -49,7 +49,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         aliases: &[],
         family: "text",
         signature: "split_index(text, separator, index)",
-        doc: "The part of a text between separators, counted from 0; NULL when there is no such part.",
+        doc: "Splits a string at a separator and returns the part at `index` (from 0); NULL if there is none.",
         volatility: Volatility::Immutable,
         types: |types| match types {
             [a, b, c] if is_text(a) && is_text(b) && is_integer(c) => {

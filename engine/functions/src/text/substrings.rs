@@ -10,15 +10,15 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, NullBufferBuilder, StringViewArray, make_view};
 use arrow::buffer::{Buffer, ScalarBuffer};
 
-use super::call::Text;
+use crate::call::Text;
 
 /// Texts up to this length are kept in the view itself.
-pub(super) const INLINE_BYTES_MAX: usize = 12;
+pub(crate) const INLINE_BYTES_MAX: usize = 12;
 /// The size limit of a buffer of new strings, which only a single long string may exceed. Offsets are 32-bit.
 const BUFFER_BYTES_MAX: usize = 1 << 30;
 
 /// Builds a column derived from `source`.
-pub(super) struct Substrings<'a> {
+pub(crate) struct Substrings<'a> {
     source: Text<'a>,
     views: Vec<u128>,
     nulls: NullBufferBuilder,
@@ -30,7 +30,7 @@ pub(super) struct Substrings<'a> {
 
 impl<'a> Substrings<'a> {
     /// Creates a builder for about `rows` values.
-    pub(super) fn new(source: Text<'a>, rows: usize) -> Self {
+    pub(crate) fn new(source: Text<'a>, rows: usize) -> Self {
         let buffers = match source {
             Text::Column(column) => column.data_buffers().to_vec(),
             Text::Constant(_) => Vec::new(),
@@ -48,13 +48,13 @@ impl<'a> Substrings<'a> {
     /// Appends `range` of the source string at `row`, which must not be NULL. Panics if the range is out of bounds or splits a
     /// character.
     #[inline]
-    pub(super) fn push(&mut self, row: usize, range: Range<usize>) {
+    pub(crate) fn push(&mut self, row: usize, range: Range<usize>) {
         match self.source {
             Text::Column(column) => {
                 let start = range.start;
                 let part = &column.value(row)[range];
                 if part.len() > INLINE_BYTES_MAX {
-                    let (block, offset) = place(column.views()[row]);
+                    let (block, offset) = buffer_and_offset(column.views()[row]);
                     self.add(make_view(part.as_bytes(), block, offset + start as u32));
                 } else if let Some(bytes) = column.value(row).as_bytes()[start..].first_chunk() {
                     // `make_view` branches on the length, which is seldom the same from row to row.
@@ -70,7 +70,7 @@ impl<'a> Substrings<'a> {
 
     /// Appends a string by copying it.
     #[inline]
-    pub(super) fn push_new(&mut self, text: &str) {
+    pub(crate) fn push_new(&mut self, text: &str) {
         if text.len() > INLINE_BYTES_MAX {
             if self.fresh.len() + text.len() > BUFFER_BYTES_MAX && !self.fresh.is_empty() {
                 self.buffers.push(Buffer::from_vec(std::mem::take(&mut self.fresh)));
@@ -85,7 +85,7 @@ impl<'a> Substrings<'a> {
 
     /// Repeats the last value, or appends NULL if there is none.
     #[inline]
-    pub(super) fn push_again(&mut self) {
+    pub(crate) fn push_again(&mut self) {
         match self.views.last().copied() {
             Some(view) if !self.last_is_null => self.add(view),
             _ => self.push_null(),
@@ -101,14 +101,14 @@ impl<'a> Substrings<'a> {
 
     /// Adds a NULL.
     #[inline]
-    pub(super) fn push_null(&mut self) {
+    pub(crate) fn push_null(&mut self) {
         self.views.push(0);
         self.nulls.append_null();
         self.last_is_null = true;
     }
 
     /// Finishes the column.
-    pub(super) fn finish(mut self) -> ArrayRef {
+    pub(crate) fn finish(mut self) -> ArrayRef {
         if !self.fresh.is_empty() {
             self.buffers.push(Buffer::from_vec(self.fresh));
         }
@@ -127,7 +127,7 @@ impl<'a> Substrings<'a> {
 }
 
 /// Buffer and offset of a text of more than [`INLINE_BYTES_MAX`] bytes: the upper half of its view.
-fn place(view: u128) -> (u32, u32) {
+fn buffer_and_offset(view: u128) -> (u32, u32) {
     ((view >> 64) as u32, (view >> 96) as u32)
 }
 

@@ -5,16 +5,17 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::Volatility;
 
-use super::call::{Call, Function, Text, error_with_hint, is_text};
 use super::substrings::Substrings;
+use crate::call::{Call, Function, Text, error_with_hint, is_text};
 use crate::error::Code;
 
-pub(super) const FUNCTIONS: &[Function] = &[Function {
+pub(crate) const FUNCTIONS: &[Function] = &[Function {
     name: "parse_url",
     aliases: &[],
     family: "text",
     signature: "parse_url(url, part [, key])",
-    doc: "A part of a URL: PROTOCOL, USERINFO, AUTHORITY, HOST, PATH, FILE, QUERY or REF; of QUERY, with a key, the value of that parameter. NULL when it has no such part.",
+    doc: "Extracts PROTOCOL, USERINFO, AUTHORITY, HOST, PATH, FILE, QUERY or REF from a URL; with QUERY and a key, the \
+         value of that parameter. NULL if the part is missing.",
     volatility: Volatility::Immutable,
     types: |types| {
         let fits = matches!(types.len(), 2 | 3) && types.iter().all(is_text);
@@ -26,7 +27,7 @@ pub(super) const FUNCTIONS: &[Function] = &[Function {
 /// The part of `url` as a slice of it.
 fn part<'u>(url: &'u str, name: &str, key: Option<&str>) -> Option<Option<&'u str>> {
     let (protocol, rest) = url.split_once("://").map_or((None, url), |(protocol, rest)| (Some(protocol), rest));
-    let Some(protocol) = protocol else { return Some(None) };
+    let Some(protocol) = protocol else { return part("http://", name, None).map(|_| None) };
     let (rest, reference) = rest.split_once('#').map_or((rest, None), |(rest, reference)| (rest, Some(reference)));
     let (file_end, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
     let (authority, path) = match file_end.find('/') {
@@ -69,7 +70,7 @@ fn parse_url(call: &Call<'_>) -> Result<ArrayRef> {
         let found = part(url, name, key).ok_or_else(|| {
             error_with_hint(
                 Code::InvalidArgument,
-                format!("parse_url: '{name}' is no part of a URL"),
+                format!("parse_url: unknown URL part '{name}'"),
                 "the parts are PROTOCOL, USERINFO, AUTHORITY, HOST, PATH, FILE, QUERY and REF",
             )
         })?;

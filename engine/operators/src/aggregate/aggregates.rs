@@ -18,54 +18,10 @@ use super::state::{HANDLE_BYTES, Locals, Part, StateKind, WeightSlice};
 use super::value::{Handle, Values};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
-use crate::ids::{CoreId, NodeId};
 use crate::key::ordinal::{Numbers, View, numbers};
 use crate::key::{Keys, RowCodec};
-use crate::operators::{OpCx, SLICE_ROWS};
-
-/// Assigns the state tables of one node on one core.
-#[derive(Clone, Copy, Debug)]
-pub struct TableIds {
-    next: u64,
-    end: u64,
-    core: CoreId,
-}
-
-impl TableIds {
-    /// The 65536 table IDs of a node.
-    #[must_use]
-    pub fn of(node: NodeId, core: CoreId) -> Self {
-        Self::within(u64::from(node.0) << 16..(u64::from(node.0) + 1) << 16, core)
-    }
-
-    pub(crate) fn within(ids: std::ops::Range<u64>, core: CoreId) -> Self {
-        Self { next: ids.start, end: ids.end, core }
-    }
-
-    /// The first of 2^31 more tables of a node, for windows.
-    pub(crate) fn beyond(node: NodeId) -> u64 {
-        1 << 63 | u64::from(node.0) << 31
-    }
-
-    /// The node that a table was assigned to.
-    pub fn node_of(table: TableId) -> NodeId {
-        let is_beyond = table.0 >> 63 == 1;
-        NodeId(if is_beyond { (table.0 & !(1 << 63)) >> 31 } else { table.0 >> 16 } as u32)
-    }
-
-    /// A new table.
-    #[expect(clippy::should_implement_trait, reason = "not a sequence to iterate")]
-    pub fn next(&mut self) -> TableId {
-        self.next += 1;
-        TableId(self.next - 1)
-    }
-
-    /// The core.
-    #[must_use]
-    pub fn core(&self) -> CoreId {
-        self.core
-    }
-}
+pub use crate::state::TableIds;
+use crate::{OpCx, SLICE_ROWS};
 
 /// Bytes before the states of a slot: `rows: i64`, the group's index in the current batch (`u32`, scratch), and a `u32` for the
 /// operator's own scratch. Scratch is valid only if the list that it points to agrees, so it needs no reset.
@@ -73,7 +29,7 @@ impl TableIds {
 /// In groups with sets, the header is followed by the group's number (`u64`), which prefixes the keys of their entries.
 pub(crate) const HEADER_BYTES: usize = 16;
 const ID_AT: usize = HEADER_BYTES;
-const PLACE_AT: usize = 8;
+const BATCH_INDEX_AT: usize = 8;
 /// The offset of the operator's scratch `u32` in a slot.
 pub const OPERATOR_SCRATCH_AT: usize = 12;
 
@@ -166,7 +122,7 @@ pub struct Aggregates {
     // One batch's scratch.
     weights: Vec<Vec<i64>>,
     resolved: Vec<Resolved>,
-    places: Vec<u32>,
+    group_indexes: Vec<u32>,
     groups: Vec<RecordRef>,
     group_ids: Vec<u64>,
     row_ids: Vec<u64>,
@@ -194,7 +150,7 @@ impl Aggregates {
             extra: 0,
             weights: Vec::new(),
             resolved: Vec::new(),
-            places: Vec::new(),
+            group_indexes: Vec::new(),
             groups: Vec::new(),
             group_ids: Vec::new(),
             row_ids: Vec::new(),
@@ -206,9 +162,9 @@ impl Aggregates {
             let evaluation = this.compile(call, tables)?;
             this.evaluations.push((evaluation, call.output.data_type().clone()));
         }
-        if tables.next > tables.end {
-            return Err(Diagnostic::new(Code::QueryTooLarge, "the aggregates keep the values of too many different arguments")
-                .hint("compute fewer of them in one SELECT"));
+        if tables.has_overflowed() {
+            return Err(Diagnostic::new(Code::QueryTooLarge, "too many aggregates need state for different arguments")
+                .hint("split the aggregates over several queries"));
         }
         if this.has_sets() {
             for state in &mut this.states {
@@ -234,7 +190,10 @@ impl Aggregates {
             [next_id, next_value] => (next_id, next_value, false),
             [next_id, next_value, has_far] => (next_id, next_value, *has_far != 0),
             _ => {
-                return Err(Diagnostic::new(Code::CheckpointMismatch, "the checkpoint's numbers are not those of this operator"));
+                return Err(Diagnostic::new(
+                    Code::CheckpointMismatch,
+                    "the state saved in the checkpoint does not match this operator",
+                ));
             }
         };
         self.has_far = has_far;
@@ -365,32 +324,32 @@ impl Aggregates {
     /// Adds the rows of a batch to their groups: row `i` belongs to `records[i]` of table `groups`, whose values are
     /// [`record_width`](Self::record_width) bytes wide.
     pub fn update(&mut self, shard: &mut Shard, groups: TableId, records: &[RecordRef], batch: &DeltaBatch) -> Result<()> {
-        self.place(shard.point(groups, self.record_width()), records);
+        self.index_groups(shard.point(groups, self.record_width()), records);
         self.apply(shard, groups, batch)
     }
 
     /// Numbers the groups of a batch, which are then [`touched`](Self::touched).
-    pub(crate) fn place(&mut self, table: &mut PointTable, records: &[RecordRef]) {
-        self.places.clear();
+    pub(crate) fn index_groups(&mut self, table: &mut PointTable, records: &[RecordRef]) {
+        self.group_indexes.clear();
         self.groups.clear();
         for record in records {
             let slot = table.value_mut(*record);
-            let place = u32::from_le_bytes(array(slot, PLACE_AT));
+            let place = u32::from_le_bytes(array(slot, BATCH_INDEX_AT));
             if self.groups.get(place as usize) == Some(record) {
-                self.places.push(place);
+                self.group_indexes.push(place);
             } else {
                 let place = self.groups.len() as u32;
-                slot[PLACE_AT..PLACE_AT + 4].copy_from_slice(&place.to_le_bytes());
+                slot[BATCH_INDEX_AT..BATCH_INDEX_AT + 4].copy_from_slice(&place.to_le_bytes());
                 self.groups.push(*record);
-                self.places.push(place);
+                self.group_indexes.push(place);
             }
         }
     }
 
-    /// Like [`place`](Self::place) for distinct `records`, where row `i` belongs to `records[places[i]]`. Takes the contents of `places`.
-    pub(crate) fn place_grouped(&mut self, table: &mut PointTable, records: &[RecordRef], places: &mut Vec<u32>) {
-        self.place(table, records);
-        std::mem::swap(&mut self.places, places);
+    /// Like [`place`](Self::place) for distinct `records`, where row `i` belongs to `records[group_indexes[i]]`. Takes the contents of `group_indexes`.
+    pub(crate) fn index_grouped(&mut self, table: &mut PointTable, records: &[RecordRef], group_indexes: &mut Vec<u32>) {
+        self.index_groups(table, records);
+        std::mem::swap(&mut self.group_indexes, group_indexes);
     }
 
     /// The groups of the batch, each once.
@@ -409,17 +368,17 @@ impl Aggregates {
             let filters = self.filters_of(set, &mut columns)?;
             let set = &mut self.distincts[set];
             set.encode(&column, &filters, &self.row_ids)?;
-            set.apply(shard, &self.places, self.groups.len(), &batch.weights);
+            set.apply(shard, &self.group_indexes, self.groups.len(), &batch.weights);
         }
         self.sum_up(batch, &mut columns, self.groups.len(), Scope::All)?;
         for set in &mut self.multisets {
             let arrays: Vec<ArrayRef> = set.columns.iter().map(|(c, _)| columns.array(*c)).collect::<Result<_>>()?;
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, set.source);
-            set.apply(shard, &arrays, &self.row_ids, &self.places, self.groups.len(), weights)?;
+            set.apply(shard, &arrays, &self.row_ids, &self.group_indexes, self.groups.len(), weights)?;
         }
         for set in &mut self.sketches {
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, set.source);
-            set.apply(shard, &columns.array(set.column)?, &self.group_ids, &self.places, weights)?;
+            set.apply(shard, &columns.array(set.column)?, &self.group_ids, &self.group_indexes, weights)?;
         }
         for state in &mut self.states {
             let tally = match state.kind {
@@ -451,23 +410,23 @@ impl Aggregates {
                 for i in 0..candidates.len() {
                     keys.push(if candidates.is_null(i) { &[] } else { candidates.value(i) }, 0);
                 }
-                state.locals.add_best(&self.places, WeightSlice::Ones, keys, last);
+                state.locals.add_best(&self.group_indexes, WeightSlice::Ones, keys, last);
                 rest = &rest[1..];
                 // Several states may share the order's keys, so store each state's rows before the next one overwrites the keys.
                 Self::place_best_of(state, &self.orders, &mut self.values, shard, groups, self.width + self.extra, &self.groups);
             } else {
-                rest = state.locals.add_partial(&state.kind, &self.places, rest);
+                rest = state.locals.add_partial(&state.kind, &self.group_indexes, rest);
             }
         }
         self.merge_locals(shard, groups);
         Ok(())
     }
 
-    /// Accumulates a batch by the caller's groups: row `i` belongs to group `places[i]` of `count`.
+    /// Accumulates a batch by the caller's groups: row `i` belongs to group `group_indexes[i]` of `count`.
     /// [`to_partial`](Self::to_partial) returns the result.
-    pub(crate) fn sum_up_local(&mut self, batch: &DeltaBatch, places: &[u32], count: usize, scope: Scope) -> Result<()> {
-        self.places.clear();
-        self.places.extend_from_slice(places);
+    pub(crate) fn sum_up_local(&mut self, batch: &DeltaBatch, group_indexes: &[u32], count: usize, scope: Scope) -> Result<()> {
+        self.group_indexes.clear();
+        self.group_indexes.extend_from_slice(group_indexes);
         self.sum_up(batch, &mut Columns::new(&batch.rows), count, scope)
     }
 
@@ -477,16 +436,16 @@ impl Aggregates {
         shard: &mut Shard,
         batch: &DeltaBatch,
         keys: &mut Keys,
-        places: &[u32],
+        group_indexes: &[u32],
         count: usize,
         set: usize,
     ) -> Result<()> {
         let mut columns = Columns::new(&batch.rows);
         let filters = self.filters_of(set, &mut columns)?;
         self.distincts[set].encode_by(&filters, batch.num_rows(), keys);
-        self.distincts[set].apply(shard, places, count, &batch.weights);
-        self.places.clear();
-        self.places.extend_from_slice(places);
+        self.distincts[set].apply(shard, group_indexes, count, &batch.weights);
+        self.group_indexes.clear();
+        self.group_indexes.extend_from_slice(group_indexes);
         self.sum_up(batch, &mut columns, count, Scope::Distinct(set))
     }
 
@@ -513,7 +472,7 @@ impl Aggregates {
 
     /// Whether the last batch added anything to group `local`.
     pub(crate) fn has_local(&self, local: usize) -> bool {
-        self.states.iter().any(|s| s.kind.travels() && !s.locals.is_identity(local))
+        self.states.iter().any(|s| s.kind.is_sent_as_partial() && !s.locals.is_identity(local))
     }
 
     fn filters_of(&self, set: usize, columns: &mut Columns<'_>) -> Result<Vec<Option<BooleanArray>>> {
@@ -533,18 +492,15 @@ impl Aggregates {
             self.group_ids.push(id);
         }
         self.row_ids.clear();
-        self.row_ids.extend(self.places.iter().map(|place| self.group_ids[*place as usize]));
+        self.row_ids.extend(self.group_indexes.iter().map(|place| self.group_ids[*place as usize]));
     }
 
-    /// Accumulates the rows of a batch, grouped by `places`.
+    /// Accumulates the rows of a batch, grouped by `group_indexes`.
     fn sum_up(&mut self, batch: &DeltaBatch, columns: &mut Columns<'_>, count: usize, scope: Scope) -> Result<()> {
         if let (true, Weights::Signed(weights)) = (self.append_only, &batch.weights)
             && weights.iter().any(|w| *w < 0)
         {
-            return Err(Diagnostic::new(
-                Code::Internal,
-                "a row is retracted from an aggregate that was planned for growing input",
-            ));
+            return Err(Diagnostic::new(Code::Internal, "an aggregate planned for append-only input received a retraction"));
         }
         self.resolve(batch, columns, scope)?;
         for order in &mut self.orders {
@@ -558,14 +514,14 @@ impl Aggregates {
             }
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, state.source);
             if let StateKind::Best { order, last } = state.kind {
-                state.locals.add_best(&self.places, weights, &self.orders[order].keys, last);
+                state.locals.add_best(&self.group_indexes, weights, &self.orders[order].keys, last);
                 continue;
             }
             let view = match state.kind.view() {
                 Some((column, view)) => Some(columns.numbers(column, view)?),
                 None => None,
             };
-            state.locals.add(&state.kind, &self.places, weights, view.as_ref());
+            state.locals.add(&state.kind, &self.group_indexes, weights, view.as_ref());
         }
         Ok(())
     }
@@ -770,7 +726,7 @@ impl Aggregates {
             let mut column = evaluation.evaluate(slots, self.width, values, call, &mut evaluated.failures)?;
             if column.data_type() != output {
                 column = cast(&column, output)
-                    .map_err(|e| Diagnostic::new(Code::Internal, format!("a result does not have its type: {e}")))?;
+                    .map_err(|e| Diagnostic::new(Code::Internal, format!("a result has the wrong type: {e}")))?;
             }
             evaluated.columns.push(column);
         }
@@ -870,8 +826,8 @@ impl Aggregates {
 }
 
 fn below_zero() -> Diagnostic {
-    Diagnostic::new(Code::NegativeWeight, "more rows were retracted from a group than it had")
-        .hint("the input deletes rows that it never inserted; look at what feeds it")
+    Diagnostic::new(Code::NegativeWeight, "more rows were retracted from a group than were inserted")
+        .hint("the input deletes rows that it never inserted; check its source")
 }
 
 fn weights_of<'w>(resolved: &[Resolved], own: &'w [Vec<i64>], batch: &'w Weights, source: usize) -> WeightSlice<'w> {
@@ -902,7 +858,7 @@ impl<'a> Columns<'a> {
         let array = self.rows.column(column);
         let array = match array.data_type() {
             DataType::Dictionary(_, values) => {
-                cast(array, values).map_err(|e| Diagnostic::new(Code::Internal, format!("a dictionary can't be read: {e}")))?
+                cast(array, values).map_err(|e| Diagnostic::new(Code::Internal, format!("cannot read a dictionary: {e}")))?
             }
             _ => Arc::clone(array),
         };

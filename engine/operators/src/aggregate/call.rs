@@ -92,46 +92,53 @@ impl AggregateFunction {
         match self {
             Self::Count => (
                 "count(*), count(x)",
-                "How many rows, or rows where `x` is not NULL: `count(DISTINCT user_id) FILTER (WHERE price > 100)`.",
+                "The number of rows, or of rows where `x` is not NULL: `count(DISTINCT user_id) FILTER (WHERE price \
+                     > 100)`.",
             ),
             Self::Sum => (
                 "sum(x)",
-                "The sum. Whole numbers give BIGINT, DECIMAL(p, s) gives DECIMAL(38, s), both checked: what does not fit is an error. NULL over nothing.",
+                "The sum: BIGINT for integers, DECIMAL(38, s) for DECIMAL(p, s). Overflow is an error. NULL if there \
+                     are no values.",
             ),
             Self::Avg => {
-                ("avg(x)", "The average; over whole numbers and decimals a DECIMAL, over floats a DOUBLE. NULL over nothing.")
+                ("avg(x)", "The average: DECIMAL for integers and decimals, DOUBLE for floats. NULL if there are no values.")
             }
-            Self::Min => ("min(x)", "The least value; strings compare as bytes."),
-            Self::Max => ("max(x)", "The greatest value."),
-            Self::VarPop => ("var_pop(x)", "The variance of a whole population, as DOUBLE."),
-            Self::VarSamp => ("var_samp(x)", "The variance of a sample, as DOUBLE; NULL below two values."),
-            Self::StddevPop => ("stddev_pop(x)", "The standard deviation of a whole population, as DOUBLE."),
-            Self::StddevSamp => ("stddev_samp(x)", "The standard deviation of a sample, as DOUBLE; NULL below two values."),
-            Self::BoolAnd => ("bool_and(condition)", "Whether all are true."),
-            Self::BoolOr => ("bool_or(condition)", "Whether any is true."),
+            Self::Min => ("min(x)", "The smallest value; strings are compared bytewise."),
+            Self::Max => ("max(x)", "The largest value."),
+            Self::VarPop => ("var_pop(x)", "The population variance, as DOUBLE."),
+            Self::VarSamp => ("var_samp(x)", "The sample variance, as DOUBLE; NULL for fewer than two values."),
+            Self::StddevPop => ("stddev_pop(x)", "The population standard deviation, as DOUBLE."),
+            Self::StddevSamp => ("stddev_samp(x)", "The sample standard deviation, as DOUBLE; NULL for fewer than two values."),
+            Self::BoolAnd => ("bool_and(condition)", "Whether all values are true."),
+            Self::BoolOr => ("bool_or(condition)", "Whether any value is true."),
             Self::FirstValue => (
                 "first_value(x ORDER BY y)",
-                "`x` of the first row by `y`; without ORDER BY the least `x`, as rows have no order of arrival. IGNORE NULLS may follow.",
+                "`x` of the first row ordered by `y`. Without ORDER BY, the smallest `x`, as arrival order is \
+                     undefined. Supports IGNORE NULLS.",
             ),
-            Self::LastValue => ("last_value(x ORDER BY y)", "`x` of the last row by `y`; without ORDER BY the greatest `x`."),
-            Self::ArrayAgg => (
-                "array_agg(x ORDER BY y)",
-                "All values as an ARRAY, by `y`, then by `x` itself. The state of a group is as large as its values.",
-            ),
+            Self::LastValue => {
+                ("last_value(x ORDER BY y)", "`x` of the last row ordered by `y`. Without ORDER BY, the largest `x`.")
+            }
+            Self::ArrayAgg => {
+                ("array_agg(x ORDER BY y)", "All values as an ARRAY, ordered by `y`, then by `x`. All values are kept in state.")
+            }
             Self::StringAgg => (
                 "string_agg(x, ', ' ORDER BY y)",
-                "All values that are not NULL as one text, with the separator between; `listagg(x)` separates by commas.",
+                "Concatenates the non-NULL values with a separator; `listagg(x)` uses a comma.",
             ),
             Self::ApproxDistinct => (
                 "approx_distinct(x)",
-                "About how many different values, with a standard error of 1.6 %, in 4 KiB a group. Only over rows that are added, never retracted.",
+                "The approximate number of distinct values, with a standard error of 1.6 %, using 4 KiB per group. \
+                     Requires append-only input.",
             ),
-            Self::ArgMin => {
-                ("arg_min(x, y)", "`x` where `y` is least: `arg_min(bidder, price)`. Rows where `y` is NULL do not count.")
-            }
-            Self::ArgMax => {
-                ("arg_max(x, y)", "`x` where `y` is greatest: `arg_max(status, changed_at)` is the last status of a key.")
-            }
+            Self::ArgMin => (
+                "arg_min(x, y)",
+                "`x` of the row with the smallest `y`: `arg_min(bidder, price)`. Rows where `y` is NULL are ignored.",
+            ),
+            Self::ArgMax => (
+                "arg_max(x, y)",
+                "`x` of the row with the largest `y`: `arg_max(status, changed_at)` is the latest status of a key.",
+            ),
         }
     }
 
@@ -147,7 +154,7 @@ impl AggregateFunction {
         let refuse = || {
             let types: Vec<String> = arguments.iter().map(|argument| data_type_name(argument)).collect();
             Diagnostic::new(Code::TypeMismatch, format!("`{}({})` does not exist", self.name(), types.join(", ")))
-                .hint("cast the arguments to types that the function takes")
+                .hint("cast the arguments to types that the function accepts")
         };
         let only = || if let [one] = arguments.as_slice() { Ok(*one) } else { Err(refuse()) };
         match self {
@@ -202,7 +209,7 @@ pub(crate) fn plain(data_type: &DataType) -> &DataType {
 }
 
 /// One call of an aggregate function over the columns of an input batch.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AggregateCall {
     /// The function.
     pub function: AggregateFunction,

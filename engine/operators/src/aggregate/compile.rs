@@ -4,7 +4,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 
-use super::aggregates::{Aggregates, Source, State, TableIds};
+use super::aggregates::{Aggregates, Source, State};
 use super::call::{AggregateCall, AggregateFunction, plain};
 use super::evaluate::Evaluation;
 use super::exact::Numeric;
@@ -13,6 +13,7 @@ use super::state::{Part, StateKind};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::RowCodec;
 use crate::key::ordinal::{View, ordinal_of};
+use crate::state::TableIds;
 
 const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: true };
 
@@ -104,11 +105,14 @@ impl Aggregates {
         let columns = self.input.fields().len();
         let used = call.args.iter().chain(&call.filter).chain(call.order_by.iter().map(|(c, _)| c));
         if let Some(column) = used.copied().find(|c| *c >= columns) {
-            return Err(Diagnostic::new(Code::Internal, format!("an aggregate reads column {column} of {columns}")));
+            return Err(Diagnostic::new(
+                Code::Internal,
+                format!("aggregate column {column} is out of range: the input has {columns} columns"),
+            ));
         }
         if let Some(filter) = call.filter.filter(|f| *self.input.field(*f).data_type() != DataType::Boolean) {
             let what =
-                format!("the FILTER of `{}` is {}, not BOOLEAN", call.function.name(), self.input.field(filter).data_type());
+                format!("the FILTER of `{}` must be BOOLEAN, not {}", call.function.name(), self.input.field(filter).data_type());
             return Err(Diagnostic::new(Code::TypeMismatch, what));
         }
         let name = call.function.name();
@@ -120,17 +124,17 @@ impl Aggregates {
             _ => *declared == result,
         };
         if !fits {
-            return Err(Diagnostic::new(Code::Internal, format!("`{name}` gives {result}, not {declared}")));
+            return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns {result}, not {declared}")));
         }
         if !self.append_only && !call.function.retracts() {
-            let what = format!("`{name}` can't retract rows, and its input changes");
+            let what = format!("`{name}` does not support input with updates or deletes");
             return Err(Diagnostic::new(Code::NoRetraction, what)
-                .hint("use an exact function, as count(DISTINCT …), or an input that only grows"));
+                .hint("use an exact function such as count(DISTINCT …), or an append-only input"));
         }
         let rows = Source { filter: call.filter, ..Source::default() };
         let Some(column) = call.args.first().copied() else {
             if call.distinct {
-                return Err(Diagnostic::new(Code::InvalidArgument, "`count(DISTINCT *)` does not exist").hint("name a column"));
+                return Err(Diagnostic::new(Code::InvalidArgument, "`count(DISTINCT *)` is not supported").hint("name a column"));
             }
             return Ok(Evaluation::Count { count: self.state(StateKind::Count, rows) });
         };
@@ -215,7 +219,7 @@ impl Aggregates {
             }
             F::ArrayAgg | F::StringAgg => {
                 if call.distinct && call.order_by.iter().any(|(c, _)| *c != column) {
-                    let what = format!("`{name}(DISTINCT …)` can be ordered by its own argument only");
+                    let what = format!("`{name}(DISTINCT …)` can only be ordered by its own argument");
                     return Err(Diagnostic::new(Code::InvalidArgument, what));
                 }
                 let order: Vec<_> = call.order_by.iter().copied().chain([(column, ASCENDING)]).collect();
@@ -227,7 +231,7 @@ impl Aggregates {
                 match (call.function, call.output.data_type()) {
                     (F::ArrayAgg, DataType::List(item)) => Evaluation::List { handle, codec, item: item.clone(), once },
                     (F::ArrayAgg, other) => {
-                        return Err(Diagnostic::new(Code::Internal, format!("`{name}` gives an array, not {other}")));
+                        return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns an array, not {other}")));
                     }
                     _ => Evaluation::Joined { handle, codec, separator: separator(call)?, result, once },
                 }

@@ -134,11 +134,6 @@ fn last_column(codec: &RowCodec, rows: &[&[u8]]) -> Result<ArrayRef> {
     columns.pop().ok_or_else(|| Diagnostic::new(Code::Internal, "a row without columns"))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
-fn internal(error: arrow::error::ArrowError) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("a result can't be built: {error}"))
-}
-
 impl Evaluation {
     /// Moves all offsets.
     pub(crate) fn shift(&mut self, by: usize) {
@@ -255,7 +250,7 @@ impl Evaluation {
                 if rows.is_empty() {
                     return Ok(new_null_array(result, indices.len()));
                 }
-                take(&last_column(codec, &rows)?, &indices, None).map_err(internal)?
+                take(&last_column(codec, &rows)?, &indices, None).map_err(Diagnostic::internal)?
             }
             Self::List { handle, codec, item, once } => {
                 let (mut rows, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new());
@@ -269,14 +264,17 @@ impl Evaluation {
                 }
                 let items = last_column(codec, &rows)?;
                 let offsets = OffsetBuffer::from_lengths(lengths);
-                Arc::new(ListArray::try_new(item.clone(), offsets, items, Some(NullBuffer::from(valid))).map_err(internal)?)
+                Arc::new(
+                    ListArray::try_new(item.clone(), offsets, items, Some(NullBuffer::from(valid)))
+                        .map_err(Diagnostic::internal)?,
+                )
             }
             Self::Joined { handle, codec, separator, result, once } => {
                 let mut joined: Vec<Option<String>> = Vec::new();
                 for slot in each() {
                     let bytes = Values::bytes(values, &slot[*handle..*handle + HANDLE_BYTES]);
                     let (weights, rows): (Vec<i64>, Vec<&[u8]>) = rows_of(bytes).unzip();
-                    let strings = cast(&last_column(codec, &rows)?, &DataType::Utf8).map_err(internal)?;
+                    let strings = cast(&last_column(codec, &rows)?, &DataType::Utf8).map_err(Diagnostic::internal)?;
                     let mut text: Option<String> = None;
                     for (string, weight) in strings.as_string::<i32>().iter().zip(weights) {
                         for _ in 0..if *once { 1 } else { weight } {
@@ -291,7 +289,7 @@ impl Evaluation {
                     }
                     joined.push(text);
                 }
-                cast(&StringArray::from(joined), result).map_err(internal)?
+                cast(&StringArray::from(joined), result).map_err(Diagnostic::internal)?
             }
         })
     }

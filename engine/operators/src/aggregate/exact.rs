@@ -262,14 +262,14 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             self.far = far;
         } else {
             self.far = far;
-            self.put_aside();
+            self.spill();
             *self =
                 Self { far: self.far.take(), count: self.count.wrapping_add(other.count), form: self.form | other.form, ..other };
         }
     }
 
     /// Moves the window's sums to the overflow storage; keeps the count.
-    fn put_aside(&mut self) {
+    fn spill(&mut self) {
         if self.is_blank() {
             return;
         }
@@ -309,7 +309,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if self.far.as_ref().is_none_or(|far| far.nan | far.positive | far.negative != 0) {
             return;
         }
-        self.put_aside();
+        self.spill();
         let Some(far) = &self.far else { return };
         let (Some((sum, sum_high, sum_exponent)), Some((low, high, exponent))) = (far.sum.to_window(), far.squares.to_window())
         else {
@@ -501,7 +501,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             return;
         }
         let mut all = self.clone();
-        all.put_aside();
+        all.spill();
         let far = all.far.unwrap_or_default();
         out.push(self.form);
         for count in [self.count, far.nan, far.positive, far.negative] {
@@ -544,7 +544,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             return near_over(self.sum, self.exponent, divisor);
         }
         let mut all = self.clone();
-        all.put_aside();
+        all.spill();
         all.far.and_then(|far| far.sum.magnitude()).map_or(0.0, |(is_negative, sum)| signed(sum, is_negative, divisor))
     }
 
@@ -565,7 +565,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             (self.near_spread(), squares)
         } else {
             let mut all = self.clone();
-            all.put_aside();
+            all.spill();
             let far = all.far.unwrap_or_default();
             (Digits::spread(count, &far.sum, &far.squares), far.squares.magnitude().map(|squares| squares.1))
         };

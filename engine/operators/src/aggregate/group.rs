@@ -9,25 +9,26 @@ use arrow::compute::{SortOptions, cast, take};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use tiderace_storage::{RecordRef, Shard, TableId};
 
-use super::aggregates::{Aggregates, TableIds};
+use super::aggregates::Aggregates;
 use super::call::AggregateCall;
 use super::evaluate::Evaluated;
 use super::numeric::array;
 use crate::batch::{DeltaBatch, Weights};
 use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic, Result};
+use crate::expiry::Forget;
 use crate::format::cells::row_json;
+use crate::group_finder::GroupFinder;
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys, RowCodec};
-use crate::operators::expiry::Forget;
-use crate::operators::group_finder::GroupFinder;
-use crate::operators::touched::Touched;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
+use crate::state::TableIds;
 use crate::state::Tables;
+use crate::touched::Touched;
 use crate::types::data_type_name;
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 
 /// A grouping as the planner sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct GroupPlan {
     /// The group's columns, of `input`; none for one group over all rows, which then has a row even when there is no input.
     pub keys: Vec<usize>,
@@ -160,7 +161,7 @@ impl GroupAggregate {
         let keys = &self.schema.fields()[..self.schema.fields().len() - self.aggregates.calls()];
         let Some((set, others)) = keys.split_last().filter(|_| !sets.is_empty()) else { return Ok(self) };
         let numbers: ArrayRef = Arc::new(UInt64Array::from(sets.to_vec()));
-        let numbers = cast(&numbers, set.data_type()).map_err(internal)?;
+        let numbers = cast(&numbers, set.data_type()).map_err(Diagnostic::internal)?;
         let columns: Vec<ArrayRef> =
             others.iter().map(|key| new_null_array(key.data_type(), sets.len())).chain([numbers]).collect();
         let codec = RowCodec::new(keys.iter().map(|key| (key.data_type().clone(), ascending)).collect())?;
@@ -182,7 +183,7 @@ impl GroupAggregate {
     /// Assigns `rows` rows to the groups of `self.keys`, and saves the slots of groups that are new to this epoch.
     fn touch(&mut self, shard: &mut Shard, rows: usize) {
         let table = shard.point(self.groups, self.aggregates.record_width());
-        self.finder.place(table, &self.keys.as_batch(), rows, &mut self.aggregates);
+        self.finder.find(table, &self.keys.as_batch(), rows, &mut self.aggregates);
         self.touched.note(table, self.aggregates.touched(), self.aggregates.slot_width());
     }
 
@@ -246,9 +247,9 @@ impl GroupAggregate {
             let of_result = UInt32Array::from(indices);
             let keys = keys.iter().map(|column| take(column, &of_key, None));
             let results = evaluated.columns.iter().map(|column| take(column, &of_result, None));
-            let columns: Vec<ArrayRef> = keys.chain(results).collect::<Result<_, _>>().map_err(internal)?;
+            let columns: Vec<ArrayRef> = keys.chain(results).collect::<Result<_, _>>().map_err(Diagnostic::internal)?;
             let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(weights.len()));
-            let rows = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(internal)?;
+            let rows = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(Diagnostic::internal)?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         }
         self.records = records;
@@ -286,17 +287,12 @@ impl GroupAggregate {
         let key = self.schema.fields().iter().map(AsRef::as_ref).zip(keys);
         Rejected {
             code: Code::Overflow,
-            message: format!("`{}` is out of the range of {}", result.name(), data_type_name(result.data_type())),
+            message: format!("`{}` is out of range for {}", result.name(), data_type_name(result.data_type())),
             origin: node.to_owned(),
             position: None,
             raw: row_json(key, row, Rejected::RAW_BYTES_MAX),
         }
     }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
-fn internal(error: arrow::error::ArrowError) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("a result can't be built: {error}"))
 }
 
 /// Whether results `i` and `count + i` are the same in all columns.
@@ -305,11 +301,12 @@ pub(crate) fn same_rows(evaluated: &Evaluated, count: usize) -> Result<impl Fn(u
     let mut different = vec![false; count];
     for column in &evaluated.columns {
         if column.data_type().is_nested() || matches!(column.data_type(), DataType::Null) {
-            let compare = make_comparator(column.as_ref(), column.as_ref(), SortOptions::default()).map_err(internal)?;
+            let compare =
+                make_comparator(column.as_ref(), column.as_ref(), SortOptions::default()).map_err(Diagnostic::internal)?;
             comparators.push(compare);
         } else {
             let (old, new) = (column.slice(0, count), column.slice(count, count));
-            let unequal = arrow::compute::kernels::cmp::distinct(&old, &new).map_err(internal)?;
+            let unequal = arrow::compute::kernels::cmp::distinct(&old, &new).map_err(Diagnostic::internal)?;
             for (flag, unequal) in different.iter_mut().zip(unequal.values().iter()) {
                 *flag |= unequal;
             }

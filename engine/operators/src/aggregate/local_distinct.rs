@@ -4,13 +4,14 @@ use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
 use foldhash::HashMap;
 
-use super::aggregates::{Aggregates, TableIds};
+use super::aggregates::Aggregates;
 use super::group::GroupPlan;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, KeyGroups, Keys};
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
+use crate::state::TableIds;
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 
 /// Maximum number of numbered groups. Beyond it the numbering is cleared, and some rows are sent needlessly.
 const GROUPS_MAX: usize = 1 << 14;
@@ -33,7 +34,7 @@ impl LocalDistinct {
     /// The operator of one core, for the column `plan.distinct_columns()[set]`; `plan.append_only` must hold.
     pub fn new(plan: &GroupPlan, set: usize, node: NodeId, core: CoreId) -> Result<Self> {
         if !plan.append_only {
-            return Err(Diagnostic::new(Code::Internal, "rows that retract must all be counted"));
+            return Err(Diagnostic::new(Code::Internal, "retractions cannot be deduplicated locally"));
         }
         Ok(Self {
             key_columns: plan.keys.clone(),
@@ -98,7 +99,7 @@ impl Operator for LocalDistinct {
         };
         let chosen = UInt32Array::from(chosen.to_vec());
         let rows = take_record_batch(&batch.rows, &chosen)
-            .map_err(|e| Diagnostic::new(Code::Internal, format!("rows can't be chosen: {e}")))?;
+            .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot select rows: {e}")))?;
         out.emit(PORT_MAIN, DeltaBatch::new(rows, weights));
         Ok(())
     }

@@ -25,12 +25,12 @@ pub(super) fn counter(number: u64) -> u64 {
 
 /// The hash of a record that belongs to `number`, given its key's hash.
 #[inline]
-pub(super) fn placed(number: u64, own_hash: u64) -> u64 {
+pub(super) fn in_vnode_of(number: u64, own_hash: u64) -> u64 {
     if number & IN_VNODE == 0 { own_hash } else { hash_under(number, own_hash) }
 }
 
-/// Like `placed`, given the key itself.
+/// Like `in_vnode_of`, given the key itself.
 #[inline]
 pub(super) fn record_hash(number: u64, key: &[u8]) -> u64 {
-    placed(number, hash(key))
+    in_vnode_of(number, hash(key))
 }

@@ -21,16 +21,17 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 
-use super::aggregates::{Aggregates, Scope, TableIds};
+use super::aggregates::{Aggregates, Scope};
 use super::group::GroupPlan;
 use super::local_distinct::LocalDistinct;
 use crate::batch::DeltaBatch;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, KeyGroups, Keys};
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use crate::route::Route;
+use crate::state::TableIds;
 use crate::state::Tables;
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 
 /// Creates a first phase's operator for a node on a core.
 pub type PhaseFactory = Arc<dyn Fn(NodeId, CoreId) -> Result<Box<dyn Operator>> + Send + Sync>;
@@ -87,18 +88,21 @@ fn emit_partial(
     firsts: &[u32],
     out: &mut Output,
 ) -> Result<()> {
-    let internal = |e| Diagnostic::new(Code::Internal, format!("a partial result can't be built: {e}"));
     let kept: UInt32Array = (0..firsts.len() as u32).filter(|group| aggregates.has_local(*group as usize)).collect();
     let rows: UInt32Array = kept.values().iter().map(|group| firsts[*group as usize]).collect();
     let mut columns: Vec<ArrayRef> = Vec::with_capacity(schema.fields().len());
     for key in keys {
-        columns.push(take(batch.rows.column(*key), &rows, None).map_err(internal)?);
+        columns.push(take(batch.rows.column(*key), &rows, None).map_err(Diagnostic::internal)?);
     }
     for column in aggregates.to_partial(firsts.len()) {
-        columns.push(if kept.values().len() == firsts.len() { column } else { take(&column, &kept, None).map_err(internal)? });
+        columns.push(if kept.values().len() == firsts.len() {
+            column
+        } else {
+            take(&column, &kept, None).map_err(Diagnostic::internal)?
+        });
     }
     let options = RecordBatchOptions::new().with_row_count(Some(rows.values().len()));
-    let rows = RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(internal)?;
+    let rows = RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(Diagnostic::internal)?;
     out.emit(PORT_MAIN, DeltaBatch::append(rows));
     Ok(())
 }
@@ -108,7 +112,7 @@ fn refuse_unsplittable(plan: &GroupPlan, aggregates: &Aggregates) -> Result<()> 
         return Ok(());
     }
     let calls: Vec<&str> = plan.calls.iter().map(|c| c.function.name()).collect();
-    Err(Diagnostic::new(Code::Internal, format!("an aggregation of {} can't be split", calls.join(", "))))
+    Err(Diagnostic::new(Code::Internal, format!("cannot split an aggregation of {}", calls.join(", "))))
 }
 
 /// The first phase: pre-aggregates each batch by group. Keeps no state.
@@ -151,7 +155,7 @@ impl Reduction {
         !self.off
     }
 
-    pub(crate) fn saw(&mut self, rows: usize, groups: usize) {
+    pub(crate) fn observe(&mut self, rows: usize, groups: usize) {
         self.rows += rows;
         self.groups += groups;
         if self.rows >= Self::ROWS {
@@ -187,7 +191,7 @@ impl Operator for LocalAggregate {
             self.groups.one(rows);
         } else if self.reduction.is_on() {
             self.groups.find_of(&mut self.codec, &batch.rows, &mut self.keys)?;
-            self.reduction.saw(rows, self.groups.firsts.len());
+            self.reduction.observe(rows, self.groups.firsts.len());
         } else {
             self.groups.each_row(rows);
         }
@@ -226,7 +230,7 @@ impl DistinctCount {
         refuse_unsplittable(plan, &aggregates)?;
         let columns = aggregates.distinct_columns();
         let Some(column) = columns.get(set) else {
-            return Err(Diagnostic::new(Code::Internal, format!("there is no set {set} of different values")));
+            return Err(Diagnostic::new(Code::Internal, format!("unknown set of distinct values {set}")));
         };
         let value_columns: Vec<usize> = plan.keys.iter().copied().chain([*column]).collect();
         Ok(Self {
@@ -285,7 +289,7 @@ impl Operator for DistinctCount {
 
     fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<Progress> {
         if self.below_zero != 0 {
-            let what = format!("operator `{}`: more rows were retracted from a group than it had", cx.rows.node);
+            let what = format!("operator `{}`: more rows were retracted from a group than were inserted", cx.rows.node);
             return Err(Diagnostic::new(Code::NegativeWeight, what));
         }
         Ok(Progress::Done)

@@ -7,7 +7,7 @@
 /// Slots of the cache: 24 bytes each, so that a query's caches stay in a core's second-level cache.
 const SLOTS: usize = 1 << 13;
 /// Rows after which its benefit is evaluated.
-const JUDGED_ROWS: usize = 1 << 16;
+const SAMPLE_ROWS: usize = 1 << 16;
 /// Batches that are skipped before a cache that helped little is tried again.
 const BATCHES_OFF: u32 = 256;
 
@@ -40,7 +40,7 @@ impl RecentValues {
         if self.slots.is_empty() {
             self.slots = vec![Slot::default(); SLOTS];
         }
-        if self.rows >= JUDGED_ROWS {
+        if self.rows >= SAMPLE_ROWS {
             if self.hits * 4 < self.rows {
                 self.off_for = BATCHES_OFF;
             }

@@ -8,7 +8,7 @@ use arrow::compute::SortOptions;
 use foldhash::{HashSet, HashSetExt};
 use tiderace_storage::{Entry, PointTable, Shard, TableId};
 
-use super::numbers::{placed, record_hash};
+use super::numbers::{in_vnode_of, record_hash};
 use super::numeric::array;
 use super::recent::RecentValues;
 use super::sketch;
@@ -22,6 +22,8 @@ use crate::key::{Keys, RowCodec};
 pub(crate) const LANES_MAX: usize = 64;
 /// How many entries a sweep visits at once.
 const SWEEP_ENTRIES: usize = 8192;
+/// How many entries a sweep visits for each row that is looked up. More than one, so that it overtakes the table's growth.
+const SWEEP_VISITS_PER_ROW: usize = 4;
 
 /// The distinct values of one column in each group, with a weight for each FILTER that calls have over it.
 ///
@@ -91,13 +93,13 @@ impl DistinctSet {
     /// with their group's number.
     pub(crate) fn encode(&mut self, column: &ArrayRef, filters: &[Option<BooleanArray>], ids: &[u64]) -> Result<()> {
         self.activate(filters, column.len());
-        self.leave_out_known(column, ids)?;
+        self.skip_known(column, ids)?;
         if self.selected.len() == column.len() {
             return entry_keys(&self.codec, column, ids, &mut self.keys);
         }
         let indices = arrow::array::UInt32Array::from(self.selected.clone());
         let values = arrow::compute::take(column, &indices, None)
-            .map_err(|e| Diagnostic::new(Code::Internal, format!("values can't be selected: {e}")))?;
+            .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot select values: {e}")))?;
         let ids: Vec<u64> = self.selected.iter().map(|row| ids[*row as usize]).collect();
         entry_keys(&self.codec, &values, &ids, &mut self.keys)
     }
@@ -110,12 +112,12 @@ impl DistinctSet {
         groups: &[u64],
     ) -> Result<&[u32]> {
         self.activate(filters, column.len());
-        self.leave_out_known(column, groups)?;
+        self.skip_known(column, groups)?;
         Ok(&self.selected)
     }
 
     /// Deselects rows whose values are already known.
-    fn leave_out_known(&mut self, column: &ArrayRef, ids: &[u64]) -> Result<()> {
+    fn skip_known(&mut self, column: &ArrayRef, ids: &[u64]) -> Result<()> {
         if !self.append_only || ordinal_of(column.data_type()) != Some(View::Ordinal64) || !self.recent.is_on() {
             return Ok(());
         }
@@ -168,6 +170,7 @@ impl DistinctSet {
     pub(crate) fn apply(&mut self, shard: &mut Shard, groups: &[u32], count: usize, weights: &Weights) {
         let rows = groups.len();
         let table = shard.point(self.table, self.value_width());
+        self.sweep.keep_pace(table, self.selected.len());
         self.entries.clear();
         if !self.selected.is_empty() {
             table.entries(&self.keys.as_batch(), &mut self.entries);
@@ -263,7 +266,7 @@ impl DistinctSet {
 /// The keys of the entries for `values` in the groups `ids`.
 fn entry_keys(codec: &RowCodec, values: &ArrayRef, ids: &[u64], keys: &mut Keys) -> Result<()> {
     codec.encode(std::slice::from_ref(values), values.len(), Some(ids), keys)?;
-    keys.hashes.iter_mut().zip(ids).for_each(|(hash, id)| *hash = placed(*id, *hash));
+    keys.hashes.iter_mut().zip(ids).for_each(|(hash, id)| *hash = in_vnode_of(*id, *hash));
     Ok(())
 }
 
@@ -274,9 +277,20 @@ struct Sweep {
     /// The groups whose entries the current pass removes, and its cursor.
     dying: HashSet<u64>,
     cursor: u64,
+    /// Visits that arriving rows have paid for.
+    credit: usize,
 }
 
 impl Sweep {
+    /// Sweeps in proportion to the `rows` about to be added. Steps at the ends of epochs alone fall behind fast input.
+    fn keep_pace(&mut self, table: &mut PointTable, rows: usize) {
+        self.credit += rows * SWEEP_VISITS_PER_ROW;
+        while self.credit >= SWEEP_ENTRIES {
+            self.credit -= SWEEP_ENTRIES;
+            self.step(table);
+        }
+    }
+
     fn step(&mut self, table: &mut PointTable) {
         if self.dying.is_empty() {
             if self.dead.is_empty() || self.dead_entries * 2 < table.len() {

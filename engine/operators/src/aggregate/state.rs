@@ -69,11 +69,11 @@ impl StateKind {
 
     /// Whether two states can be merged by their bytes alone.
     pub(crate) fn merges(&self) -> bool {
-        self.travels()
+        self.is_sent_as_partial()
     }
 
     /// Whether a first phase can compute it for a second one.
-    pub(crate) fn travels(&self) -> bool {
+    pub(crate) fn is_sent_as_partial(&self) -> bool {
         !matches!(
             self,
             Self::Entries(_) | Self::NegativeValues(_) | Self::NegativeRows(_) | Self::SetValue { .. } | Self::Estimate(_)
@@ -406,7 +406,7 @@ impl Locals {
             // The precision of 38 is nominal: all 128 bits are used.
             Arc::new(Decimal128Array::from_iter_values(values).with_data_type(DataType::Decimal128(38, 0)))
         }
-        if !kind.travels() {
+        if !kind.is_sent_as_partial() {
             return;
         }
         match self {
@@ -433,7 +433,7 @@ impl Locals {
     pub(crate) fn add_partial<'c>(&mut self, kind: &StateKind, groups: &[u32], columns: &'c [ArrayRef]) -> &'c [ArrayRef] {
         let long = |i: usize| columns[i].as_primitive::<Int64Type>().values();
         let wide = |i: usize| columns[i].as_primitive::<Decimal128Type>().values();
-        if !kind.travels() {
+        if !kind.is_sent_as_partial() {
             return columns;
         }
         let used = match self {

@@ -16,8 +16,8 @@ use super::*;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic};
 use crate::ids::{CoreId, Epoch, NodeId};
-use crate::operators::{EpochMark, OpCx, Operator, Output, Progress, RowAccounts, RowPolicy, Watermark};
 use crate::route::Route;
+use crate::{EpochMark, OpCx, Operator, Output, Progress, RowAccounts, RowPolicy, Watermark};
 
 #[derive(Clone, Debug, PartialEq)]
 struct Row {
@@ -845,6 +845,36 @@ fn different_values_of_forgotten_groups_are_swept() {
 }
 
 #[test]
+fn the_sweep_keeps_pace_with_groups_of_many_values() {
+    const VALUES: usize = 40_000;
+    let calls = [case(AggregateFunction::Count, &[I], |_| String::new()).distinct().call];
+    let mut tables = TableIds::of(NodeId(0), CoreId(0));
+    let groups = tables.next();
+    let mut aggregates = Aggregates::new(&calls, &schema(), true, &mut tables).unwrap();
+    let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
+    let values: Vec<_> = (0..VALUES as i64).collect();
+    let batches: Vec<_> = values.chunks(4000).map(|values| batch(&sum_of(values))).collect();
+    for window in 0..12_i64 {
+        let (mut keys, key, mut entries) = (crate::key::Keys::default(), window.to_be_bytes(), Vec::new());
+        keys.push(&key, crate::key::hash(&key));
+        shard.point(groups, aggregates.record_width()).entries(&keys.as_batch(), &mut entries);
+        let (record, mut slots) = ([entries[0].record], Vec::new());
+        for rows in &batches {
+            aggregates.update(&mut shard, groups, &vec![record[0]; rows.num_rows()], rows).unwrap();
+        }
+        aggregates.settle(&mut shard, groups, &record).unwrap();
+        aggregates.gather(&mut shard, groups, &record, &mut slots);
+        let evaluated = aggregates.evaluate(&mut shard, &slots).unwrap();
+        assert_eq!(evaluated.columns[0].as_primitive::<Int64Type>().value(0), VALUES as i64);
+        aggregates.forget(&mut shard, groups, &record);
+        shard.point(groups, aggregates.record_width()).remove(keys.hashes[0], &key);
+        aggregates.release(&mut shard);
+        let left: usize = (1..8).map(|t| shard.point(tiderace_storage::TableId(t), 8).len()).sum();
+        assert!(left <= 3 * VALUES, "window {window}: {left} entries");
+    }
+}
+
+#[test]
 fn panes_merge_to_what_one_slot_would_hold() {
     let cases: Vec<Case> = mergeable_cases().into_iter().filter(|c| !c.call.distinct).chain(comparing_cases()).collect();
     let calls: Vec<AggregateCall> = cases.iter().map(|c| c.call.clone()).collect();
@@ -893,7 +923,7 @@ fn many_groups_go_out_in_slices_and_all_come_back() {
     let mut out = Output::default();
     while operator.on_mark(&mark, &mut bench.cx(), &mut out).unwrap() == Progress::More {
         let now: usize = out.batches.drain(..).map(|b| b.1.num_rows()).sum();
-        assert!(now <= crate::operators::SLICE_ROWS);
+        assert!(now <= crate::SLICE_ROWS);
         (calls, emitted) = (calls + 1, emitted + now);
     }
     emitted += out.batches.iter().map(|b| b.1.num_rows()).sum::<usize>();

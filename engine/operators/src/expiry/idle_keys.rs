@@ -6,12 +6,12 @@
 use tiderace_storage::{Entry, TableId};
 
 use super::ExpiryPlan;
+use crate::OpCx;
 use crate::error::Result;
 use crate::key::Keys;
-use crate::operators::OpCx;
-use crate::operators::rank::{damaged, take_i64};
-use crate::operators::time_join::step_rows;
+use crate::rank::{damaged, take_i64};
 use crate::state::{Due, Tables, Timers};
+use crate::time_join::step_rows;
 
 const TIME_BYTES: usize = 8;
 /// Maximum number of keys that expire in one call; each may have many rows.

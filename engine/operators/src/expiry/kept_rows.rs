@@ -7,11 +7,11 @@ use tiderace_storage::{Shard, TableId};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::key::Keys;
-use crate::operators::rank::counted::CountedRows;
-use crate::operators::rank::pending_retractions::PendingRetractions;
-use crate::operators::rank::take_rows;
-use crate::operators::{RowAccounts, SLICE_BYTES, SLICE_ROWS};
+use crate::rank::counted::CountedRows;
+use crate::rank::pending_retractions::PendingRetractions;
+use crate::rank::take_rows;
 use crate::state::{Consistency, RowFormat, Rows, Tables};
+use crate::{RowAccounts, SLICE_BYTES, SLICE_ROWS};
 
 pub(super) struct KeptRows {
     table: TableId,
@@ -37,7 +37,7 @@ impl KeptRows {
         self.format.encode(&batch.rows, &mut self.encoded)?;
         let (table, mut passed, mut weights) = (shard.ordered(self.table), Vec::new(), Vec::new());
         for (at, row) in self.encoded.iter().enumerate() {
-            self.counted.turn_to(keys.hashes[at], keys.key(at));
+            self.counted.seek_to(keys.hashes[at], keys.key(at));
             let before = self.counted.count(table, &[], row)?;
             let after = self.pending_retractions.change(row, before, batch.weights.get(at));
             if after != before {
@@ -61,7 +61,7 @@ impl KeptRows {
         let (table, mut weights) = (shard.ordered(self.table), Vec::new());
         self.encoded.clear();
         while *next < keys.hashes.len() && weights.len() < SLICE_ROWS && self.encoded.byte_len() < SLICE_BYTES {
-            self.counted.turn_to(keys.hashes[*next], keys.key(*next));
+            self.counted.seek_to(keys.hashes[*next], keys.key(*next));
             let Some(first) = table.prefix(self.counted.prefix()).next() else {
                 *next += 1;
                 continue;

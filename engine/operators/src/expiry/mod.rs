@@ -14,10 +14,9 @@ use tiderace_storage::Shard;
 
 use self::idle_keys::IdleKeys;
 use self::kept_rows::KeptRows;
-use super::rank::internal;
 use super::{EpochMark, OpCx, Operator, Output, Port, Progress};
 use crate::batch::DeltaBatch;
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
 use crate::state::Tables;
@@ -32,7 +31,7 @@ pub trait Forget {
 }
 
 /// When keys expire, and with what effect.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ExpiryPlan {
     /// The operator's input.
     pub input: SchemaRef,
@@ -127,7 +126,7 @@ impl Expiring {
 }
 
 fn cannot_forget() -> crate::error::Diagnostic {
-    internal("its keys can't expire")
+    Diagnostic::internal("the operator does not support key expiry")
 }
 
 impl Operator for Expiring {

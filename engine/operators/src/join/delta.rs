@@ -71,7 +71,7 @@ pub(super) struct Delta {
 
 impl Delta {
     /// Appends the side's number to keys with a NULL, so that they equal no key of the other side.
-    pub(super) fn set_apart(&mut self, nulls: &NullBuffer) {
+    pub(super) fn isolate_null_keys(&mut self, nulls: &NullBuffer) {
         self.keys.clear();
         for (row, hash) in self.row_keys.hashes.iter().enumerate() {
             self.keys.push(self.row_keys.key(row), *hash);

@@ -6,8 +6,7 @@ use arrow::compute::take_record_batch;
 use tiderace_storage::{Entry, RecordRef, TableId};
 
 use super::delta::{Delta, Origin};
-use super::internal;
-use super::output::{Parts, Singles};
+use super::output::{Parts, UnpairedRows};
 use super::plan::{Alone, JoinKind, JoinPlan};
 use super::probe::Probe;
 use super::side::{HEADS_BYTES, Side, read_heads};
@@ -16,9 +15,9 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::Keys;
-use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 use crate::state::Tables;
 use crate::state::row_table::{Head, LAYOUT_VERSION};
+use crate::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// With a device, each row of a delta may bring pages of this size into memory.
 const PAGES_OF_A_ROW_BYTES: usize = 128 << 10;
@@ -92,7 +91,7 @@ impl EquiJoin {
         (self.delta.side, self.delta.key_columns, self.delta.value_columns) = (side, keys.to_vec(), values.to_vec());
         self.sides[side].encode(&batch.rows, cx.time_us, &mut self.delta)?;
         if let Some(nulls) = nulls {
-            self.delta.set_apart(&nulls);
+            self.delta.isolate_null_keys(&nulls);
         }
         self.group(Origin::Input, &batch.weights);
         Ok(())
@@ -127,10 +126,10 @@ impl EquiJoin {
     /// Emits the rows with NULL in their keys, if the join emits unmatched rows, and returns the others.
     fn without_null_keys(&self, side: usize, batch: &DeltaBatch, nulls: &NullBuffer, out: &mut Output) -> Result<DeltaBatch> {
         let [keyed, others] = partition(batch, |row| nulls.is_valid(row))?;
-        let mut singles = Singles::new(side, self.plan.sides[side].alone);
-        (0..others.num_rows()).for_each(|row| singles.push(row as u32, row as u32, others.weights.get(row), false));
+        let mut unpaired = UnpairedRows::new(side, self.plan.sides[side].alone);
+        (0..others.num_rows()).for_each(|row| unpaired.push(row as u32, row as u32, others.weights.get(row), false));
         let (keys, values) = others.rows.columns().split_at(self.plan.null_safe.len());
-        singles.emit(&self.plan, keys, values, out)?;
+        unpaired.emit(&self.plan, keys, values, out)?;
         Ok(keyed)
     }
 
@@ -151,7 +150,7 @@ impl EquiJoin {
                     return Ok(progress);
                 }
                 match self.plan.kind {
-                    JoinKind::Pairs | JoinKind::Existence => self.emit_singles(out)?,
+                    JoinKind::Pairs | JoinKind::Existence => self.emit_unpaired(out)?,
                     JoinKind::Intersect { .. } | JoinKind::Except { .. } => self.emit_keys(out)?,
                 }
             }
@@ -189,20 +188,20 @@ impl EquiJoin {
     }
 
     /// Emits the delta's own rows that appear in the result without a partner.
-    fn emit_singles(&self, out: &mut Output) -> Result<()> {
+    fn emit_unpaired(&self, out: &mut Output) -> Result<()> {
         let delta = &self.delta;
         let (alone, counts_matches) = (self.plan.alone_at_once(delta.side), self.plan.counts_matches(delta.side));
         if alone == Alone::Never {
             return Ok(());
         }
-        let mut singles = Singles::new(delta.side, alone);
+        let mut unpaired = UnpairedRows::new(delta.side, alone);
         for group in &delta.groups {
             for change in &delta.changes[group.changes.clone()] {
                 let matches = if counts_matches { change.stored.matches } else { group.heads[1 - delta.side].weight };
-                singles.push(change.row, change.row, change.weight, matches > 0);
+                unpaired.push(change.row, change.row, change.weight, matches > 0);
             }
         }
-        singles.emit(&self.plan, &delta.key_columns, &delta.value_columns, out)
+        unpaired.emit(&self.plan, &delta.key_columns, &delta.value_columns, out)
     }
 
     /// Emits the delta's changes to the result of a set operation.
@@ -250,13 +249,26 @@ impl EquiJoin {
             return Ok(());
         }
         Err(Diagnostic::new(Code::CrossJoinTooLarge, format!("both sides of a join without a key have more than {most} rows"))
-            .hint("add an equality between the sides to its condition, or raise 'join.cross.max-rows'"))
+            .hint("add an equality between the two sides to the join condition, or raise 'join.cross.max-rows'"))
     }
 }
 
 impl Operator for EquiJoin {
     fn tables(&self) -> Option<&Tables> {
         Some(&self.tables)
+    }
+
+    fn save(&self) -> Vec<u64> {
+        let expires = self.plan.sides.iter().any(|side| side.ttl_us.is_some());
+        if expires { self.sides.iter().map(|side| side.timer_offset_us.cast_unsigned()).collect() } else { Vec::new() }
+    }
+
+    fn restore(&mut self, saved: &[u64]) -> Result<()> {
+        // Older checkpoints have no numbers; their rows are taken to have been stored with the present TTL.
+        for (side, offset_us) in self.sides.iter_mut().zip(saved) {
+            side.timer_offset_us = offset_us.cast_signed();
+        }
+        Ok(())
     }
 
     fn waits_for_time(&self) -> bool {
@@ -310,7 +322,7 @@ pub(super) fn partition(batch: &DeltaBatch, is_first: impl Fn(usize) -> bool) ->
     let (first, second) = (0..batch.num_rows() as u32).partition(|row| is_first(*row as usize));
     let take = |rows: Vec<u32>| -> Result<DeltaBatch> {
         let weights = batch.weights.take(&rows);
-        Ok(DeltaBatch::new(take_record_batch(&batch.rows, &UInt32Array::from(rows)).map_err(internal)?, weights))
+        Ok(DeltaBatch::new(take_record_batch(&batch.rows, &UInt32Array::from(rows)).map_err(Diagnostic::internal)?, weights))
     };
     Ok([take(first)?, take(second)?])
 }

@@ -15,6 +15,8 @@ mod output;
 mod plan;
 mod probe;
 mod side;
+#[cfg(test)]
+mod tests;
 mod window;
 
 pub use equi::EquiJoin;
@@ -23,17 +25,13 @@ pub use plan::{Alone, JoinColumn, JoinKind, JoinPlan, JoinSide, JoinWindow, Late
 
 use crate::error::{Code, Diagnostic};
 
-fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
-}
-
 /// The maximum weight of an output row. Far enough below `i64::MAX` that weights can be summed.
 const WEIGHT_MAX: u64 = 1 << 48;
 
 #[inline]
 fn product(a: i64, b: i64) -> crate::error::Result<i64> {
     a.checked_mul(b).filter(|weight| weight.unsigned_abs() <= WEIGHT_MAX).ok_or_else(|| {
-        Diagnostic::new(Code::Overflow, format!("a join gives one row more than {WEIGHT_MAX} times"))
+        Diagnostic::new(Code::Overflow, format!("a join produces the same row more than {WEIGHT_MAX} times"))
             .hint("join on more columns, or aggregate each side first")
     })
 }

@@ -12,8 +12,8 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::ids::NodeId;
 use crate::key;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::state::{Due, RowFormat, Rows, Tables, Timers};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 
 /// Emits the net changes of each epoch at its mark.
 #[derive(Debug)]

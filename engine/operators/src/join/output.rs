@@ -6,11 +6,10 @@ use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOption
 use arrow::compute::{cast, take};
 use arrow::datatypes::SchemaRef;
 
-use super::internal;
 use super::plan::{Alone, JoinColumn, JoinPlan};
 use crate::batch::{DeltaBatch, Weights};
-use crate::error::Result;
-use crate::operators::{Output, PORT_MAIN};
+use crate::error::{Diagnostic, Result};
+use crate::{Output, PORT_MAIN};
 
 /// Columns, and which of their rows are wanted.
 pub(super) type SelectedRows<'a> = (&'a [ArrayRef], &'a UInt32Array);
@@ -36,11 +35,11 @@ impl Parts<'_> {
             };
             let kind = field.data_type();
             let array = match from {
-                Some((arrays, rows)) => take(&arrays[at], rows, None).map_err(internal)?,
+                Some((arrays, rows)) => take(&arrays[at], rows, None).map_err(Diagnostic::internal)?,
                 None => new_null_array(kind, self.keys.1.len()),
             };
             // The sides may hold equal keys in different string layouts.
-            columns.push(if array.data_type() == kind { array } else { cast(&array, kind).map_err(internal)? });
+            columns.push(if array.data_type() == kind { array } else { cast(&array, kind).map_err(Diagnostic::internal)? });
         }
         Ok(columns)
     }
@@ -56,11 +55,14 @@ impl Parts<'_> {
 
 pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, weights: Weights) -> Result<DeltaBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(weights.len()));
-    Ok(DeltaBatch::new(RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(internal)?, weights))
+    Ok(DeltaBatch::new(
+        RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(Diagnostic::internal)?,
+        weights,
+    ))
 }
 
 /// Rows of one side that are emitted without a partner.
-pub(super) struct Singles {
+pub(super) struct UnpairedRows {
     side: usize,
     alone: Alone,
     key_rows: Vec<u32>,
@@ -69,7 +71,7 @@ pub(super) struct Singles {
     marks: Vec<bool>,
 }
 
-impl Singles {
+impl UnpairedRows {
     pub(super) fn new(side: usize, alone: Alone) -> Self {
         Self { side, alone, key_rows: Vec::new(), value_rows: Vec::new(), weights: Vec::new(), marks: Vec::new() }
     }

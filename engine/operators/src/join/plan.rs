@@ -2,7 +2,7 @@
 
 use arrow::datatypes::SchemaRef;
 
-use crate::operators::chain::FusedChain;
+use crate::chain::FusedChain;
 use crate::state::Consistency;
 use crate::state::row_table::{Placement, RowLayout};
 
@@ -79,7 +79,7 @@ pub enum JoinColumn {
 }
 
 /// One input.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct JoinSide {
     /// The key's columns, then the values, then columns used only in late-row output.
     pub input: SchemaRef,
@@ -94,7 +94,7 @@ pub struct JoinSide {
 }
 
 /// The join condition beyond key equality.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Residual {
     /// The columns that it reads.
     pub columns: Vec<JoinColumn>,
@@ -105,7 +105,7 @@ pub struct Residual {
 }
 
 /// The window of a window join.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct JoinWindow {
     /// The column of the key that is the window's end.
     pub end: usize,
@@ -116,7 +116,7 @@ pub struct JoinWindow {
 }
 
 /// The late rows of both sides as one stream.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct LateRows {
     /// For each column its index in each side's input; it is NULL in rows of a side that lacks it.
     pub columns: Vec<[Option<usize>; 2]>,
@@ -125,7 +125,7 @@ pub struct LateRows {
 }
 
 /// A join.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct JoinPlan {
     /// Which rows are emitted.
     pub kind: JoinKind,
@@ -167,7 +167,7 @@ impl JoinPlan {
     }
 
     /// Whether only the presence of a side's rows matters, not their multiplicity.
-    pub(super) fn is_witness(&self, side: usize) -> bool {
+    pub(super) fn is_existence_only(&self, side: usize) -> bool {
         self.kind == JoinKind::Existence && self.sides[side].alone == Alone::Never
     }
 
@@ -188,7 +188,7 @@ impl JoinPlan {
         let expires = side.ttl_us.is_some();
         let placement = if side.values == 0 && side.alone == Alone::Never && !self.visits_pairs() && !expires {
             Placement::Counted
-        } else if side.append_only && !expires && !self.is_witness(at) {
+        } else if side.append_only && !expires && !self.is_existence_only(at) {
             Placement::Appended
         } else {
             Placement::Hashed

@@ -10,17 +10,17 @@ use arrow::datatypes::UInt32Type;
 use tiderace_storage::RecordRef;
 
 use super::delta::{Delta, Group};
-use super::output::{Parts, Singles, batch};
+use super::output::{Parts, UnpairedRows, batch};
 use super::plan::{Alone, JoinKind, JoinPlan, Residual};
 use super::product;
 use super::side::Side;
 use crate::batch::Weights;
+use crate::chain::ChainCx;
 use crate::error::Result;
+use crate::failures::Failures;
 use crate::key::Keys;
-use crate::operators::chain::ChainCx;
-use crate::operators::failures::Failures;
-use crate::operators::{OpCx, Output, Progress, SLICE_BYTES, SLICE_ROWS};
 use crate::state::row_table::Key;
+use crate::{OpCx, Output, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// How many chunks are looked up at once.
 const LOADED_CHUNKS_MAX: usize = 1024;
@@ -117,25 +117,25 @@ impl Probe {
         let table = other.rows.open(cx.shard);
         self.records.clear();
         table.find(&self.names.as_batch(), &mut self.records);
-        let (layout, is_witness) = (other.rows.layout(), plan.is_witness(side));
+        let (layout, is_existence_only) = (other.rows.layout(), plan.is_existence_only(side));
         let (mut rows, mut loaded_bytes) = (Vec::with_capacity(self.places.len()), 0);
-        for (chunk, (place, record)) in self.places.iter().zip(&self.records).enumerate() {
+        for (chunk, (change_at, record)) in self.places.iter().zip(&self.records).enumerate() {
             if rows.len() >= SLICE_ROWS || loaded_bytes >= SLICE_BYTES {
-                next = *place;
+                next = *change_at;
                 break;
             }
             let Some(record) = record else { continue };
-            let (group, key_bytes) = (&delta.groups[place.0], delta.keys.key(place.0).len());
+            let (group, key_bytes) = (&delta.groups[change_at.0], delta.keys.key(change_at.0).len());
             for row in layout.rows(table.value(*record)) {
                 let (matches, gained) =
                     if layout.counts_matches { (row.counts.matches, 0) } else { (group.heads[delta.side].weight, group.weight) };
                 let bytes = key_bytes + row.bytes.len();
                 self.partners.push(Partner {
-                    group: place.0 as u32,
+                    group: change_at.0 as u32,
                     chunk: chunk as u32,
                     end: row.end as u32,
                     bytes: bytes as u32,
-                    weight: if is_witness { 1 } else { row.counts.weight },
+                    weight: if is_existence_only { 1 } else { row.counts.weight },
                     matches,
                     gained,
                 });
@@ -245,16 +245,16 @@ impl Probe {
                 });
             }
         }
-        let mut singles = Singles::new(side, plan.alone_at_once(side));
+        let mut unpaired = UnpairedRows::new(side, plan.alone_at_once(side));
         for (at, partner) in self.partners.iter().enumerate() {
             let (before, after) = (partner.matches > 0, partner.matches + partner.gained > 0);
             if before != after {
                 let key_row = delta.groups[partner.group as usize].row;
-                singles.push(key_row, at as u32, -partner.weight, before);
-                singles.push(key_row, at as u32, partner.weight, after);
+                unpaired.push(key_row, at as u32, -partner.weight, before);
+                unpaired.push(key_row, at as u32, partner.weight, after);
             }
         }
-        singles.emit(plan, &delta.key_columns, &self.columns, out)
+        unpaired.emit(plan, &delta.key_columns, &self.columns, out)
     }
 }
 

@@ -8,13 +8,16 @@ use super::plan::JoinPlan;
 use crate::batch::Weights;
 use crate::error::Result;
 use crate::key::{self, KeyCodec, Keys};
-use crate::operators::{OpCx, SLICE_BYTES};
 use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::row_table::{Counts, Head, Key, LAYOUT_VERSION, Placement, RowTable};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+use crate::{OpCx, SLICE_BYTES};
 
 /// A key's record holds the heads of both sides, so that one lookup serves probing and storing.
 pub(super) const HEADS_BYTES: usize = 2 * Head::BYTES;
+
+/// Keeps stored times from saturating, which would lose the arrival time.
+const TIMER_OFFSET_US_MAX: i64 = i64::MAX / 2;
 
 pub(super) fn read_heads(record: Option<&[u8]>) -> [Head; 2] {
     record.map(|bytes| [Head::read(bytes), Head::read(&bytes[Head::BYTES..])]).unwrap_or_default()
@@ -30,10 +33,13 @@ pub(super) struct Side {
     /// A timer for each row: its hash (u64 LE) ‖ key.
     expiry: Timers,
     ttl_us: Option<i64>,
+    /// What is added to a row's arrival time to give its stored time: the TTL of the job's first run. It never changes, so that a
+    /// later TTL applies to all rows without rewriting them.
+    pub timer_offset_us: i64,
     /// Whether the arrival time is appended to a row's values, so that equal rows expire one by one. A delete couldn't find such
     /// a row.
     stamps_rows: bool,
-    is_witness: bool,
+    is_existence_only: bool,
     consistency: Consistency,
     name: Vec<u8>,
     unstamped: Rows,
@@ -52,8 +58,9 @@ impl Side {
             early_deletes: tables.timers(&format!("{name} early deletes"), LAYOUT_VERSION),
             expiry: tables.timers(&format!("{name} expiry"), LAYOUT_VERSION),
             ttl_us: side.ttl_us,
-            stamps_rows: side.ttl_us.is_some() && side.append_only && !plan.is_witness(at),
-            is_witness: plan.is_witness(at),
+            timer_offset_us: side.ttl_us.map_or(0, |ttl_us| ttl_us.min(TIMER_OFFSET_US_MAX)),
+            stamps_rows: side.ttl_us.is_some() && side.append_only && !plan.is_existence_only(at),
+            is_existence_only: plan.is_existence_only(at),
             // A missing row may have expired.
             consistency: if side.ttl_us.is_some() { Consistency::Lenient } else { plan.consistency },
             name: Vec::new(),
@@ -102,8 +109,8 @@ impl Side {
         for (at, group) in delta.groups.iter_mut().enumerate() {
             let key = Key::of(&delta.keys, at);
             let mut end = group.changes.start;
-            for place in group.changes.clone() {
-                let mut change = delta.changes[place];
+            for change_at in group.changes.clone() {
+                let mut change = delta.changes[change_at];
                 let row = delta.rows.row(change.row as usize);
                 let table = self.rows.open(cx.shard);
                 change.stored = self.rows.get(table, key, group.heads[delta.side], row);
@@ -117,7 +124,7 @@ impl Side {
                     }
                 }
                 let (before, after) = (change.stored.weight, change.stored.weight + change.weight);
-                change.effect = if self.is_witness { after.min(1) - before.min(1) } else { change.weight };
+                change.effect = if self.is_existence_only { after.min(1) - before.min(1) } else { change.weight };
                 if change.weight != 0 {
                     delta.changes[end] = change;
                     end += 1;
@@ -143,11 +150,11 @@ impl Side {
             let hashes: Vec<u64> = delta.groups.iter().enumerate().map(first_written).collect();
             for (at, group) in delta.groups.iter_mut().enumerate().filter(|(_, group)| !group.changes.is_empty()) {
                 table.prefetch(&hashes[at..]);
-                let rows = group.changes.clone().map(|place| {
-                    if let Some(coming) = delta.changes.get(place + ROWS_AHEAD) {
+                let rows = group.changes.clone().map(|change_at| {
+                    if let Some(coming) = delta.changes.get(change_at + ROWS_AHEAD) {
                         prefetch(delta.rows.row(coming.row as usize));
                     }
-                    let new = &delta.changes[place];
+                    let new = &delta.changes[change_at];
                     (delta.rows.row(new.row as usize), Counts { weight: new.weight, ..new.stored })
                 });
                 self.rows.append(table, Key::of(&delta.keys, at), &mut group.heads[delta.side], rows);
@@ -159,15 +166,13 @@ impl Side {
             for change in &delta.changes[group.changes.clone()] {
                 let row = delta.rows.row(change.row as usize);
                 let mut counts = Counts { weight: change.stored.weight + change.weight, ..change.stored };
-                if let Some(ttl_us) = self.ttl_us
-                    && (change.weight > 0 || counts.weight == 0)
-                {
+                if self.ttl_us.is_some() && (change.weight > 0 || counts.weight == 0) {
                     let name = concat(&mut self.name, &[&key::hash(row).to_le_bytes(), key.bytes]);
                     if change.stored.weight > 0 {
                         self.expiry.cancel(cx.shard, counts.expiry_us, key.hash, name);
                     }
                     if counts.weight > 0 {
-                        counts.expiry_us = cx.time_us.saturating_add(ttl_us);
+                        counts.expiry_us = cx.time_us.saturating_add(self.timer_offset_us);
                         self.expiry.set(cx.shard, counts.expiry_us, key.hash, name, &[]);
                     }
                 }
@@ -203,12 +208,13 @@ impl Side {
     ) -> Option<Weights> {
         /// Take only a few timers at a time, as the size of their rows is unknown.
         const STEP: usize = 32;
-        self.expiry.earliest(shard).filter(|earliest| *earliest <= now_us)?;
+        let through_us = now_us.saturating_add(self.timer_offset_us.saturating_sub(self.ttl_us?));
+        self.expiry.earliest(shard).filter(|earliest| *earliest <= through_us)?;
         delta.row_keys.clear();
         delta.rows.clear();
         let (mut weights, mut more) = (Vec::new(), true);
         while more && weights.len() < max && delta.rows.byte_len() + delta.row_keys.bytes.len() < SLICE_BYTES {
-            more = self.expiry.take_due(shard, now_us, STEP, &mut self.due);
+            more = self.expiry.take_due(shard, through_us, STEP, &mut self.due);
             for (at, time_us) in self.due.times.iter().enumerate() {
                 let (row_hash, bytes) = split_number(self.due.keys.key(at));
                 let key = Key { bytes, hash: self.due.keys.hashes[at] };

@@ -8,14 +8,14 @@ use tiderace_storage::{Shard, TableId};
 
 use super::delta::Delta;
 use super::equi::{partition, step_rows};
-use super::output::{Singles, batch};
+use super::output::{UnpairedRows, batch};
 use super::plan::{JoinPlan, JoinWindow};
 use super::side::{HEADS_BYTES, Side, read_heads};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
-use crate::operators::{EpochMark, OpCx, Output, PORT_LATE, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
 use crate::state::row_table::{Head, Key, LAYOUT_VERSION};
 use crate::state::{Due, Rows, Tables, Timers, hash_of_part};
+use crate::{EpochMark, OpCx, Output, PORT_LATE, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
 
 /// The keys of the open windows. A window's end is part of the join's key.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Windows {
         if !cx.fetch(self.heads, HEADS_BYTES, &self.closing.keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
-        let mut waited = [0, 1].map(|side| (Singles::new(side, plan.sides[side].alone), Rows::default()));
+        let mut waited = [0, 1].map(|side| (UnpairedRows::new(side, plan.sides[side].alone), Rows::default()));
         let (first, mut visited, mut bytes) = (self.closed, 0, 0);
         let first_chunks: Vec<u64> = self.closing.keys.hashes[first..].iter().map(|hash| hash_of_part(*hash, 0)).collect();
         while self.closed < self.closing.len() && visited < SLICE_ROWS && bytes < SLICE_BYTES {
@@ -108,7 +108,7 @@ impl Windows {
                 continue;
             };
             heads[side].chunks -= 1;
-            let (stored, alone, (singles, rows)) = (&mut sides[side].rows, plan.sides[side].alone, &mut waited[side]);
+            let (stored, alone, (unpaired, rows)) = (&mut sides[side].rows, plan.sides[side].alone, &mut waited[side]);
             let (table, layout) = (stored.open(cx.shard), stored.layout());
             let chunk = stored.read(table, key, heads[side].chunks);
             (visited, bytes) = (visited + 1, bytes + chunk.len());
@@ -116,7 +116,7 @@ impl Windows {
                 for row in layout.rows(chunk) {
                     let matches = if layout.counts_matches { row.counts.matches } else { heads[1 - side].weight };
                     if alone.shows(matches > 0) {
-                        singles.push((self.closed - first) as u32, rows.len() as u32, row.counts.weight, matches > 0);
+                        unpaired.push((self.closed - first) as u32, rows.len() as u32, row.counts.weight, matches > 0);
                         rows.push(row.bytes);
                     }
                     (visited, bytes) = (visited + 1, bytes + key.bytes.len());
@@ -124,9 +124,9 @@ impl Windows {
             }
             stored.remove(table, key, heads[side].chunks);
         }
-        for (side, (singles, rows)) in sides.iter().zip(waited).filter(|(_, (_, rows))| !rows.is_empty()) {
+        for (side, (unpaired, rows)) in sides.iter().zip(waited).filter(|(_, (_, rows))| !rows.is_empty()) {
             let keys = (first..self.closing.len().min(self.closed + 1)).map(|at| self.closing.keys.key(at));
-            singles.emit(plan, &side.codec.decode(keys)?, &side.format.decode_columns(rows.iter())?, out)?;
+            unpaired.emit(plan, &side.codec.decode(keys)?, &side.format.decode_columns(rows.iter())?, out)?;
         }
         Ok(Progress::More)
     }

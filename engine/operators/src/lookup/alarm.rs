@@ -4,18 +4,17 @@ use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use crate::error::Result;
-use crate::operators::time_join::internal;
+use crate::error::{Diagnostic, Result};
 
 /// Returns numbers after the delay, and wakes the thread that created it. Its owner bounds how many are set.
 pub(super) struct Alarm {
     set: Sender<u64>,
-    rung: Receiver<u64>,
+    last_fired: Receiver<u64>,
 }
 
 impl Alarm {
     pub(super) fn start(delay: Duration) -> Result<Self> {
-        let ((set, numbers), (ring, rung), core) = (channel(), channel(), std::thread::current());
+        let ((set, numbers), (ring, last_fired), core) = (channel(), channel(), std::thread::current());
         let work = move || {
             let mut waiting = VecDeque::<(Instant, u64)>::new();
             loop {
@@ -33,8 +32,8 @@ impl Alarm {
                 }
             }
         };
-        std::thread::Builder::new().name("lookup-alarm".into()).spawn(work).map_err(internal)?;
-        Ok(Self { set, rung })
+        std::thread::Builder::new().name("lookup-alarm".into()).spawn(work).map_err(Diagnostic::internal)?;
+        Ok(Self { set, last_fired })
     }
 
     pub(super) fn set(&self, number: u64) {
@@ -43,7 +42,7 @@ impl Alarm {
     }
 
     /// The next number whose delay has elapsed.
-    pub(super) fn rung(&self) -> Option<u64> {
-        self.rung.try_recv().ok()
+    pub(super) fn last_fired(&self) -> Option<u64> {
+        self.last_fired.try_recv().ok()
     }
 }

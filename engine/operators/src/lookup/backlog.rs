@@ -11,10 +11,10 @@ use std::ops::Bound;
 use arrow::datatypes::SchemaRef;
 use tiderace_storage::{Shard, TableId};
 
+use crate::Watermark;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
-use crate::operators::Watermark;
-use crate::operators::rank::{damaged, take_bytes, take_count, take_i64};
+use crate::rank::{damaged, take_bytes, take_count, take_i64};
 use crate::state::{RowFormat, Rows, Tables, push_varint};
 
 /// Rows that are looked up together.

@@ -24,10 +24,9 @@ use crate::connect::lookup::{Caching, KEYS_MAX};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
-use crate::operators::rank::take_delta;
-use crate::operators::time_join::internal;
-use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, Watermark};
+use crate::rank::take_delta;
 use crate::state::Tables;
+use crate::{EpochMark, OpCx, Operator, Output, Port, Progress, SLICE_BYTES, Watermark};
 
 /// Connections per core for asynchronous lookups.
 const CONNECTIONS: usize = 4;
@@ -138,7 +137,7 @@ impl DeferredLookup {
     /// Collects available answers, and sends the queries that are due.
     fn poll(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
         let plan = &self.plan;
-        self.unasked.extend(std::iter::from_fn(|| self.delayed.rung()));
+        self.unasked.extend(std::iter::from_fn(|| self.delayed.last_fired()));
         if let Some(loader) = &self.loader
             && let Some((loaded, rejected)) = loader.newest().map_err(|e| plan.of_table(e))?
         {
@@ -149,7 +148,7 @@ impl DeferredLookup {
             }
         }
         let Access::ByKey { asked: columns, .. } = &plan.access else { return Ok(()) };
-        let looks = self.watch.rung().inspect(|number| self.watch.set(*number)).is_some();
+        let looks = self.watch.last_fired().inspect(|number| self.watch.set(*number)).is_some();
         for connection in &mut self.connections {
             connection.unanswered_checks += u32::from(looks && !connection.asked.is_empty());
             while let Some(answer) = connection.lookup_thread.answer().map_err(|e| plan.of_table(e))? {
@@ -159,8 +158,8 @@ impl DeferredLookup {
                 plan.reject(answer.rejected, cx)?;
             }
             if connection.unanswered_checks > CHECKS_PER_TIMEOUT {
-                let error = Diagnostic::new(Code::SourceUnavailable, format!("no answer within {:?}", self.deferral.timeout));
-                return Err(plan.of_table(error.hint("look at the database, or raise 'timeout' in the hint LOOKUP")));
+                let error = Diagnostic::new(Code::SourceUnavailable, format!("no response within {:?}", self.deferral.timeout));
+                return Err(plan.of_table(error.hint("check the database, or raise 'timeout' in the LOOKUP hint")));
             }
         }
         while let Some(free) = self.connections.iter_mut().min_by_key(|connection| connection.asked.len())
@@ -175,7 +174,7 @@ impl DeferredLookup {
     }
 
     /// Marks an answered batch as ready, or delays it to retry its misses. Returns the rows that needn't wait for the retry.
-    fn judge(&mut self, number: u64, index: Arc<Index>) -> Result<Option<Probe>> {
+    fn check_answer(&mut self, number: u64, index: Arc<Index>) -> Result<Option<Probe>> {
         let Waiting { batch, attempts, .. } = &self.backlog.batches()[&number];
         self.codec.encode(&batch.rows, &mut self.keys)?;
         let firsts: Vec<_> = (0..batch.num_rows()).map(|row| index.first(&self.keys, row)).collect();
@@ -211,7 +210,7 @@ impl DeferredLookup {
             {
                 self.probe = self.backlog.take(number).map(|waiting| Probe::new(waiting.batch, index, firsts));
             } else if let Some((number, index)) = self.answered.pop_front() {
-                self.probe = self.judge(number, index)?;
+                self.probe = self.check_answer(number, index)?;
             } else {
                 return Ok(false);
             }
@@ -254,7 +253,7 @@ impl Operator for DeferredLookup {
     }
 
     fn on_delta(&mut self, _port: Port, _batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
-        Err(internal("a lookup takes rows by on_part, as it may have to wait"))
+        Err(Diagnostic::internal("a lookup join must be called through on_part, as it may have to wait"))
     }
 
     fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {

@@ -6,12 +6,12 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use crate::batch::DeltaBatch;
+use crate::chain::{ChainCx, FusedChain};
 use crate::connect::Rejected;
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
-use crate::operators::chain::{ChainCx, FusedChain};
-use crate::operators::time_join::{JoinInput, assemble, internal};
-use crate::operators::{RowAccounts, RowPolicy, Watermark};
+use crate::time_join::{JoinInput, assemble};
+use crate::{RowAccounts, RowPolicy, Watermark};
 
 /// Marks the end of a chain.
 const END: u32 = u32::MAX;
@@ -65,7 +65,7 @@ impl Index {
 }
 
 /// How the rows of a connector become the right side of a join.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct TableRows {
     /// The table's name, for messages.
     pub name: String,
@@ -93,6 +93,6 @@ impl TableRows {
 
     /// Indexes the output of [`Self::compute`].
     pub(super) fn index(&self, parts: &[RecordBatch]) -> Result<Index> {
-        Index::new(concat_batches(&self.input.schema, parts).map_err(internal)?, &self.input)
+        Index::new(concat_batches(&self.input.schema, parts).map_err(Diagnostic::internal)?, &self.input)
     }
 }

@@ -18,9 +18,9 @@ use crate::connect::lookup::{LookupOptions, LookupRef};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::NodeId;
 use crate::key::{KeyCodec, Keys};
-use crate::operators::time_join::{Condition, JoinInput, assemble, internal, step_rows, taken};
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowPolicy, SLICE_ROWS};
 use crate::state::{Consistency, Tables};
+use crate::time_join::{Condition, JoinInput, assemble, step_rows, taken};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, RowPolicy, SLICE_ROWS};
 
 /// A core accepts no further batch while this many of its rows wait for answers.
 pub(super) const WAITING_ROWS_MAX: usize = 2 * SLICE_ROWS;
@@ -168,9 +168,10 @@ impl LookupJoin {
             Backend::Loader(loader) => {
                 let Some((loaded, rejected)) = loader.newest().map_err(of_table)? else { return Ok(()) };
                 if self.plan.retractions == Retractions::SameTable && *self.digest.get_or_insert(loaded.digest) != loaded.digest {
-                    let message = "it has changed since the checkpoint, so rows that were joined with it can't be retracted";
+                    let message =
+                        "the table has changed since the checkpoint, so rows that were joined with it cannot be retracted";
                     return Err(of_table(
-                        Diagnostic::new(Code::CheckpointMismatch, message).hint("put back the rows that it had"),
+                        Diagnostic::new(Code::CheckpointMismatch, message).hint("restore the table's previous contents"),
                     ));
                 }
                 self.index = Some((loaded.index, usize::MAX));
@@ -325,7 +326,7 @@ impl Operator for LookupJoin {
     }
 
     fn on_delta(&mut self, _port: Port, _batch: DeltaBatch, _cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
-        Err(internal("a lookup takes rows by on_part, as it may have to wait"))
+        Err(Diagnostic::internal("a lookup join must be called through on_part, as it may have to wait"))
     }
 
     fn on_part(&mut self, _port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {

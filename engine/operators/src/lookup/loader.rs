@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::index::{Index, TableRows};
 use super::retry::{Owner, Retry};
+use crate::SLICE_ROWS;
 use crate::batch::values_bytes;
 use crate::connect::lookup::{CACHE_SIZE, Caching, LookupOptions};
 use crate::connect::{CoreInit, Rejected, SourceEvent, SourcePoll, SourceRef};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 use crate::key;
-use crate::operators::SLICE_ROWS;
 use crate::state::{RowFormat, Rows};
 
 /// The default polling interval for a table that can report changes.
@@ -148,7 +148,7 @@ impl Reader {
         let read = self.read(snapshot.as_ref().map_or(&self.table.source, |snapshot| &snapshot.source), retry);
         let version = snapshot.map(|snapshot| snapshot.version);
         if self.version()? != version {
-            return Err(Diagnostic::new(Code::SourceUnavailable, "it changed while it was read")
+            return Err(Diagnostic::new(Code::SourceUnavailable, "the table changed while it was being read")
                 .hint("write a new file under a hidden name, then rename it"));
         }
         let (loaded, rejected) = read?;
@@ -177,9 +177,10 @@ impl Reader {
                 rejected.append(&mut batch.rejected);
             }
             if bytes > self.options.bytes_max {
-                let message = format!("it takes more than {} bytes of memory", self.options.bytes_max);
-                return Err(Diagnostic::new(Code::LookupTooLarge, message)
-                    .hint(format!("raise its option '{CACHE_SIZE}', or write a plain JOIN, whose state may be on disk")));
+                let message = format!("the table needs more than {} bytes of memory", self.options.bytes_max);
+                return Err(Diagnostic::new(Code::LookupTooLarge, message).hint(format!(
+                    "raise the table's '{CACHE_SIZE}' option, or use a regular JOIN, whose state can spill to disk"
+                )));
             }
         }
         let mut digest = 0u64;

@@ -17,8 +17,8 @@ use crate::connect::Rejected;
 use crate::connect::lookup::{ANSWER_BYTES_MAX, KEYS_MAX, LookupClient, LookupOptions, LookupRef};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
-use crate::operators::time_join::{JoinInput, assemble, internal, taken};
 use crate::state::{RowFormat, Rows};
+use crate::time_join::{JoinInput, assemble, taken};
 
 /// Maximum outstanding batches per core.
 pub(super) const BATCHES_MAX: usize = 256;
@@ -92,7 +92,7 @@ impl LookupThread {
         match self.answers.try_recv() {
             Ok(answer) => answer.map(Some),
             Err(TryRecvError::Empty) => Ok(None),
-            Err(TryRecvError::Disconnected) => Err(internal("the thread that asks the table has ended")),
+            Err(TryRecvError::Disconnected) => Err(Diagnostic::internal("the lookup thread has stopped")),
         }
     }
 }
@@ -114,7 +114,8 @@ impl Client {
         let columns = self.key_schema.fields().iter().enumerate().map(|(at, field)| {
             cast(&concat(&batches.iter().map(|keys| keys[at].as_ref()).collect::<Vec<_>>())?, field.data_type())
         });
-        RecordBatch::try_new(self.key_schema.clone(), columns.collect::<Result<_, _>>().map_err(internal)?).map_err(internal)
+        RecordBatch::try_new(self.key_schema.clone(), columns.collect::<Result<_, _>>().map_err(Diagnostic::internal)?)
+            .map_err(Diagnostic::internal)
     }
 
     fn answer(&mut self, batches: &[Vec<ArrayRef>], retry: &Retry) -> Result<Answer> {
@@ -138,7 +139,7 @@ impl Client {
             let found = Index::new(retry.run(|| self.find(&question))?, &self.found)?;
             self.format.encode(&found.rows, &mut encoded)?;
             if all.byte_len() - cached_bytes + encoded.byte_len() > ANSWER_BYTES_MAX {
-                let message = format!("its rows for {} keys take more than {ANSWER_BYTES_MAX} bytes", missing.len());
+                let message = format!("the rows for {} keys exceed {ANSWER_BYTES_MAX} bytes", missing.len());
                 return Err(Diagnostic::new(Code::LookupTooLarge, message)
                     .hint("join on a key that has fewer rows, or select fewer columns"));
             }

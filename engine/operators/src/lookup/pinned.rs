@@ -10,9 +10,9 @@ use super::index::Index;
 use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::key::{self, Keys};
-use crate::operators::time_join::{assemble, damaged, taken};
-use crate::operators::{OpCx, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Consistency, RowFormat, Rows, Tables, hash_under, push_varint, take_varint};
+use crate::time_join::{assemble, damaged, taken};
+use crate::{OpCx, SLICE_BYTES, SLICE_ROWS};
 
 /// Stored lookup results, by left row.
 pub(super) struct Pinned {

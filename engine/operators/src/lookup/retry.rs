@@ -5,7 +5,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync
 use std::time::Duration;
 
 use crate::error::{Class, Code, Diagnostic, Result};
-use crate::operators::time_join::internal;
 
 /// The pause before the first retry; it doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(100);
@@ -24,7 +23,10 @@ impl Retry {
     /// Starts a detached thread: a core must not wait for a connection's timeout.
     pub(super) fn spawn(retries_max: u64, work: impl FnOnce(&Self) + Send + 'static) -> Result<Owner> {
         let (sender, owner) = sync_channel(0);
-        std::thread::Builder::new().name("lookup".into()).spawn(move || work(&Self { owner, retries_max })).map_err(internal)?;
+        std::thread::Builder::new()
+            .name("lookup".into())
+            .spawn(move || work(&Self { owner, retries_max }))
+            .map_err(Diagnostic::internal)?;
         Ok(sender)
     }
 
@@ -35,7 +37,11 @@ impl Retry {
 
     /// Fails when the join is gone.
     pub(super) fn check(&self) -> Result<()> {
-        if self.owner.try_recv() == Err(TryRecvError::Empty) { Ok(()) } else { Err(internal("it has ended")) }
+        if self.owner.try_recv() == Err(TryRecvError::Empty) {
+            Ok(())
+        } else {
+            Err(Diagnostic::internal("the lookup join has stopped"))
+        }
     }
 
     /// Retries `attempt` after transient errors. A panic of a connector becomes an error, or the cores would wait forever.
@@ -43,7 +49,7 @@ impl Retry {
         let (mut retries, mut pause) = (0, PAUSE);
         loop {
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut attempt));
-            match done.unwrap_or_else(|_| Err(Diagnostic::new(Code::Internal, "its connector panicked"))) {
+            match done.unwrap_or_else(|_| Err(Diagnostic::new(Code::Internal, "the connector panicked"))) {
                 Err(error) if error.class() == Class::Retryable && retries < self.retries_max && self.pause(pause) => {
                     (retries, pause) = (retries + 1, PAUSE_MAX.min(pause * 2));
                 }

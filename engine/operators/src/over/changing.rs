@@ -18,14 +18,14 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::Keys;
-use crate::operators::rank::counted::{CountedRow, CountedRows};
-use crate::operators::rank::gathered::Gathered;
-use crate::operators::rank::partitions::Partitions;
-use crate::operators::rank::pending_retractions::PendingRetractions;
-use crate::operators::rank::slots::{overflow, push_part};
-use crate::operators::rank::{Clock, batch_of, internal, take_rows};
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
+use crate::rank::counted::{CountedRow, CountedRows};
+use crate::rank::gathered::Gathered;
+use crate::rank::partitions::Partitions;
+use crate::rank::pending_retractions::PendingRetractions;
+use crate::rank::slots::{overflow, push_part};
+use crate::rank::{Clock, batch_of, take_rows};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// Maximum rows of one partition recomputed at once; all of them are held in memory.
 pub const RECOMPUTED_ROWS_MAX: u64 = 1_000_000;
@@ -87,10 +87,12 @@ impl RowRanges {
     fn push(&mut self, order: &[u8], row: &[u8], counts: [u64; 2]) -> Result<()> {
         self.copies = self.copies.saturating_add(counts[0].max(counts[1]));
         if self.copies > RECOMPUTED_ROWS_MAX || self.rows.byte_len() + row.len() > RECOMPUTED_BYTES_MAX {
-            let what =
-                format!("an OVER window must compute more than {RECOMPUTED_ROWS_MAX} rows or 1 GiB of one partition at once");
+            let what = format!(
+                "an OVER window would have to recompute more than {RECOMPUTED_ROWS_MAX} rows or 1 GiB of one \
+                     partition at once"
+            );
             return Err(Diagnostic::new(Code::MemoryExceeded, what)
-                .hint("partition it more finely, order it by event time, bound its frame by ROWS, or bound the rank"));
+                .hint("use smaller partitions, order by event time, bound the frame with ROWS, or limit the rank"));
         }
         self.rows.push(row);
         self.counts.push((counts, order != self.last_order));
@@ -116,12 +118,12 @@ impl Sequence for Vec<(u32, Position)> {
         self.len() as i64
     }
 
-    fn position(&mut self, place: i64) -> Result<Position> {
-        Ok(self[place as usize].1)
+    fn position(&mut self, ordinal: i64) -> Result<Position> {
+        Ok(self[ordinal as usize].1)
     }
 
-    fn index(&mut self, place: i64) -> Result<u32> {
-        Ok(self[place as usize].0)
+    fn index(&mut self, ordinal: i64) -> Result<u32> {
+        Ok(self[ordinal as usize].0)
     }
 }
 
@@ -184,7 +186,7 @@ impl ChangingOver {
         let Self { partitions, encoded, counted, changes, stretches, .. } = self;
         let (table, (hash, key)) = (shard.ordered(self.rows), partitions.key(partition));
         let bytes = |row: u32| (partitions.order(row), encoded.row(row as usize));
-        counted.turn_to(hash, key);
+        counted.seek_to(hash, key);
         let mut sorted = partitions.rows(partition).to_vec();
         sorted.sort_unstable_by_key(|row| bytes(*row));
         changes.clear();
@@ -244,7 +246,7 @@ impl ChangingOver {
         if let Some(decimals) = column.as_primitive_opt::<Decimal128Type>() {
             return Ok(decimals.iter().map(|value| value.map_or(null, |value| value * unit)).collect());
         }
-        let numbers = cast(column, &DataType::Int64).map_err(internal)?;
+        let numbers = cast(column, &DataType::Int64).map_err(Diagnostic::internal)?;
         Ok(numbers.as_primitive::<Int64Type>().iter().map(|value| value.map_or(null, |value| i128::from(value) * unit)).collect())
     }
 
@@ -260,7 +262,7 @@ impl ChangingOver {
         // Where the next old and the next new result are.
         let mut next = [0; 2];
         for (time, next) in next.iter_mut().enumerate() {
-            *next = self.evaluator.noted();
+            *next = self.evaluator.pending_rows();
             for (hash, span) in &spans {
                 sequence.clear();
                 let (mut group, mut is_new_group) = (-1, true);
@@ -317,7 +319,7 @@ impl ChangingOver {
         while more && !self.stretches.fill_a_slice() {
             more = self.closing.take_due(cx.shard, complete, 1, &mut due);
             let Some(hash) = due.keys.hashes.first() else { break };
-            self.counted.turn_to(*hash, due.keys.key(0));
+            self.counted.seek_to(*hash, due.keys.key(0));
             self.stretches.begin(*hash);
             for entry in cx.shard.ordered(self.rows).prefix(self.counted.prefix()) {
                 let kept = self.counted.read(entry)?;

@@ -14,8 +14,8 @@ use super::{OverCall, OverFunction, OverPlan};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
 use crate::key::Keys;
-use crate::operators::rank::slots::{Slots, push_part};
-use crate::operators::rank::{batch_of, internal, take_rows};
+use crate::rank::slots::{Slots, push_part};
+use crate::rank::{batch_of, take_rows};
 use crate::state::Tables;
 
 /// How far a partition has been computed.
@@ -91,7 +91,10 @@ impl Evaluator {
     pub(super) fn restore(&mut self, mut saved: &[u64]) -> Result<()> {
         for (_, _, sliding) in &mut self.aggregates {
             let Some((own, rest)) = saved.split_first().and_then(|(count, rest)| rest.split_at_checked(*count as usize)) else {
-                return Err(Diagnostic::new(Code::CheckpointMismatch, "the checkpoint's numbers are not those of this operator"));
+                return Err(Diagnostic::new(
+                    Code::CheckpointMismatch,
+                    "the state saved in the checkpoint does not match this operator",
+                ));
             };
             sliding.slots.aggregates.restore(own)?;
             saved = rest;
@@ -111,7 +114,7 @@ impl Evaluator {
     }
 
     /// How many rows are recorded.
-    pub(super) fn noted(&self) -> usize {
+    pub(super) fn pending_rows(&self) -> usize {
         self.current.len()
     }
 
@@ -128,24 +131,24 @@ impl Evaluator {
         }
         let partition = self.partitions.hashes.len();
         push_part(&mut self.partitions, hash, key, part);
-        for place in cursor.next..end {
+        for ordinal in cursor.next..end {
             for (at, (frame, before)) in self.frames.iter().zip(&mut cursor.frames).enumerate() {
-                let now = frame.slide(before, place, rows)?;
+                let now = frame.slide(before, ordinal, rows)?;
                 if let Some((_, _, sliding)) = self.aggregates.iter_mut().find(|(of, ..)| *of == at) {
                     sliding.step(partition, before, &now, rows)?;
                 }
                 *before = now;
             }
-            let current = rows.index(place)?;
+            let current = rows.index(ordinal)?;
             self.current.push(current);
             for (call, notes) in self.plan.calls.iter().zip(&mut self.notes) {
                 let (frame, count) = (&cursor.frames[notes.frame], rows.count());
                 match call.function {
-                    OverFunction::Place => notes.numbers.push(frame.start + 1),
-                    OverFunction::DenseRank => notes.numbers.push(rows.position(place)?.group + 1),
+                    OverFunction::Cursor => notes.numbers.push(frame.start + 1),
+                    OverFunction::DenseRank => notes.numbers.push(rows.position(ordinal)?.group + 1),
                     OverFunction::PercentRank => notes.shares.push(frame.start as f64 / (count - 1).max(1) as f64),
                     OverFunction::CumeDist => notes.shares.push(frame.end as f64 / count as f64),
-                    OverFunction::Ntile(buckets) => notes.numbers.push(bucket(place, count, buckets) + 1),
+                    OverFunction::Ntile(buckets) => notes.numbers.push(bucket(ordinal, count, buckets) + 1),
                     OverFunction::Value { nth, default, .. } => {
                         let picked = nth.map_or(frame.end - 1, |nth| frame.start.saturating_add(nth));
                         let instead = (1, default.map_or(0, |_| current as usize));
@@ -160,14 +163,14 @@ impl Evaluator {
     }
 
     /// Returns the recorded rows (at least one) with their results. The sequences' indices point into `rows`, whose positions are
-    /// in `places`.
-    pub(super) fn finish(&mut self, shard: &mut Shard, rows: &RecordBatch, places: Vec<i64>) -> Result<Results> {
+    /// in `ordinals`.
+    pub(super) fn finish(&mut self, shard: &mut Shard, rows: &RecordBatch, ordinals: Vec<i64>) -> Result<Results> {
         let mut results: Vec<Option<ArrayRef>> = Vec::new();
         for (call, notes) in self.plan.calls.iter().zip(&mut self.notes) {
             let Notes { numbers, shares, picks, frame } = std::mem::take(notes);
             notes.frame = frame;
             results.push(match call.function {
-                OverFunction::Place | OverFunction::DenseRank | OverFunction::Ntile(_) => {
+                OverFunction::Cursor | OverFunction::DenseRank | OverFunction::Ntile(_) => {
                     Some(Arc::new(Int64Array::from(numbers)))
                 }
                 OverFunction::PercentRank | OverFunction::CumeDist => Some(Arc::new(Float64Array::from(shares))),
@@ -175,12 +178,15 @@ impl Evaluator {
                     let (values, kind) = (rows.column(column), rows.column(column).data_type());
                     let defaults =
                         default.map_or_else(|| Ok(new_null_array(kind, 1)), |default| cast(rows.column(default), kind));
-                    Some(interleave(&[values.as_ref(), defaults.map_err(internal)?.as_ref()], &picks).map_err(internal)?)
+                    Some(
+                        interleave(&[values.as_ref(), defaults.map_err(Diagnostic::internal)?.as_ref()], &picks)
+                            .map_err(Diagnostic::internal)?,
+                    )
                 }
                 OverFunction::Aggregate(_) => None,
             });
         }
-        let numbered = rows.columns().iter().cloned().chain([Arc::new(Int64Array::from(places)) as ArrayRef]).collect();
+        let numbered = rows.columns().iter().cloned().chain([Arc::new(Int64Array::from(ordinals)) as ArrayRef]).collect();
         let numbered = batch_of(&self.plan.numbered_schema(), numbered, rows.num_rows())?;
         let mut failed = vec![None; self.current.len()];
         for (_, calls, sliding) in &mut self.aggregates {
@@ -225,7 +231,7 @@ impl Evaluator {
 }
 
 /// The bucket of a row, from 0. The first buckets have one row more than the others.
-fn bucket(place: i64, count: i64, buckets: i64) -> i64 {
+fn bucket(ordinal: i64, count: i64, buckets: i64) -> i64 {
     let (size, larger) = (count / buckets, count % buckets);
-    if place < larger * (size + 1) { place / (size + 1) } else { (place - larger) / size }
+    if ordinal < larger * (size + 1) { ordinal / (size + 1) } else { (ordinal - larger) / size }
 }

@@ -39,10 +39,10 @@ pub(super) struct Position {
 pub(super) trait Sequence {
     fn count(&self) -> i64;
 
-    fn position(&mut self, place: i64) -> Result<Position>;
+    fn position(&mut self, ordinal: i64) -> Result<Position>;
 
     /// The row's index in the batch that results will be computed from.
-    fn index(&mut self, place: i64) -> Result<u32>;
+    fn index(&mut self, ordinal: i64) -> Result<u32>;
 }
 
 impl Frame {
@@ -52,17 +52,17 @@ impl Frame {
     pub const PEERS: Self = Self { units: FrameUnits::Groups, ..Self::ROW };
 
     /// A row's position in the frame's units.
-    pub(super) fn coordinate(&self, place: i64, rows: &mut impl Sequence) -> Result<i128> {
+    pub(super) fn coordinate(&self, ordinal: i64, rows: &mut impl Sequence) -> Result<i128> {
         Ok(match self.units {
-            FrameUnits::Rows => place.into(),
-            FrameUnits::Groups => rows.position(place)?.group.into(),
-            FrameUnits::Range => rows.position(place)?.value,
+            FrameUnits::Rows => ordinal.into(),
+            FrameUnits::Groups => rows.position(ordinal)?.group.into(),
+            FrameUnits::Range => rows.position(ordinal)?.value,
         })
     }
 
-    /// The frame of the row at `place`, given the previous row's frame. Neither end moves back.
-    pub(super) fn slide(&self, before: &Range<i64>, place: i64, rows: &mut impl Sequence) -> Result<Range<i64>> {
-        let own = self.coordinate(place, rows)?;
+    /// The frame of the row at `ordinal`, given the previous row's frame. Neither end moves back.
+    pub(super) fn slide(&self, before: &Range<i64>, ordinal: i64, rows: &mut impl Sequence) -> Result<Range<i64>> {
+        let own = self.coordinate(ordinal, rows)?;
         // NULL is at distance 0 from NULL, and infinitely far from any value.
         let is_null = own == i128::MIN || own == i128::MAX;
         let bound = |offset: i128| if is_null { own } else { own.saturating_add(offset).clamp(i128::MIN + 1, i128::MAX - 1) };

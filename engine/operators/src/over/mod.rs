@@ -24,10 +24,10 @@ use super::aggregate::AggregateCall;
 use super::rank::Partitioning;
 
 /// What is computed from a row's frame.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum OverFunction {
     /// The position of the frame's first row, from 1: `ROW_NUMBER` over [`Frame::ROW`], `RANK` over [`Frame::PEERS`].
-    Place,
+    Cursor,
     /// `DENSE_RANK`.
     DenseRank,
     /// `PERCENT_RANK`, over [`Frame::PEERS`].
@@ -50,7 +50,7 @@ pub enum OverFunction {
 }
 
 /// A function and its frame.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct OverCall {
     /// The function.
     pub function: OverFunction,
@@ -75,7 +75,7 @@ impl OverCall {
 }
 
 /// The calls of one `PARTITION BY` and `ORDER BY`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct OverPlan {
     /// Partitions and their order.
     pub by: Partitioning,

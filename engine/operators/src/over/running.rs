@@ -15,15 +15,15 @@ use super::OverPlan;
 use super::evaluator::{Cursor, Evaluator};
 use super::frame::{Frame, FrameUnits, Position, Sequence};
 use crate::batch::DeltaBatch;
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
+use crate::expiry::Forget;
 use crate::ids::{CoreId, NodeId};
 use crate::key::Keys;
-use crate::operators::expiry::Forget;
-use crate::operators::rank::partitions::Partitions;
-use crate::operators::rank::slots::{overflow, push_part};
-use crate::operators::rank::{Clock, batch_of, damaged, internal, once_each, take_i64, take_rows};
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
+use crate::rank::partitions::Partitions;
+use crate::rank::slots::{overflow, push_part};
+use crate::rank::{Clock, batch_of, damaged, once_each, take_i64, take_rows};
 use crate::state::{Due, RowFormat, Rows, Tables, Timers, hash_of_part};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 
 /// The operator of `OVER` ordered by time. Each row is emitted once, when no further row can enter its frames.
 ///
@@ -52,7 +52,7 @@ pub struct RunningOver {
 /// The rows that results are computed from: those of the batch, then those read from state.
 #[derive(Default)]
 struct Work {
-    places: Vec<i64>,
+    ordinals: Vec<i64>,
     read: Rows,
     /// The current partition's rows of the batch.
     arrived: Vec<(u32, Position)>,
@@ -108,17 +108,17 @@ struct Partition<'a> {
 
 impl Partition<'_> {
     /// Puts the key of a row into `work.key`; returns its hash.
-    fn address(&mut self, place: i64) -> u64 {
+    fn address(&mut self, ordinal: i64) -> u64 {
         self.work.key.clear();
         self.work.key.extend_from_slice(self.key);
-        self.work.key.extend_from_slice(&place.to_le_bytes());
-        hash_of_part(self.hash, place as u64)
+        self.work.key.extend_from_slice(&ordinal.to_le_bytes());
+        hash_of_part(self.hash, ordinal as u64)
     }
 
-    /// The time that must be complete before no further row can enter a frame of the row at `place`; `i64::MAX` if that depends
+    /// The time that must be complete before no further row can enter a frame of the row at `ordinal`; `i64::MAX` if that depends
     /// on rows, not time.
-    fn complete_at(&mut self, frame: &Frame, place: i64, last: Position) -> Result<i64> {
-        let end = frame.coordinate(place, self)?.saturating_add(frame.end.unwrap_or(i128::MAX));
+    fn complete_at(&mut self, frame: &Frame, ordinal: i64, last: Position) -> Result<i64> {
+        let end = frame.coordinate(ordinal, self)?.saturating_add(frame.end.unwrap_or(i128::MAX));
         Ok(match frame.units {
             FrameUnits::Rows if end < self.count().into() => i64::MIN,
             FrameUnits::Groups if end < last.group.into() => i64::MIN,
@@ -138,29 +138,29 @@ impl Sequence for Partition<'_> {
         self.stored + self.work.arrived.len() as i64
     }
 
-    fn position(&mut self, place: i64) -> Result<Position> {
-        if place >= self.stored {
-            return Ok(self.work.arrived[(place - self.stored) as usize].1);
+    fn position(&mut self, ordinal: i64) -> Result<Position> {
+        if ordinal >= self.stored {
+            return Ok(self.work.arrived[(ordinal - self.stored) as usize].1);
         }
-        let hash = self.address(place);
+        let hash = self.address(ordinal);
         let mut record = self.table.get(hash, &self.work.key).ok_or_else(damaged)?;
         Ok(Position { group: take_i64(&mut record)?, value: take_i64(&mut record)?.into() })
     }
 
-    fn index(&mut self, place: i64) -> Result<u32> {
-        if place >= self.stored {
-            return Ok(self.work.arrived[(place - self.stored) as usize].0);
+    fn index(&mut self, ordinal: i64) -> Result<u32> {
+        if ordinal >= self.stored {
+            return Ok(self.work.arrived[(ordinal - self.stored) as usize].0);
         }
-        let hash = self.address(place);
+        let hash = self.address(ordinal);
         let row = self.table.get(hash, &self.work.key).and_then(|record| record.get(2 * size_of::<i64>()..));
         self.work.read.push(row.ok_or_else(damaged)?);
-        self.work.places.push(place);
-        Ok(self.work.places.len() as u32 - 1)
+        self.work.ordinals.push(ordinal);
+        Ok(self.work.ordinals.len() as u32 - 1)
     }
 }
 
 impl RunningOver {
-    /// The operator of one core, downstream of a [`TimeSort`](crate::operators::rank::TimeSort) with this clock. Without a clock
+    /// The operator of one core, downstream of a [`TimeSort`](crate::rank::TimeSort) with this clock. Without a clock
     /// rows are in arrival order: their time is epoch time, and no two are peers. No call may need all rows.
     pub fn new(plan: &OverPlan, clock: Option<Clock>, node: NodeId, core: CoreId) -> Result<Self> {
         let mut tables = Tables::of(node);
@@ -190,7 +190,8 @@ impl RunningOver {
         let (head, evaluator) = (&mut self.head, &mut self.evaluator);
         let stored = head.count - self.work.arrived.len() as i64;
         // Rows that have waited are emitted in slices.
-        let end_max = head.cursor.next + (self.work.arrived.len() + (2 * SLICE_ROWS).saturating_sub(evaluator.noted())) as i64;
+        let end_max =
+            head.cursor.next + (self.work.arrived.len() + (2 * SLICE_ROWS).saturating_sub(evaluator.pending_rows())) as i64;
         let mut rows = Partition { hash, key, stored, table: shard.point(self.rows, 0), work: &mut self.work };
         let (mut end, mut due_us) = (head.cursor.next, None);
         while end < head.count {
@@ -210,16 +211,16 @@ impl RunningOver {
         let expiry_us = self.plan.range_back().map(|back| clamped(head.last.value.saturating_add(back)));
         let expires = due_us.is_none() && expiry_us.is_some_and(|expiry| expiry <= complete);
         let needed_from = if expires { head.count } else { evaluator.needed_from(&head.cursor) };
-        for place in (kept_from..needed_from.min(stored)).filter(|place| !self.pinned.contains(place)) {
-            let hash = rows.address(place);
+        for ordinal in (kept_from..needed_from.min(stored)).filter(|ordinal| !self.pinned.contains(ordinal)) {
+            let hash = rows.address(ordinal);
             rows.table.remove(hash, &rows.work.key);
         }
-        for place in (stored..head.count).filter(|place| *place >= needed_from || self.pinned.contains(place)) {
-            let (row, position) = rows.work.arrived[(place - stored) as usize];
+        for ordinal in (stored..head.count).filter(|ordinal| *ordinal >= needed_from || self.pinned.contains(ordinal)) {
+            let (row, position) = rows.work.arrived[(ordinal - stored) as usize];
             self.record.clear();
             self.record.extend_from_slice([position.group, position.value as i64].map(i64::to_le_bytes).as_flattened());
             self.record.extend_from_slice(self.encoded.row(row as usize));
-            let hash = rows.address(place);
+            let hash = rows.address(ordinal);
             rows.table.put(hash, &rows.work.key, &self.record);
         }
         self.work.arrived.clear();
@@ -241,12 +242,12 @@ impl RunningOver {
     }
 
     fn emit(&mut self, arrived: Option<&RecordBatch>, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let (places, input) = (std::mem::take(&mut self.work.places), &self.plan.by.input);
-        if self.evaluator.noted() > 0 {
+        let (ordinals, input) = (std::mem::take(&mut self.work.ordinals), &self.plan.by.input);
+        if self.evaluator.pending_rows() > 0 {
             let read = batch_of(input, self.format.decode_columns(self.work.read.iter())?, self.work.read.len())?;
             self.work.read.clear();
-            let rows = concat_batches(input, arrived.into_iter().chain([&read])).map_err(internal)?;
-            let results = self.evaluator.finish(cx.shard, &rows, places)?;
+            let rows = concat_batches(input, arrived.into_iter().chain([&read])).map_err(Diagnostic::internal)?;
+            let results = self.evaluator.finish(cx.shard, &rows, ordinals)?;
             let mut fitting = Vec::with_capacity(results.failed.len());
             for (row, failed) in results.failed.iter().enumerate() {
                 match failed {
@@ -294,7 +295,7 @@ impl Operator for RunningOver {
         let rows = once_each(batch)?;
         self.partitions.group(&rows)?;
         self.format.encode(&rows, &mut self.encoded)?;
-        self.work.places.resize(rows.num_rows(), 0);
+        self.work.ordinals.resize(rows.num_rows(), 0);
         let times = if self.is_by_arrival { &[] } else { self.clock.times(&rows)? };
         // The input is sorted, so all rows before the last one's time have arrived.
         let complete = times.last().unwrap_or(&cx.time_us).saturating_sub(1);
@@ -312,7 +313,7 @@ impl Operator for RunningOver {
                     order.clone_into(&mut head.last_order);
                 }
                 self.work.arrived.push((*row, head.last));
-                self.work.places[*row as usize] = head.count;
+                self.work.ordinals[*row as usize] = head.count;
                 head.count += 1;
             }
             self.advance(*hash, keys.key(partition), complete, cx.shard)?;

@@ -8,12 +8,12 @@ use arrow::compute::interleave;
 use tiderace_storage::{RecordRef, Shard};
 
 use super::frame::Sequence;
+use crate::aggregate::Evaluated;
 use crate::batch::{DeltaBatch, Weights};
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 use crate::key::Keys;
-use crate::operators::aggregate::Evaluated;
-use crate::operators::rank::slots::{Slots, push_part};
-use crate::operators::rank::{internal, take_rows};
+use crate::rank::slots::{Slots, push_part};
+use crate::rank::take_rows;
 
 /// Collects the steps of many partitions, and computes them together.
 #[derive(Debug)]
@@ -45,9 +45,9 @@ impl Sliding {
         }
         if is_first || from != to {
             let begin = self.moved.len();
-            for (places, weight) in [(from.end.max(to.start)..to.end, 1), (from.start..to.start.min(from.end), -1)] {
-                for place in places {
-                    self.moved.push(rows.index(place)?);
+            for (ordinals, weight) in [(from.end.max(to.start)..to.end, 1), (from.start..to.start.min(from.end), -1)] {
+                for ordinal in ordinals {
+                    self.moved.push(rows.index(ordinal)?);
                     self.weights.push(weight);
                 }
             }
@@ -76,7 +76,7 @@ impl Sliding {
         let indices: Vec<(usize, usize)> = self.results.drain(..).map(|step| of_step[step]).collect();
         let columns = (0..self.slots.aggregates.calls()).map(|call| {
             let parts: Vec<&dyn Array> = parts.iter().map(|part| part.columns[call].as_ref()).collect();
-            interleave(&parts, &indices).map_err(internal)
+            interleave(&parts, &indices).map_err(Diagnostic::internal)
         });
         let columns = columns.collect::<Result<_>>()?;
         let failed =

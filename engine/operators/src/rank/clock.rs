@@ -8,11 +8,11 @@ use arrow::datatypes::{Field, Schema, SchemaRef};
 use super::{batch_of, take_delta};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
-use crate::operators::window::{refuse_null_time, timestamps};
-use crate::operators::{EpochMark, OpCx, Output, PORT_LATE, Watermark};
+use crate::window::{refuse_null_time, timestamps};
+use crate::{EpochMark, OpCx, Output, PORT_LATE, Watermark};
 
 /// A time column that an operator waits for. A value is *complete* when no further row with it is expected.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Clock {
     /// The column, a timestamp in µs.
     pub column: usize,

@@ -27,7 +27,7 @@ pub(crate) struct CountedRows {
 }
 
 impl CountedRows {
-    pub(crate) fn turn_to(&mut self, hash: u64, key: &[u8]) {
+    pub(crate) fn seek_to(&mut self, hash: u64, key: &[u8]) {
         ordered_key(&mut self.key, hash, key);
         self.prefix_bytes = self.key.len();
     }

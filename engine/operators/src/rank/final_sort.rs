@@ -5,8 +5,8 @@ use super::{Partitioning, batch_of, damaged, take_i64};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::ids::NodeId;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 
 /// Holds all rows until the input has ended, and emits those that weren't deleted, sorted. A job that is stopped emits none.
 ///

@@ -10,11 +10,11 @@ use super::partitions::Partitions;
 use super::{Partitioning, Ranks, batch_of, once_each, take_i64, take_rows};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
+use crate::expiry::Forget;
 use crate::ids::NodeId;
 use crate::key::Keys;
-use crate::operators::expiry::Forget;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use crate::state::Tables;
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 
 const COUNT_BYTES: usize = 8;
 

@@ -2,9 +2,8 @@
 
 use arrow::compute::concat_batches;
 
-use super::internal;
 use crate::batch::{DeltaBatch, Weights};
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 
 /// The memory limit for buffered batches.
 const BYTES_MAX: usize = 4 << 20;
@@ -40,7 +39,8 @@ impl Gathered {
         } else {
             Weights::from_vec(batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| batch.weights.get(row))).collect())
         };
-        let rows = concat_batches(batches[0].rows.schema_ref(), batches.iter().map(|batch| &batch.rows)).map_err(internal)?;
+        let rows = concat_batches(batches[0].rows.schema_ref(), batches.iter().map(|batch| &batch.rows))
+            .map_err(Diagnostic::internal)?;
         Ok(Some(DeltaBatch::new(rows, weights)))
     }
 }

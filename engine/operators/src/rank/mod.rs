@@ -36,12 +36,8 @@ use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::state::take_varint;
 
-pub(super) fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
-}
-
 pub(super) fn damaged() -> Diagnostic {
-    Diagnostic::new(Code::StateCorrupt, "a record of a partition is missing or too short")
+    Diagnostic::new(Code::StateCorrupt, "a partition's state record is missing or truncated")
 }
 
 /// Takes `N` bytes from the front of a record.
@@ -65,7 +61,7 @@ pub(super) fn take_count(record: &mut &[u8]) -> Result<u64> {
 /// A batch, which may have no columns.
 pub(super) fn batch_of(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(internal)
+    RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(Diagnostic::internal)
 }
 
 /// The rows at `indices`.
@@ -73,7 +69,7 @@ pub(super) fn take_rows(rows: &RecordBatch, indices: &[u32]) -> Result<RecordBat
     if indices.iter().copied().eq(0..rows.num_rows() as u32) {
         return Ok(rows.clone());
     }
-    let columns = take_arrays(rows.columns(), &UInt32Array::from(indices.to_vec()), None).map_err(internal)?;
+    let columns = take_arrays(rows.columns(), &UInt32Array::from(indices.to_vec()), None).map_err(Diagnostic::internal)?;
     batch_of(rows.schema_ref(), columns, indices.len())
 }
 
@@ -87,7 +83,7 @@ pub(super) fn once_each(batch: DeltaBatch) -> Result<RecordBatch> {
     let Weights::Signed(weights) = &batch.weights else { return Ok(batch.rows) };
     let mut indices = Vec::with_capacity(weights.len());
     for (row, weight) in weights.iter().enumerate() {
-        let copies = usize::try_from(*weight).map_err(|_| internal("a row is retracted from input that only grows"))?;
+        let copies = usize::try_from(*weight).map_err(|_| Diagnostic::internal("an append-only input retracts a row"))?;
         indices.extend(std::iter::repeat_n(row as u32, copies));
     }
     take_rows(&batch.rows, &indices)

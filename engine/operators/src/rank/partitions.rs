@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::key::{KeyCodec, KeyGroups, Keys, RowCodec};
 
 /// `PARTITION BY` and `ORDER BY`. Rows are routed by the hash of the keys, or all to one core without keys.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Partitioning {
     /// The columns of the rows.
     pub input: SchemaRef,

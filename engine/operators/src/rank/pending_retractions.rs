@@ -2,8 +2,8 @@
 
 use foldhash::HashMap;
 
+use crate::RowAccounts;
 use crate::error::Result;
-use crate::operators::RowAccounts;
 use crate::state::Consistency;
 
 /// The rows whose count is negative so far in this epoch.

@@ -216,8 +216,8 @@ impl Ranking {
         for entry in self.entries[..count].iter().rev().filter(|entry| entry.count > 0) {
             let [order, row, end] = entry.at;
             if record.len() + (end - order) > RECORD_BYTES_MAX {
-                return Err(Diagnostic::new(Code::MemoryExceeded, "the best rows of one partition take more than 1 GiB")
-                    .hint("ask for fewer ranks or columns, or order by more columns so that fewer rows tie"));
+                return Err(Diagnostic::new(Code::MemoryExceeded, "the top rows of one partition exceed 1 GiB")
+                    .hint("select fewer ranks or columns, or order by more columns so that fewer rows tie"));
             }
             push_varint(record, (row - order) as u64);
             push_varint(record, (end - row) as u64);

@@ -4,13 +4,13 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, SchemaRef};
 use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
+use crate::RowAccounts;
+use crate::aggregate::{AggregateCall, Aggregates, Evaluated};
 use crate::batch::DeltaBatch;
+use crate::chain::refused;
 use crate::error::{Code, Result};
 use crate::ids::CoreId;
 use crate::key::Keys;
-use crate::operators::RowAccounts;
-use crate::operators::aggregate::{AggregateCall, Aggregates, Evaluated};
-use crate::operators::chain::refused;
 use crate::state::{Tables, hash_of_part};
 use crate::types::data_type_name;
 
@@ -23,7 +23,7 @@ pub(crate) fn push_part(keys: &mut Keys, hash: u64, key: &[u8], number: i64) {
 
 /// Rejects a row whose result doesn't fit its type.
 pub(crate) fn overflow(result: &Field, rows: &RecordBatch, row: usize, accounts: &mut RowAccounts) -> Result<()> {
-    let message = format!("`{}` is out of the range of {}", result.name(), data_type_name(result.data_type()));
+    let message = format!("`{}` is out of range for {}", result.name(), data_type_name(result.data_type()));
     accounts.reject(refused(rows, row, &accounts.node, Code::Overflow, message))
 }
 

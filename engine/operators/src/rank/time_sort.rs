@@ -7,8 +7,8 @@ use super::{Clock, Partitioning, batch_of, once_each};
 use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::ids::NodeId;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 use crate::state::{Due, RowFormat, Rows, Tables, Timers};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS};
 
 /// Holds each row until its time is complete. Rows are emitted by time, then in their partition's sort order, then by arrival. A
 /// row whose time is complete when it arrives is late.

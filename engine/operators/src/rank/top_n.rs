@@ -16,13 +16,13 @@ use super::ranking::{Counter, Entry, Placement, Ranking};
 use super::{Clock, Partitioning, RankFunction, Ranks, Ties, batch_of, take_delta, take_rows};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
+use crate::expiry::Forget;
 use crate::ids::NodeId;
-use crate::operators::expiry::Forget;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Consistency, Due, RowFormat, Rows, Tables, Timers};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// A Top-N as the planner sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct TopNPlan {
     /// Partitions and their order.
     pub by: Partitioning,
@@ -229,7 +229,7 @@ impl TopN {
             self.closing.set(shard, window.times(&chosen.rows)?[candidates.start as usize], hash, key, &[]);
         }
         if !self.plan.append_only {
-            self.reserved.turn_to(hash, key);
+            self.reserved.seek_to(hash, key);
         }
         self.sorted.clear();
         self.sorted.extend(candidates);

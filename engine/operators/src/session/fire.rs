@@ -11,11 +11,11 @@ use super::list::Session;
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::Result;
 use crate::key::Keys;
-use crate::operators::rank::slots::{overflow, push_part};
-use crate::operators::rank::{batch_of, take_rows};
-use crate::operators::window::WINDOW_TIME_BEFORE_END_US;
-use crate::operators::{OpCx, Output, PORT_MAIN, Progress, SLICE_BYTES, SLICE_ROWS};
+use crate::rank::slots::{overflow, push_part};
+use crate::rank::{batch_of, take_rows};
 use crate::state::{Due, Rows, time_bytes, time_of};
+use crate::window::WINDOW_TIME_BEFORE_END_US;
+use crate::{OpCx, Output, PORT_MAIN, Progress, SLICE_BYTES, SLICE_ROWS};
 
 /// The sessions of some keys whose timers have fired. It is empty when a mark is done.
 #[derive(Default)]
@@ -100,7 +100,7 @@ impl SessionWindows {
         let (mut rows, mut bytes) = (0, 0);
         self.encoded.clear();
         'sessions: while let Some(fired) = firing.sessions.get(firing.read) {
-            self.counted.turn_to(firing.due.keys.hashes[fired.key], firing.due.keys.key(fired.key));
+            self.counted.seek_to(firing.due.keys.hashes[fired.key], firing.due.keys.key(fired.key));
             let resume = firing.resume.take();
             let first = self.counted.key(&time_bytes(fired.session.start_us), &[]);
             let entries = table.range(Bound::Included(resume.as_deref().unwrap_or(first)), Bound::Unbounded);

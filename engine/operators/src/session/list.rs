@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use crate::error::Result;
-use crate::operators::rank::{take_bytes, take_i64};
+use crate::rank::{take_bytes, take_i64};
 
 /// A session that is still in state.
 #[derive(Clone, Copy, Debug)]

@@ -28,7 +28,7 @@ use crate::key::Keys;
 use crate::state::{RowFormat, Rows, Tables, Timers, time_bytes};
 
 /// Sessions as the planner sees them. The input is append-only.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct SessionPlan {
     /// The keys; there is no order.
     pub by: Partitioning,
@@ -216,7 +216,7 @@ impl SessionWindows {
         let (table, times) = (shard.ordered(self.rows), self.plan.clock.times(&batch.rows)?);
         for partition in 0..self.partitions.count() {
             let (hash, key) = self.partitions.key(partition);
-            self.counted.turn_to(hash, key);
+            self.counted.seek_to(hash, key);
             for at in
                 self.partitions.rows(partition).iter().map(|row| *row as usize).filter(|at| joined.run_of_row[*at].is_some())
             {

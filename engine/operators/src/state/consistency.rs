@@ -1,7 +1,7 @@
 //! The setting `consistency`.
 
 use crate::error::{Code, Diagnostic, Result};
-use crate::operators::{LastRejected, RowAccounts};
+use crate::{LastRejected, RowAccounts};
 
 /// How the delete of a row that was never inserted is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -17,14 +17,15 @@ impl Consistency {
     /// Reports `count` such deletes. After `Ok` the operator ignores them.
     #[cold]
     pub fn missing_row(self, rows: &mut RowAccounts, count: u64) -> Result<()> {
-        const WHAT: &str = "a row was retracted that was never there";
+        const WHAT: &str = "retraction of a row that was never inserted";
         let code = Code::NegativeWeight;
         if count == 0 {
             return Ok(());
         }
         if self == Self::Strict {
             return Err(Diagnostic::new(code, format!("operator `{}`: {WHAT}", rows.node)).hint(
-                "look at what feeds it; for a changelog that begins in the middle, SET 'consistency' = 'lenient' counts such deletes and goes on",
+                "check the operator's input; if the changelog starts midstream, SET 'consistency' = 'lenient' counts \
+                     and ignores such deletes",
             ));
         }
         match rows.rejected.iter_mut().find(|(known, _)| *known == code) {

@@ -15,6 +15,7 @@ pub(crate) mod prefetch;
 mod row_format;
 pub mod row_table;
 mod rows;
+mod table_ids;
 mod tables;
 mod timers;
 mod varint;
@@ -23,6 +24,7 @@ pub use address::{VNODE_BYTES, hash_of_part, hash_under, ordered_key, time_bytes
 pub use consistency::Consistency;
 pub use row_format::RowFormat;
 pub use rows::Rows;
+pub use table_ids::TableIds;
 pub use tables::{TableKind, TableSpec, Tables};
 pub use timers::{Due, Timers};
 pub use varint::{push_varint, take_varint};

@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use tiderace_storage::TableId;
 
+use super::TableIds;
 use super::Timers;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
-use crate::operators::aggregate::TableIds;
 
 /// Maximum tables per node, excluding window tables.
 const TABLES_MAX: u64 = 1 << 16;
@@ -29,7 +29,7 @@ pub enum TableKind {
     Ordered,
     /// See [`Timers`].
     Timers,
-    /// The tables of one [`Aggregates`](crate::operators::aggregate::Aggregates).
+    /// The tables of one [`Aggregates`](crate::aggregate::Aggregates).
     Aggregates,
     /// A point table for each window.
     Windows,
@@ -127,7 +127,7 @@ impl Tables {
         Timers::new(self.declare(role, layout, TableKind::Timers, 0, 1))
     }
 
-    /// Declares the tables of one [`Aggregates`](crate::operators::aggregate::Aggregates).
+    /// Declares the tables of one [`Aggregates`](crate::aggregate::Aggregates).
     pub fn aggregates(&mut self, role: &str, core: CoreId) -> TableIds {
         let first = self.declare(role, AGGREGATES_LAYOUT, TableKind::Aggregates, 0, AGGREGATE_TABLES_MAX);
         TableIds::within(first.0..self.next, core)
@@ -154,12 +154,14 @@ impl Tables {
     /// The declared tables. Rejects duplicate roles, and more tables than a node may have.
     pub fn specs(&self) -> Result<&[TableSpec]> {
         if self.next > self.end {
-            return Err(Diagnostic::new(Code::QueryTooLarge, format!("it needs more than {TABLES_MAX} tables of state"))
-                .hint("compute fewer things in one SELECT"));
+            return Err(Diagnostic::new(Code::QueryTooLarge, format!("an operator needs more than {TABLES_MAX} state tables"))
+                .hint("split the SELECT into several queries"));
         }
         let mut roles = std::collections::HashSet::new();
         match self.specs.iter().find(|spec| !roles.insert(&spec.role)) {
-            Some(spec) => Err(Diagnostic::new(Code::Internal, format!("two of its tables have the role '{}'", spec.role))),
+            Some(spec) => {
+                Err(Diagnostic::new(Code::Internal, format!("two state tables of an operator have the role '{}'", spec.role)))
+            }
             None => Ok(&self.specs),
         }
     }

@@ -9,8 +9,8 @@ use std::ops::Bound;
 use tiderace_storage::{Shard, TableId};
 
 use super::{Rows, time_bytes, time_of};
+use crate::SLICE_BYTES;
 use crate::key::Keys;
-use crate::operators::SLICE_BYTES;
 
 const HASH_AT: usize = 8;
 const KEY_AT: usize = 16;

@@ -21,8 +21,8 @@ use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::ids::NodeId;
 use crate::key::Keys;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
 use crate::state::{Consistency, Due, Rows, Tables, Timers, ordered_key, time_bytes, time_of};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_BYTES, SLICE_ROWS, Watermark};
 
 /// Which right row a left row is joined with. Among rows with equal times, the last to arrive wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub enum Versions {
 }
 
 /// The plan of an [`AsOfJoin`]. The left input is append-only, and so is the output.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AsOfPlan {
     /// Left and right.
     pub inputs: [JoinInput; 2],
@@ -294,7 +294,7 @@ impl AsOfJoin {
     }
 
     /// Replays an entry. Returns `false` if `joined` is full and the entry must be replayed again.
-    fn play(&mut self, entry: Entry<'_>, value: &[u8], shard: &mut Shard, joined: &mut Joined) -> bool {
+    fn replay(&mut self, entry: Entry<'_>, value: &[u8], shard: &mut Shard, joined: &mut Joined) -> bool {
         let Entry { hash, key, time_us, .. } = entry;
         match entry.kind {
             VERSION => {
@@ -381,7 +381,7 @@ impl AsOfJoin {
     }
 
     /// Replays the rest of `due`, within one call's budget.
-    fn play_due(&mut self, due: &Due, cx: &mut OpCx<'_>, joined: &mut Joined) -> Result<Progress> {
+    fn replay_due(&mut self, due: &Due, cx: &mut OpCx<'_>, joined: &mut Joined) -> Result<Progress> {
         let entries = (self.played..due.len()).map(|at| Entry::of(due, at)).collect::<Result<Vec<_>>>()?;
         let mut keys = Keys::default();
         entries.iter().for_each(|entry| keys.push(entry.key, entry.hash));
@@ -391,7 +391,7 @@ impl AsOfJoin {
         // Prefetch the versions in one batch.
         cx.shard.point(self.current, 0).find(&keys.as_batch(), &mut Vec::new());
         for entry in entries {
-            if joined.is_full() || !self.play(entry, due.values.row(self.played), cx.shard, joined) {
+            if joined.is_full() || !self.replay(entry, due.values.row(self.played), cx.shard, joined) {
                 break;
             }
             self.played += 1;
@@ -512,7 +512,7 @@ impl Operator for AsOfJoin {
             self.played = 0;
         }
         let progress = if !due.is_empty() {
-            self.play_due(&due, cx, &mut joined)?
+            self.replay_due(&due, cx, &mut joined)?
         } else if through != Watermark::MAX || self.release_parked(cx.shard, &mut joined) {
             Progress::Done
         } else {

@@ -15,8 +15,8 @@ use tiderace_storage::{KeyBatch, RecordRef, Shard, TableId};
 use super::input::{Arrival, damaged};
 use crate::error::Result;
 use crate::key::{KeyGroups, Keys};
-use crate::operators::{OpCx, SLICE_BYTES, SLICE_ROWS};
 use crate::state::{Rows, hash_of_part, push_varint, take_varint};
+use crate::{OpCx, SLICE_BYTES, SLICE_ROWS};
 
 /// A chunk takes no further row beyond this size: it is copied for each batch that adds to it.
 const CHUNK_BYTES: usize = 768;
@@ -77,7 +77,7 @@ impl Visits {
 pub(super) struct RowId {
     pub time_us: i64,
     /// Its chunk and its offset there.
-    pub place: u64,
+    pub location: u64,
 }
 
 /// Stored rows that a search found.
@@ -106,7 +106,7 @@ impl Header {
         chunk[8..HEADER_BYTES].copy_from_slice(&self.before.to_le_bytes());
     }
 
-    fn place(self, offset: usize) -> u64 {
+    fn location(self, offset: usize) -> u64 {
         (u64::from(self.before) << 32) | offset as u64
     }
 }
@@ -189,7 +189,7 @@ impl Buckets {
                 let (header, times) = (Header::of(chunk)?, wanted(visits.rows[at]));
                 let mut rest = &chunk[HEADER_BYTES..];
                 while let Some((time, mut row)) = rest.split_first_chunk() {
-                    let id = RowId { time_us: i64::from_le_bytes(*time), place: header.place(chunk.len() - rest.len()) };
+                    let id = RowId { time_us: i64::from_le_bytes(*time), location: header.location(chunk.len() - rest.len()) };
                     let length = take_varint(&mut row).ok_or_else(damaged)?;
                     (row, rest) = row.split_at_checked(length as usize).ok_or_else(damaged)?;
                     if times.contains(&id.time_us) {
@@ -246,7 +246,7 @@ impl Buckets {
                     table.put(hash, &full_key, &chunk);
                     chunk.truncate(HEADER_BYTES);
                 }
-                stored.push((row, RowId { time_us, place: header.place(chunk.len()) }));
+                stored.push((row, RowId { time_us, location: header.location(chunk.len()) }));
                 chunk.extend_from_slice(&time_us.to_le_bytes());
                 push_varint(&mut chunk, bytes.len() as u64);
                 chunk.extend_from_slice(bytes);

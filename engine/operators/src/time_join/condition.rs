@@ -4,13 +4,13 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 
 use super::assemble;
+use crate::OpCx;
 use crate::batch::{DeltaBatch, Weights};
+use crate::chain::{ChainCx, FusedChain};
 use crate::error::Result;
-use crate::operators::OpCx;
-use crate::operators::chain::{ChainCx, FusedChain};
 
 /// A join's residual condition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
     /// The own columns of the left side, then those of the right.
     pub pairs: SchemaRef,

@@ -8,8 +8,8 @@ use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
-use crate::operators::{OpCx, SLICE_ROWS};
 use crate::state::RowFormat;
+use crate::{OpCx, SLICE_ROWS};
 
 /// The time domain of a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum Clock {
 }
 
 /// The columns of one side.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct JoinInput {
     /// The side's own columns, then keys that were computed from them.
     pub schema: SchemaRef,
@@ -52,7 +52,7 @@ impl JoinInput {
     pub(super) fn times(&self, columns: &[ArrayRef], count: usize) -> Result<ScalarBuffer<i64>> {
         let Some(at) = self.time else { return Ok(vec![0; count].into()) };
         let times = columns[at].as_primitive_opt::<TimestampMicrosecondType>();
-        Ok(times.ok_or_else(|| internal("its time is no TIMESTAMP in microseconds"))?.values().clone())
+        Ok(times.ok_or_else(|| Diagnostic::internal("a join's time column is not a TIMESTAMP in microseconds"))?.values().clone())
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn take_single_rows(rest: &mut DeltaBatch, max: usize) -> Result<Delt
     let Weights::Signed(weights) = &rest.weights else { return Ok(rest.take_front(max.min(rest.num_rows()))) };
     let (mut weights, mut rows, mut whole) = (weights.to_vec(), Vec::new(), 0);
     while whole < weights.len() && rows.len() < max {
-        let weight = usize::try_from(weights[whole]).map_err(|_| internal("an append-only input retracts a row"))?;
+        let weight = usize::try_from(weights[whole]).map_err(|_| Diagnostic::internal("an append-only input retracts a row"))?;
         let count = weight.min(max - rows.len());
         rows.extend(std::iter::repeat_n(whole as u32, count));
         weights[whole] -= count as i64;
@@ -146,7 +146,7 @@ fn rows_at(rows: &RecordBatch, at: Vec<u32>) -> Result<RecordBatch> {
 pub(crate) fn taken(columns: &[ArrayRef], rows: &UInt32Array) -> Result<Vec<ArrayRef>> {
     let one = |column: &ArrayRef| match column.is_empty() {
         true => Ok(new_null_array(column.data_type(), rows.len())),
-        false => take(column, rows, None).map_err(internal),
+        false => take(column, rows, None).map_err(Diagnostic::internal),
     };
     columns.iter().map(one).collect()
 }
@@ -154,13 +154,9 @@ pub(crate) fn taken(columns: &[ArrayRef], rows: &UInt32Array) -> Result<Vec<Arra
 /// A batch of `count` rows, which may have no columns.
 pub(crate) fn assemble(schema: &SchemaRef, columns: Vec<ArrayRef>, count: usize) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(count)))
-        .map_err(internal)
-}
-
-pub(crate) fn internal(what: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("a join failed: {what}"))
+        .map_err(Diagnostic::internal)
 }
 
 pub(crate) fn damaged() -> Diagnostic {
-    Diagnostic::new(Code::StateCorrupt, "a record of a join is shorter than it says")
+    Diagnostic::new(Code::StateCorrupt, "a join's state record is truncated")
 }

@@ -17,11 +17,11 @@ use super::{Clock, Condition, JoinInput, LEFT, LateRows, RIGHT, assemble, late, 
 use crate::batch::{DeltaBatch, values_bytes};
 use crate::error::Result;
 use crate::ids::NodeId;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 use crate::state::{Due, Rows, Tables, Timers};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, SLICE_ROWS, Watermark};
 
 /// The plan of an [`IntervalJoin`]. Both inputs are append-only, and so is the output.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct IntervalPlan {
     /// Left and right, each with a time.
     pub inputs: [JoinInput; 2],
@@ -112,7 +112,7 @@ struct Probe {
 fn timer_key<'o>(out: &'o mut Vec<u8>, key: &[u8], id: RowId) -> &'o [u8] {
     out.clear();
     out.extend_from_slice(key);
-    out.extend_from_slice(&id.place.to_be_bytes());
+    out.extend_from_slice(&id.location.to_be_bytes());
     out
 }
 

@@ -8,11 +8,11 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use super::assemble;
 use crate::batch::DeltaBatch;
 use crate::error::Result;
-use crate::operators::{OpCx, Output, PORT_LATE};
+use crate::{OpCx, Output, PORT_LATE};
 
 /// The columns of late rows: `join_side`, `watermark`, then those of both sides. The sides share a column with the same name and
 /// type; any other duplicate name gets a numeric suffix.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct LateRows {
     schema: SchemaRef,
     /// For each side, where each of its columns goes.

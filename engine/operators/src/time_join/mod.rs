@@ -14,7 +14,7 @@ mod untimed;
 pub use as_of::{AsOfJoin, AsOfPlan, Direction, Versions};
 pub use condition::Condition;
 pub use input::{Clock, JoinInput};
-pub(super) use input::{assemble, damaged, internal, step_rows, taken};
+pub(super) use input::{assemble, damaged, step_rows, taken};
 pub use interval::{IntervalJoin, IntervalPlan};
 pub use late::LateRows;
 pub use untimed::Untimed;

@@ -2,7 +2,7 @@
 
 use crate::batch::DeltaBatch;
 use crate::error::Result;
-use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, Watermark};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress, Watermark};
 
 /// Forwards rows with the maximum watermark, so that its reader follows its other inputs. A table that is joined by processing
 /// time would otherwise keep all windows downstream of the join open.

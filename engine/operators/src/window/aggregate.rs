@@ -9,19 +9,19 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use foldhash::HashMap;
 use tiderace_storage::{KeyBatch, Shard};
 
-use super::assign::{WindowTime, epoch_time_out_of_range, internal, refuse, timestamp_type, timestamps, window_fields};
+use super::assign::{WindowTime, epoch_time_out_of_range, refuse, timestamp_type, timestamps, window_fields};
 use super::combine::{WindowCombiner, is_partial};
 use super::fire::Firing;
 use super::panes::{PaneKind, Panes};
 use super::spec::{Refusal, Window, WindowCursor, WindowSpec};
+use crate::aggregate::{AggregateCall, Aggregates};
 use crate::batch::DeltaBatch;
 use crate::error::{Code, Diagnostic, Result};
+use crate::group_finder::GroupFinder;
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, Keys};
-use crate::operators::aggregate::{AggregateCall, Aggregates};
-use crate::operators::group_finder::GroupFinder;
-use crate::operators::{Combiner, EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
 use crate::state::Tables;
+use crate::{Combiner, EpochMark, OpCx, Operator, Output, PORT_LATE, Port, Progress, Watermark};
 
 /// Where a row's windows come from.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,7 +54,7 @@ pub enum WindowEmission {
 }
 
 /// A windowed aggregation as the planner sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct WindowPlan {
     /// The columns of the rows that are grouped.
     pub input: SchemaRef,
@@ -159,7 +159,7 @@ impl WindowAggregate {
     /// The operator of one core. Refuses time columns, keys and calls that can't be computed.
     pub fn new(plan: &WindowPlan, node: NodeId, core: CoreId) -> Result<Self> {
         if plan.lateness_us < 0 {
-            return Err(Diagnostic::new(Code::InvalidArgument, "ALLOW LATENESS needs an interval that is not negative"));
+            return Err(Diagnostic::new(Code::InvalidArgument, "the ALLOW LATENESS interval must not be negative"));
         }
         let mut tables = Tables::of(node);
         let directory = tables.local("windows", 1);
@@ -241,7 +241,7 @@ impl WindowAggregate {
                             refuse(&batch.rows, row, refusal, cx.rows)?;
                             continue;
                         }
-                        routes.turn_to(cursor.slice(), cursor.windows());
+                        routes.seek_to(cursor.slice(), cursor.windows());
                     }
                     if times.null_count() == 0 {
                         next += times.values()[next as usize..].iter().take_while(|ts_us| cursor.holds(**ts_us)).count() as u32;
@@ -252,7 +252,7 @@ impl WindowAggregate {
             WindowSource::Assign { time: WindowTime::Processing, spec } => {
                 let mut cursor = WindowCursor::new(spec);
                 cursor.seek(cx.time_us).map_err(|_| epoch_time_out_of_range(cx.time_us))?;
-                routes.turn_to(cursor.slice(), cursor.windows());
+                routes.seek_to(cursor.slice(), cursor.windows());
                 routes.push(0..rows as u32);
             }
             WindowSource::Attached { window_start, window_end, .. } => {
@@ -265,7 +265,7 @@ impl WindowAggregate {
                     }
                     let window = Window { start_us: starts.value(row), end_us: ends.value(row) };
                     if last != Some(window) {
-                        routes.turn_to(window, &[window]);
+                        routes.seek_to(window, &[window]);
                         last = Some(window);
                     }
                     routes.push(row as u32..row as u32 + 1);
@@ -281,24 +281,24 @@ impl WindowAggregate {
             return Ok(());
         }
         let weights = batch.weights.take(&late);
-        let rows = take_record_batch(&batch.rows, &UInt32Array::from(late)).map_err(internal)?;
+        let rows = take_record_batch(&batch.rows, &UInt32Array::from(late)).map_err(Diagnostic::internal)?;
         let zone = if let DataType::Timestamp(_, zone) = &self.window_type { zone.clone() } else { None };
         let now_us = self.now(cx.watermark, cx.time_us);
         let watermark: ArrayRef =
             Arc::new(TimestampMicrosecondArray::from_value(now_us, rows.num_rows()).with_timezone_opt(zone));
         let columns = rows.columns().iter().cloned().chain([watermark]).collect();
-        let rows = RecordBatch::try_new(self.late_schema.clone(), columns).map_err(internal)?;
+        let rows = RecordBatch::try_new(self.late_schema.clone(), columns).map_err(Diagnostic::internal)?;
         out.emit(PORT_LATE, DeltaBatch::new(rows, weights));
         Ok(())
     }
 
     /// Adds rows with these keys to a pane.
-    fn take_in(&mut self, target: &Target, keys: &KeyBatch<'_>, batch: &DeltaBatch, shard: &mut Shard) -> Result<()> {
+    fn accumulate(&mut self, target: &Target, keys: &KeyBatch<'_>, batch: &DeltaBatch, shard: &mut Shard) -> Result<()> {
         let width = self.aggregates.record_width();
         let pane = self.panes.pane(shard, PaneKind::Pane, target.span, target.keep_until_us);
         let tracked = self.plan.emission == WindowEmission::Changes || pane.fired;
         let table = shard.point(pane.table, width);
-        self.finder.place(table, keys, batch.num_rows(), &mut self.aggregates);
+        self.finder.find(table, keys, batch.num_rows(), &mut self.aggregates);
         if tracked {
             if pane.touched.len() == 0 {
                 self.dirty.push(target.span);
@@ -359,7 +359,7 @@ impl Operator for WindowAggregate {
             batch
         } else {
             let weights = batch.weights.take(&order);
-            let rows = take_record_batch(&batch.rows, &UInt32Array::from(order)).map_err(internal)?;
+            let rows = take_record_batch(&batch.rows, &UInt32Array::from(order)).map_err(Diagnostic::internal)?;
             DeltaBatch::new(rows, weights)
         };
         let mut keys = std::mem::take(&mut self.keys);
@@ -370,7 +370,7 @@ impl Operator for WindowAggregate {
             let of_target =
                 KeyBatch { bytes: &keys.bytes, offsets: &keys.offsets[first..=end], hashes: &keys.hashes[first..end] };
             let rows = DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from));
-            self.take_in(target, &of_target, &rows, cx.shard)?;
+            self.accumulate(target, &of_target, &rows, cx.shard)?;
             if let Layout::Slices(_) = self.layout {
                 self.firing.due_with(target);
             }
@@ -426,7 +426,7 @@ impl Routes {
     }
 
     /// Sets the slice and windows of the following rows.
-    fn turn_to(&mut self, slice: Window, windows: &[Window]) {
+    fn seek_to(&mut self, slice: Window, windows: &[Window]) {
         self.current.clear();
         let (now_us, lateness_us) = (self.now_us, self.lateness_us);
         let open: Vec<Window> = windows.iter().copied().filter(|w| w.end_us.saturating_add(lateness_us) > now_us).collect();

@@ -8,9 +8,9 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 
 use super::spec::{Assignment, Refusal, Window, WindowCursor, WindowSpec};
 use crate::batch::DeltaBatch;
+use crate::chain::refused;
 use crate::error::{Code, Diagnostic, Result};
-use crate::operators::chain::refused;
-use crate::operators::{EpochMark, OpCx, Operator, Output, Port, Progress, RowAccounts, SLICE_ROWS};
+use crate::{EpochMark, OpCx, Operator, Output, Port, Progress, RowAccounts, SLICE_ROWS};
 
 /// The source of a row's time for a window function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ impl WindowTime {
 }
 
 /// The type of a timestamp column in µs; refuses others.
-pub(in crate::operators) fn timestamp_type(input: &SchemaRef, column: usize) -> Result<DataType> {
+pub(crate) fn timestamp_type(input: &SchemaRef, column: usize) -> Result<DataType> {
     let field = input.field(column);
     match field.data_type() {
         DataType::Timestamp(TimeUnit::Microsecond, _) => Ok(field.data_type().clone()),
@@ -67,21 +67,15 @@ pub(super) fn window_columns(window_type: &DataType, windows: &[Window]) -> [Arr
 /// Accounts for a row that has no window.
 pub(super) fn refuse(rows: &RecordBatch, row: u32, refusal: Refusal, accounts: &mut RowAccounts) -> Result<()> {
     let (code, message) = match refusal {
-        Refusal::NullTime => (Code::NullEventTime, "the time of the row is NULL"),
-        Refusal::OutOfRange => {
-            (Code::Overflow, "a window of the row's time would begin or end outside of the range of timestamps")
-        }
+        Refusal::NullTime => (Code::NullEventTime, "the row's event time is NULL"),
+        Refusal::OutOfRange => (Code::Overflow, "the row's window is out of range for TIMESTAMP"),
     };
     accounts.reject(refused(rows, row as usize, &accounts.node, code, message.to_owned()))
 }
 
 /// Accounts for a row whose time is NULL.
-pub(in crate::operators) fn refuse_null_time(rows: &RecordBatch, row: usize, accounts: &mut RowAccounts) -> Result<()> {
+pub(crate) fn refuse_null_time(rows: &RecordBatch, row: usize, accounts: &mut RowAccounts) -> Result<()> {
     refuse(rows, row as u32, Refusal::NullTime, accounts)
-}
-
-pub(super) fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
 }
 
 /// `TUMBLE`, `HOP` and `CUMULATE` without a downstream aggregation: appends `window_start`, `window_end` and `window_time` (the
@@ -140,12 +134,12 @@ impl Operator for WindowAssign {
             (batch.rows, batch.weights)
         } else {
             let indices = UInt32Array::from(assignment.rows.clone());
-            (take_record_batch(&batch.rows, &indices).map_err(internal)?, batch.weights.take(&assignment.rows))
+            (take_record_batch(&batch.rows, &indices).map_err(Diagnostic::internal)?, batch.weights.take(&assignment.rows))
         };
         let columns = rows.columns().iter().cloned().chain(window_columns(&self.window_type, &assignment.windows)).collect();
         out.emit(
-            crate::operators::PORT_MAIN,
-            DeltaBatch::new(RecordBatch::try_new(self.schema.clone(), columns).map_err(internal)?, weights),
+            crate::PORT_MAIN,
+            DeltaBatch::new(RecordBatch::try_new(self.schema.clone(), columns).map_err(Diagnostic::internal)?, weights),
         );
         Ok(())
     }
@@ -167,12 +161,15 @@ impl Operator for WindowAssign {
 }
 
 /// A column of timestamps; its type was checked when the operator was created.
-pub(in crate::operators) fn timestamps(rows: &RecordBatch, column: usize) -> Result<&TimestampMicrosecondArray> {
-    rows.column(column).as_any().downcast_ref().ok_or_else(|| internal(format!("column {column} is not a timestamp in µs")))
+pub(crate) fn timestamps(rows: &RecordBatch, column: usize) -> Result<&TimestampMicrosecondArray> {
+    rows.column(column)
+        .as_any()
+        .downcast_ref()
+        .ok_or_else(|| Diagnostic::internal(format!("column {column} is not a timestamp in µs")))
 }
 
 pub(super) fn epoch_time_out_of_range(time_us: i64) -> Diagnostic {
-    internal(format!("epoch time {time_us} has no window"))
+    Diagnostic::internal(format!("epoch time {time_us} has no window"))
 }
 
 #[cfg(test)]
@@ -185,7 +182,7 @@ mod tests {
     use super::*;
     use crate::batch::Weights;
     use crate::ids::{CoreId, Epoch};
-    use crate::operators::{RowPolicy, Watermark};
+    use crate::{RowPolicy, Watermark};
 
     fn input() -> SchemaRef {
         let zone = Some("UTC".into());

@@ -11,16 +11,16 @@ use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use super::aggregate::{WindowPlan, WindowSource};
-use super::assign::{WindowTime, internal, timestamps};
+use super::assign::{WindowTime, timestamps};
 use super::spec::{WindowCursor, WindowSpec};
+use crate::Combiner;
+use crate::aggregate::aggregates::Scope;
+use crate::aggregate::phases::Reduction;
+use crate::aggregate::{Aggregates, TableIds};
 use crate::batch::{DeltaBatch, Weights};
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 use crate::ids::{CoreId, NodeId};
 use crate::key::{KeyCodec, KeyGroups, Keys};
-use crate::operators::Combiner;
-use crate::operators::aggregate::aggregates::Scope;
-use crate::operators::aggregate::phases::Reduction;
-use crate::operators::aggregate::{Aggregates, TableIds};
 
 /// The key in a schema's metadata that marks partial rows.
 const PARTIAL: &str = "tiderace.partial";
@@ -94,7 +94,7 @@ impl WindowCombiner {
         let slice_of = |ts_us: &i64| cursor.seek(*ts_us).is_ok().then(|| cursor.slice().start_us);
         let Some(slices) = values.iter().map(slice_of).collect::<Option<Vec<i64>>>() else { return Ok(false) };
         let columns = rows.columns()[..self.key_count].iter().cloned().chain([Arc::new(Int64Array::from(slices)) as ArrayRef]);
-        let sliced = RecordBatch::try_new(self.sliced_schema.clone(), columns.collect()).map_err(internal)?;
+        let sliced = RecordBatch::try_new(self.sliced_schema.clone(), columns.collect()).map_err(Diagnostic::internal)?;
         self.groups.find_of(&mut self.sliced_codec, &sliced, &mut self.keys)?;
         Ok(true)
     }
@@ -107,18 +107,18 @@ impl Combiner for WindowCombiner {
             return Ok(None);
         }
         let count = self.groups.firsts.len();
-        self.reduction.saw(rows, count);
+        self.reduction.observe(rows, count);
         if 2 * count > rows {
             return Ok(None);
         }
         self.aggregates.sum_up_local(batch, &self.groups.places, count, Scope::Plain)?;
         let firsts = UInt32Array::from(self.groups.firsts.clone());
         let kept = (0..self.key_count).chain([self.time]).map(|column| take(batch.rows.column(column), &firsts, None));
-        let mut columns = kept.collect::<Result<Vec<_>, _>>().map_err(internal)?;
+        let mut columns = kept.collect::<Result<Vec<_>, _>>().map_err(Diagnostic::internal)?;
         columns.extend(self.aggregates.to_partial(count));
         let mut weights = vec![0; count];
         self.groups.places.iter().for_each(|group| weights[*group as usize] += 1);
-        let partial = RecordBatch::try_new(self.schema.clone(), columns).map_err(internal)?;
+        let partial = RecordBatch::try_new(self.schema.clone(), columns).map_err(Diagnostic::internal)?;
         Ok(Some(DeltaBatch::new(partial, Weights::from_vec(weights))))
     }
 }

@@ -8,18 +8,18 @@ use arrow::compute::{cast, take};
 use tiderace_storage::{RecordRef, Shard, TableId};
 
 use super::aggregate::{Layout, Target, WindowAggregate, WindowEmission};
-use super::assign::{internal, window_columns};
+use super::assign::window_columns;
 use super::panes::{PaneKind, Panes};
 use super::spec::{Window, WindowCursor, WindowKind};
+use crate::aggregate::group::same_rows;
 use crate::batch::{DeltaBatch, Weights};
 use crate::connect::Rejected;
-use crate::error::{Code, Result};
+use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::row_json;
 use crate::key::Keys;
-use crate::operators::aggregate::group::same_rows;
-use crate::operators::touched::Touched;
-use crate::operators::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_ROWS};
+use crate::touched::Touched;
 use crate::types::data_type_name;
+use crate::{EpochMark, OpCx, Output, PORT_MAIN, Progress, SLICE_ROWS};
 
 /// The fixed cost of an action, which bounds a call even with many tiny windows.
 const ACTION_ROWS: usize = 32;
@@ -118,7 +118,7 @@ impl WindowAggregate {
         while budget > 0
             && let Some(action) = self.firing.actions.pop_front()
         {
-            let (cost, rest) = self.act(action, budget, cx, out)?;
+            let (cost, rest) = self.perform(action, budget, cx, out)?;
             budget = budget.saturating_sub(cost + ACTION_ROWS);
             if let Some(rest) = rest {
                 self.firing.actions.push_front(rest);
@@ -218,7 +218,13 @@ impl WindowAggregate {
     }
 
     /// Processes an action for about `rows_max` rows; returns its cost and any remaining work.
-    fn act(&mut self, action: Action, rows_max: usize, cx: &mut OpCx<'_>, out: &mut Output) -> Result<(usize, Option<Action>)> {
+    fn perform(
+        &mut self,
+        action: Action,
+        rows_max: usize,
+        cx: &mut OpCx<'_>,
+        out: &mut Output,
+    ) -> Result<(usize, Option<Action>)> {
         match action {
             Action::Changes { window, table, touched, at, mut dead, is_last } => {
                 self.expect_rows(true, cx, out)?;
@@ -438,7 +444,8 @@ impl WindowAggregate {
                 if column.data_type() == field.data_type() { Ok(column) } else { cast(&column, field.data_type()) }
             })
             .collect();
-        let batch = RecordBatch::try_new(self.schema.clone(), columns.map_err(internal)?).map_err(internal)?;
+        let batch =
+            RecordBatch::try_new(self.schema.clone(), columns.map_err(Diagnostic::internal)?).map_err(Diagnostic::internal)?;
         out.emit(PORT_MAIN, DeltaBatch::new(batch, weights));
         Ok(())
     }
@@ -449,7 +456,7 @@ impl WindowAggregate {
         let [start, end, _] = window_columns(&self.window_type, &[window]);
         let group: Vec<ArrayRef> = keys.iter().map(|key| key.slice(row, 1)).chain([start, end]).collect();
         let raw = row_json(self.schema.fields().iter().map(AsRef::as_ref).zip(&group), 0, Rejected::RAW_BYTES_MAX);
-        let message = format!("`{}` is out of the range of {}", result.name(), data_type_name(result.data_type()));
+        let message = format!("`{}` is out of range for {}", result.name(), data_type_name(result.data_type()));
         Rejected { code: Code::Overflow, message, origin: node.to_owned(), position: None, raw }
     }
 }

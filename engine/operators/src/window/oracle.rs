@@ -10,13 +10,11 @@ use proptest::prelude::*;
 use tiderace_storage::{Shard, ShardOptions};
 
 use super::*;
+use crate::aggregate::{AggregateCall, AggregateFunction};
 use crate::batch::{DeltaBatch, Weights};
 use crate::error::{Code, Result};
 use crate::ids::{CoreId, Epoch, NodeId};
-use crate::operators::aggregate::{AggregateCall, AggregateFunction};
-use crate::operators::{
-    EpochMark, OpCx, Operator, Output, PORT_LATE, PORT_MAIN, Progress, RowAccounts, RowPolicy, SLICE_ROWS, Watermark,
-};
+use crate::{EpochMark, OpCx, Operator, Output, PORT_LATE, PORT_MAIN, Progress, RowAccounts, RowPolicy, SLICE_ROWS, Watermark};
 
 /// Time, key, value, weight.
 type Row = (Option<i64>, Option<i64>, i64, i64);
@@ -275,8 +273,8 @@ fn check(plan: WindowPlan, spec: WindowSpec, epochs: &[EpochPlan]) -> Result<(),
         if plan.emits_append_only() {
             prop_assert!(bench.net.values().all(|w| *w == 1));
         }
-        for (row, judge) in &bench.late {
-            prop_assert_eq!(*judge, before);
+        for (row, check_answer) in &bench.late {
+            prop_assert_eq!(*check_answer, before);
             prop_assert!(
                 spec.assign(row.0.unwrap()).unwrap().iter().any(|w| w.end_us.saturating_add(plan.lateness_us) <= before)
             );

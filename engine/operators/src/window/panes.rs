@@ -8,7 +8,7 @@ use std::ops::{Bound, Range};
 use tiderace_storage::{Shard, TableId};
 
 use super::spec::Window;
-use crate::operators::touched::Touched;
+use crate::touched::Touched;
 
 /// A table of groups.
 #[derive(Debug)]

@@ -149,14 +149,14 @@ impl WindowSpec {
         let fine = Measure::of(finer.1, zone);
         let (Some(fine), Some(whole)) = (fine, Measure::of(size, zone)) else {
             return refuse(
-                format!("{} {} and size {size} mix units of the calendar with others", finer.0, finer.1),
-                "give each in time units alone, in days alone, or in months alone",
+                format!("{} {} and size {size} mix calendar units with other units", finer.0, finer.1),
+                "specify each in only time units, only days, or only months",
             );
         };
         if fine.count() < fine.least() || whole.count() < whole.least() {
             return refuse(
                 format!("{} {} and size {size} must each be at least 1 ms", finer.0, finer.1),
-                "use a positive interval, as INTERVAL '1' MINUTE",
+                "use a positive interval, such as INTERVAL '1' MINUTE",
             );
         }
         let (fine, whole, unit) = match (fine, whole) {
@@ -166,10 +166,10 @@ impl WindowSpec {
             _ => {
                 return refuse(
                     format!(
-                        "{} {} and size {size} are in different units, which have no common measure in {zone}",
+                        "{} {} and size {size} use units that cannot be converted into each other in {zone}",
                         finer.0, finer.1
                     ),
-                    "give both in time units, both in days, or both in months",
+                    "specify both in time units, both in days, or both in months",
                 );
             }
         };
@@ -183,11 +183,11 @@ impl WindowSpec {
             return refuse(format!("{} {} is longer than size {size}", finer.0, finer.1), hint);
         }
         if matches!(kind, WindowKind::Cumulate { .. }) && whole % fine != 0 {
-            return refuse(format!("size {size} is no multiple of step {}", finer.1), "choose a step that divides the size");
+            return refuse(format!("size {size} is not a multiple of step {}", finer.1), "choose a step that divides the size");
         }
         if whole / fine >= Self::WINDOWS_PER_ROW_MAX {
             return refuse(
-                format!("each row would be in {} windows, more than {}", whole / fine, Self::WINDOWS_PER_ROW_MAX),
+                format!("each row would be in {} windows; the limit is {}", whole / fine, Self::WINDOWS_PER_ROW_MAX),
                 "use a longer slide or step, or a shorter size",
             );
         }
@@ -220,8 +220,8 @@ impl WindowSpec {
             },
             _ => {
                 return refuse(
-                    format!("offset {offset} has months, but size {size} has not"),
-                    "give the offset in days or time units",
+                    format!("offset {offset} is in months, but size {size} is not"),
+                    "specify the offset in days or time units",
                 );
             }
         };

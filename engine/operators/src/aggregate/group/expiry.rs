@@ -6,11 +6,11 @@ use tiderace_storage::Shard;
 
 use super::GroupAggregate;
 use crate::batch::{DeltaBatch, Weights};
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
+use crate::expiry::Forget;
 use crate::key::Keys;
-use crate::operators::expiry::Forget;
-use crate::operators::rank::{batch_of, internal};
-use crate::operators::{OpCx, Output, PORT_MAIN};
+use crate::rank::batch_of;
+use crate::{OpCx, Output, PORT_MAIN};
 
 impl Forget for GroupAggregate {
     fn clean_up(&mut self, shard: &mut Shard) {
@@ -31,7 +31,8 @@ impl Forget for GroupAggregate {
             let was_emitted = |row: &u32| results.failures.iter().all(|failure| failure.row != *row as usize);
             let emitted: UInt32Array = (0..records.len() as u32).filter(was_emitted).collect();
             columns.extend(results.columns);
-            let rows = batch_of(&self.schema, take_arrays(&columns, &emitted, None).map_err(internal)?, emitted.len())?;
+            let rows =
+                batch_of(&self.schema, take_arrays(&columns, &emitted, None).map_err(Diagnostic::internal)?, emitted.len())?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::Ones(emitted.len()).negated()));
         }
         self.finish_epoch(cx.shard);

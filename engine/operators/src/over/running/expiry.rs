@@ -2,10 +2,10 @@
 
 use super::RunningOver;
 use crate::error::Result;
+use crate::expiry::Forget;
 use crate::key::Keys;
-use crate::operators::expiry::Forget;
-use crate::operators::rank::slots::push_part;
-use crate::operators::{OpCx, Output};
+use crate::rank::slots::push_part;
+use crate::{OpCx, Output};
 
 impl Forget for RunningOver {
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
@@ -17,9 +17,9 @@ impl Forget for RunningOver {
             if let Some(timer_us) = self.head.timer_us {
                 self.timers.cancel(cx.shard, timer_us, *hash, key);
             }
-            for place in (self.evaluator.needed_from(&self.head.cursor)..self.head.count).chain(self.pinned.iter().copied()) {
+            for ordinal in (self.evaluator.needed_from(&self.head.cursor)..self.head.count).chain(self.pinned.iter().copied()) {
                 row.clear();
-                push_part(&mut row, *hash, key, place);
+                push_part(&mut row, *hash, key, ordinal);
                 cx.shard.point(self.rows, 0).remove(row.hashes[0], row.key(0));
             }
             push_part(&mut self.forgotten, *hash, key, 0);

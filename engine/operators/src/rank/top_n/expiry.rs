@@ -2,9 +2,9 @@
 
 use super::TopN;
 use crate::error::Result;
+use crate::expiry::Forget;
 use crate::key::Keys;
-use crate::operators::expiry::Forget;
-use crate::operators::{OpCx, Output};
+use crate::{OpCx, Output};
 
 impl Forget for TopN {
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {

@@ -17,7 +17,7 @@ use crate::state::varint::{self, take_varint, unzigzag};
 
 #[cold]
 fn damaged() -> Diagnostic {
-    Diagnostic::new(Code::StateCorrupt, "a row in state can't be decoded")
+    Diagnostic::new(Code::StateCorrupt, "cannot decode a row in state")
 }
 
 /// The NULLs of a column; costs nothing until there is one.

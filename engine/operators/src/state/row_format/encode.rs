@@ -5,8 +5,7 @@ use arrow::buffer::{Buffer, NullBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::{ArrowNativeType, ByteArrayType, DataType};
 
-use super::internal;
-use crate::error::Result;
+use crate::error::{Diagnostic, Result};
 use crate::state::Rows;
 use crate::state::prefetch::{ROWS_AHEAD, prefetch};
 use crate::state::varint::{self, zigzag};
@@ -51,8 +50,10 @@ pub(super) fn rows(arrays: &[ArrayRef], count: usize, out: &mut Rows) -> Result<
 impl Column {
     fn new(array: &ArrayRef) -> Result<Self> {
         let values = match array.data_type() {
-            DataType::Dictionary(_, values) => return Self::new(&cast(array, values).map_err(internal)?),
-            DataType::FixedSizeBinary(_) => return Self::new(&cast(array, &DataType::LargeBinary).map_err(internal)?),
+            DataType::Dictionary(_, values) => return Self::new(&cast(array, values).map_err(Diagnostic::internal)?),
+            DataType::FixedSizeBinary(_) => {
+                return Self::new(&cast(array, &DataType::LargeBinary).map_err(Diagnostic::internal)?);
+            }
             DataType::Null => Values::Numbers(Vec::new()),
             DataType::Boolean => Values::Numbers(array.as_boolean().values().iter().map(|flag| zigzag(flag.into())).collect()),
             DataType::Utf8 => strings(array.as_string::<i32>()),
@@ -169,7 +170,7 @@ fn numbers(array: &ArrayRef) -> Result<Values> {
     fn each<const N: usize>(bytes: &[u8], number: impl Fn([u8; N]) -> u64) -> Values {
         Values::Numbers(bytes.as_chunks::<N>().0.iter().map(|value| number(*value)).collect())
     }
-    let width = array.data_type().primitive_width().ok_or_else(|| internal(array.data_type()))?;
+    let width = array.data_type().primitive_width().ok_or_else(|| Diagnostic::internal(array.data_type()))?;
     let data = array.to_data();
     let bytes = &data.buffers()[0].as_slice()[data.offset() * width..][..data.len() * width];
     Ok(match (array.data_type(), width) {

@@ -43,9 +43,9 @@ impl RowFormat {
 
     /// The format for these columns of batches of `schema`.
     pub fn of_columns(schema: &SchemaRef, columns: &[usize]) -> Result<Self> {
-        let schema = Arc::new(schema.project(columns).map_err(internal)?);
+        let schema = Arc::new(schema.project(columns).map_err(Diagnostic::internal)?);
         if let Some(field) = schema.fields().iter().find(|field| !can_keep(field.data_type())) {
-            let what = format!("column `{}`: values of type {} can't be kept in state", field.name(), field.data_type());
+            let what = format!("column `{}`: values of type {} cannot be stored in state", field.name(), field.data_type());
             return Err(Diagnostic::new(Code::TypeMismatch, what).hint("cast the column to another type"));
         }
         Ok(Self { columns: columns.to_vec(), schema, null_row: vec![varint::NULL; columns.len()] })
@@ -74,7 +74,7 @@ impl RowFormat {
         let mut rows: Vec<&[u8]> = rows.into_iter().collect();
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let columns = decode::columns(self.schema.fields(), &mut rows)?;
-        RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(internal)
+        RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(Diagnostic::internal)
     }
 
     /// Like `decode`, but returns columns, which may have NULLs where the schema has none.
@@ -93,8 +93,4 @@ fn can_keep(data_type: &DataType) -> bool {
         T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) | T::Map(item, _) => can_keep(item.data_type()),
         other => other.primitive_width().is_some(),
     }
-}
-
-fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("rows of state don't fit their columns: {error}"))
 }

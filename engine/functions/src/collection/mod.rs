@@ -1,0 +1,4 @@
+//! Array functions.
+
+pub(crate) mod array;
+pub(crate) mod element;
