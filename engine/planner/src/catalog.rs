@@ -11,8 +11,10 @@ use sqlparser::ast::{Expr, Ident, ObjectName};
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::functions;
-use crate::sql::ast::{ColumnKind, CreateTable, CreateView, DropKind, DropObject, Show, TableRole, ViewKind};
-use crate::sql::{closest_name, names, span_of, types};
+use crate::parse::ast::{ColumnKind, CreateTable, CreateView, DropKind, DropObject, Show, TableRole, ViewKind};
+use crate::parse::keyword::closest as closest_name;
+use crate::parse::tokens::span_of;
+use crate::parse::{names, types};
 
 /// The maximum number of relations that a job may define.
 pub const RELATIONS_MAX: usize = 10_000;
@@ -607,7 +609,8 @@ fn show_create(table: &TableDef) -> String {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
     use super::*;
-    use crate::sql::{StatementKind, parse};
+    use crate::normalize::parse;
+    use crate::parse::ast::StatementKind;
 
     /// Runs CREATE TABLE and DROP statements. Returns the output of SHOW and DESCRIBE, or the first error.
     fn run(sql: &str) -> Result<Vec<String>> {

@@ -195,7 +195,7 @@ const CASES: &[(Code, Reach)] = &[
     ),
     (Code::NoColumns, Cli(&["query", "SELECT * FROM '/dev/null'"], "")),
     (Code::OutputNotKept, Elsewhere("worker/src/job/plan_check.rs", "files_that_go_with_the_pod_are_a_warning")),
-    (Code::SinkPoisoned, Elsewhere("engine/connect/src/connect/filesystem/tests.rs", "Code::SinkPoisoned")),
+    (Code::SinkPoisoned, Elsewhere("engine/connect/src/builtin/filesystem/tests.rs", "Code::SinkPoisoned")),
     (Code::BadRecord, Run(concat!(file!("cut.json"), "SELECT id FROM f"))),
     (Code::BadUtf8, Run(concat!(file!("bytes.json"), "SELECT k FROM f"))),
     (Code::RecordTooLong, Run(concat!(file!("good.json", "'max-record-size' = '16 b'"), "SELECT id FROM f"))),
@@ -268,7 +268,7 @@ const CASES: &[(Code, Reach)] = &[
     (Code::WrongEpoch, Elsewhere("worker/src/serve/answer.rs", "Code::WrongEpoch")),
     (Code::BadRequest, Elsewhere("worker/src/serve/answer.rs", "Code::BadRequest")),
     (Code::Internal, Elsewhere("engine/tests/it/runtime/ending.rs", "Code::Internal")),
-    (Code::Datafusion, Elsewhere("engine/planner/src/plan/diagnose.rs", "what_has_no_code_of_its_own_is_a_gap_of_ours")),
+    (Code::Datafusion, Elsewhere("engine/planner/src/diagnostics/mod.rs", "what_has_no_code_of_its_own_is_a_gap_of_ours")),
 ];
 
 /// Returns the error codes on stderr, and stderr itself.

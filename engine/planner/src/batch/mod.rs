@@ -1,0 +1,252 @@
+//! Batch queries over the current contents of files and tables. DataFusion executes them with the same semantics as a job.
+//!
+//! ```text
+//! SELECT … FROM 'a.csv' ─ relations: 'a.csv' ─ infer ─▶ CREATE TABLE ─▶ Table: our connector's rows, as a stream
+//!                                                                         │
+//!                       ─ state: the rules of a job's expressions ─▶ DataFusion's plan ─▶ Answer, batch by batch
+//! ```
+//! Everything runs on the thread that consumes the result, except the connectors' readers, which have their own threads. Rows
+//! therefore keep their file order, and a query returns the same result each time.
+
+pub(crate) mod answer;
+pub(crate) mod exact_deviation;
+pub(crate) mod exact_sum;
+pub(crate) mod files;
+pub(crate) mod functions;
+pub(crate) mod merge;
+pub(crate) mod overloads;
+pub(crate) mod printf;
+pub(crate) mod reading;
+pub(crate) mod relations;
+pub(crate) mod scopes;
+pub(crate) mod select_list;
+pub(crate) mod shadowing;
+pub(crate) mod state;
+pub(crate) mod stored;
+pub(crate) mod summary;
+pub(crate) mod synonyms;
+pub(crate) mod table;
+#[cfg(test)]
+mod tests;
+pub(crate) mod view_query;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::execution::memory_pool::FairSpillPool;
+use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use sqlparser::ast::Query;
+
+use self::answer::Answer;
+use self::reading::Reading;
+use crate::catalog::Catalog;
+use crate::error::{Code, Diagnostic, Diagnostics, Result};
+use crate::normalize;
+use crate::parse::ast::{DropKind, Emit, Show, Statement, StatementKind, ViewKind};
+use crate::parse::shorthand;
+use crate::settings::Settings;
+
+/// Options for batch queries.
+#[derive(Clone, Debug)]
+pub struct BatchOptions {
+    /// How many threads read files.
+    pub cores: usize,
+    /// The bound on what sorts, groups and joins hold in memory. Sorts and groups spill to disk beyond it; joins fail.
+    pub memory_bytes: usize,
+    /// What `~` stands for.
+    pub home: Option<PathBuf>,
+    /// The path from which standard input is read, or `None` if it can't be queried.
+    pub stdin: Option<PathBuf>,
+    /// Settings, as given to `SET`.
+    pub config: BTreeMap<String, String>,
+}
+
+/// A session that holds definitions and runs batch queries over them and over files.
+#[derive(Debug)]
+pub struct BatchSession {
+    options: BatchOptions,
+    settings: Settings,
+    catalog: Catalog,
+    /// The queries of views, by name.
+    views: BTreeMap<String, Box<Query>>,
+    /// The tables of `CREATE TABLE … AS`, by name. The catalog has them as views.
+    stored: BTreeMap<String, Arc<dyn TableProvider>>,
+    notes: Vec<String>,
+    /// Files whose schema is inferred from a full scan, because the initial sample was not enough.
+    whole_files: BTreeSet<String>,
+    environment: Arc<RuntimeEnv>,
+}
+
+/// The result of a statement.
+pub enum Reply {
+    /// Rows.
+    Rows(Box<Answer>),
+    /// Lines of text, with column names if they are tabular.
+    Text(String, &'static [&'static str]),
+    /// Nothing: something was defined or set.
+    Done,
+}
+
+impl BatchSession {
+    /// Creates an empty session.
+    pub fn new(options: BatchOptions) -> Result<Self, Diagnostics> {
+        let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
+        let pool = Arc::new(FairSpillPool::new(options.memory_bytes));
+        let environment = RuntimeEnvBuilder::new()
+            .with_memory_pool(pool)
+            .build_arc()
+            .map_err(|error| Diagnostics::from(Diagnostic::new(Code::Internal, format!("questions can't be asked: {error}"))))?;
+        Ok(Self {
+            options,
+            settings,
+            catalog: Catalog::default(),
+            views: BTreeMap::new(),
+            stored: BTreeMap::new(),
+            notes: Vec::new(),
+            whole_files: BTreeSet::new(),
+            environment,
+        })
+    }
+
+    /// Parses `text` into statements.
+    pub fn parse(&self, text: &str) -> Result<Vec<Statement>, Diagnostics> {
+        normalize::parse_batch(text).map(|script| script.statements)
+    }
+
+    /// Tables and views, by name.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.catalog.tables().map(|table| table.name.as_str()).chain(self.catalog.views().map(|view| view.name.as_str()))
+    }
+
+    /// The functions that batch queries have in addition to those of jobs.
+    pub fn function_names() -> impl Iterator<Item = &'static str> {
+        synonyms::NAMES.split_whitespace()
+    }
+
+    /// Takes the notes of the last statement that read files without returning an [`Answer`].
+    pub fn take_notes(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.notes)
+    }
+
+    /// Drops the queries and rows of a name that was just redefined, and of names that the catalog no longer has.
+    fn forget(&mut self, replaced: &str) {
+        let is_kept = |name: &String| name != replaced && self.catalog.views().any(|view| view.name == *name);
+        self.views.retain(|name, _| is_kept(name));
+        self.stored.retain(|name, _| is_kept(name));
+    }
+
+    /// The column names of all tables and views.
+    pub fn column_names(&self) -> impl Iterator<Item = &str> {
+        let tables = self.catalog.tables().flat_map(|table| table.columns.iter().map(|column| column.field.name().as_str()));
+        tables.chain(self.catalog.views().flat_map(|view| view.schema.fields().iter().map(|field| field.name().as_str())))
+    }
+
+    /// Executes a statement. `reading` reports progress and allows cancellation.
+    pub fn execute(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
+        let answer = self.statement(statement, reading);
+        answer.map_err(|error| {
+            let place = error.span.unwrap_or(statement.span);
+            error.at(place)
+        })
+    }
+
+    fn statement(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
+        let job = |what: &str| {
+            Diagnostic::new(Code::Unsupported, format!("{what} is for a job"))
+                .hint("write it into a file, and start it with: tiderace run job.sql")
+        };
+        Ok(match &statement.kind {
+            StatementKind::Query(query) => {
+                if query.emit != Emit::default() {
+                    return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT has no meaning here")
+                        .hint("the answer is what the files hold now: leave EMIT out"));
+                }
+                Reply::Rows(Box::new(self.ask(&query.query, statement.span, reading)?))
+            }
+            StatementKind::CreateTable(create) => {
+                if let Some(def) = Catalog::default().create_table(create)? {
+                    table::check(def, self.settings.lengths)?;
+                }
+                if let Some(name) = self.catalog.create_table(create)?.map(|table| table.name.clone()) {
+                    self.forget(&name);
+                }
+                Reply::Done
+            }
+            StatementKind::CreateView(create) if create.comment.as_deref() == Some(shorthand::STORED) => {
+                self.store(create, reading)?;
+                Reply::Done
+            }
+            StatementKind::CreateView(create) if create.kind == ViewKind::View => {
+                let query = create.query.query.clone();
+                if !create.columns.is_empty() {
+                    return Err(Diagnostic::new(Code::Unsupported, "names of columns behind a view's name are for a job")
+                        .hint("name them in the query: SELECT a AS b"));
+                }
+                if let Some(old) = self.catalog.key(&create.name)?
+                    && relations::reads(&query, &old, &self.views)
+                {
+                    let message = format!("`{old}` can't be replaced: the new query reads it");
+                    return Err(Diagnostic::new(Code::StillInUse, message).hint("give the new view another name"));
+                }
+                let schema = self.schema(&query, statement.span, reading)?;
+                if let Some(name) = self.catalog.create_view(create, schema)? {
+                    self.forget(&name);
+                    self.views.insert(name, query);
+                }
+                Reply::Done
+            }
+            StatementKind::CreateView(_) => return Err(job("a stream or materialized view")),
+            StatementKind::CreateSink(_) => return Err(job("CREATE SINK")),
+            StatementKind::Insert(_) | StatementKind::StatementSet(_) => {
+                return Err(job("INSERT INTO").hint(
+                    "a SELECT's answer is written to a file by: tiderace query -o FILE; jobs write tables: tiderace run job.sql",
+                ));
+            }
+            StatementKind::Explain(_) => {
+                return Err(
+                    Diagnostic::new(Code::Unsupported, "EXPLAIN shows the plan of a job").hint("tiderace explain job.sql")
+                );
+            }
+            StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION")),
+            StatementKind::Set(set) => {
+                self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                Reply::Done
+            }
+            StatementKind::Reset(None) => {
+                self.settings = Settings::from_config(&self.options.config).map_err(|mut errors| errors.remove(0))?;
+                Reply::Done
+            }
+            StatementKind::Reset(Some(set)) => {
+                return Err(Diagnostic::new(Code::Unsupported, "RESET of one key can't be done")
+                    .at(set.key_span)
+                    .hint("SET it to its default"));
+            }
+            StatementKind::Drop(drop) => {
+                let mut drop = drop.clone();
+                if matches!(drop.kind, DropKind::Table(_))
+                    && self.catalog.key(&drop.name)?.is_some_and(|name| self.stored.contains_key(&name))
+                {
+                    drop.kind = DropKind::View(ViewKind::View);
+                }
+                if let Some(name) = self.catalog.drop(&drop)? {
+                    self.forget(&name);
+                }
+                Reply::Done
+            }
+            StatementKind::Show(Show::Tables) => Reply::Text(self.names().collect::<Vec<_>>().join("\n"), &[]),
+            StatementKind::Show(Show::Views) => {
+                Reply::Text(self.views.keys().map(String::as_str).collect::<Vec<_>>().join("\n"), &[])
+            }
+            StatementKind::Show(show) => Reply::Text(self.catalog.show(show)?, &[]),
+            StatementKind::Describe(name) => {
+                let columns: &'static [&'static str] = &["column", "type", "notes"];
+                match self.catalog.key(name)? {
+                    Some(_) => Reply::Text(self.catalog.describe(name)?, columns),
+                    None => Reply::Text(self.describe_file(name)?, columns),
+                }
+            }
+        })
+    }
+}

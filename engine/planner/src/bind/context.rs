@@ -1,0 +1,268 @@
+//! The context that we provide to DataFusion's planner: tables, functions, types, window table functions.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, OnceLock};
+
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::{Result, TableReference};
+use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder};
+use datafusion::logical_expr::planner::{ContextProvider, ExprPlanner, RelationPlanner, TypePlanner};
+use datafusion::logical_expr::{AggregateUDF, HigherOrderUDF, LogicalPlan, ScalarUDF, TableSource, WindowUDF};
+use datafusion::prelude::SessionConfig;
+
+use super::aggregates::PlannedAggregate;
+use super::date_interval::DateInterval;
+use super::field_access::FieldAccess;
+use super::large::deep_syntax::Parts;
+use super::unnest::UnnestPlanner;
+use super::views::View;
+use super::window_call::WindowTvfPlanner;
+use super::{join_marker, window_functions};
+use crate::diagnostics::external;
+use crate::error::{Code, Diagnostic};
+use crate::operators::aggregate::AggregateFunction;
+use crate::parse::types;
+use crate::settings::edition::Edition;
+use crate::time::Zone;
+use crate::workarounds::long_product::LongProduct;
+
+/// A relation that a query may read.
+#[derive(Clone)]
+pub(crate) enum Relation {
+    /// A leaf of logical plans: a table of the catalog, or a stream or materialized view that is run once.
+    Leaf(Arc<Leaf>),
+    /// A view: its plan stands in for its name.
+    View(Arc<View>),
+}
+
+/// The kind of a leaf; `name` is the key into the builder's tables or shared streams.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum LeafKind {
+    /// `CREATE TABLE` and `CREATE SOURCE`.
+    Table,
+    /// `CREATE STREAM` and `CREATE MATERIALIZED VIEW`.
+    Shared,
+}
+
+/// A table source without data: only planning sees it.
+#[derive(Debug, Clone)]
+pub(crate) struct Leaf {
+    /// The relation's name as created.
+    pub name: String,
+    /// The kind of relation.
+    pub kind: LeafKind,
+    /// Its columns.
+    pub schema: SchemaRef,
+}
+
+impl TableSource for Leaf {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+}
+
+/// Names and functions of one job while it is planned.
+pub(crate) struct Session {
+    /// Only its functions and planners are read.
+    state: &'static SessionState,
+    options: Arc<ConfigOptions>,
+    relations: HashMap<String, Relation>,
+    expr_planners: Vec<Arc<dyn ExprPlanner>>,
+    relation_planners: Vec<Arc<dyn RelationPlanner>>,
+    type_planner: Arc<dyn TypePlanner>,
+    function_names: HashMap<String, String>,
+    zone: Zone,
+}
+
+/// State shared by all jobs. Building it takes longer than planning a small job.
+fn shared_state() -> Result<&'static SessionState> {
+    static STATE: OnceLock<SessionState> = OnceLock::new();
+    if let Some(state) = STATE.get() {
+        return Ok(state);
+    }
+    let mut config = SessionConfig::new();
+    read_as_ours(config.options_mut());
+    let mut state = SessionStateBuilder::new().with_config(config).with_default_features().build();
+    crate::functions::register(&mut state)?;
+    for (function, names) in AggregateFunction::NAMES {
+        if *function != AggregateFunction::Count {
+            state.register_udaf(Arc::new(AggregateUDF::from(PlannedAggregate::new(*function, names))))?;
+        }
+    }
+    for function in window_functions::window_functions() {
+        state.register_udwf(Arc::new(function))?;
+    }
+    Ok(STATE.get_or_init(|| state))
+}
+
+impl Session {
+    pub(crate) fn new(edition: Edition) -> Result<Self> {
+        let state = shared_state()?;
+        let mut options = state.config_options().as_ref().clone();
+        options.extensions.insert(edition);
+        Ok(Self {
+            // Our planners go first, since the first match wins.
+            expr_planners: own_planners().into_iter().chain(state.expr_planners().iter().cloned()).collect(),
+            state,
+            options: Arc::new(options),
+            relations: HashMap::new(),
+            relation_planners: vec![Arc::new(WindowTvfPlanner { zone: Zone::UTC }), Arc::new(UnnestPlanner)],
+            type_planner: Arc::new(types::TideraceTypes),
+            function_names: HashMap::new(),
+            zone: Zone::UTC,
+        })
+    }
+
+    /// Sets the time zone for subsequent statements.
+    pub(crate) fn set_zone(&mut self, zone: Zone) {
+        self.zone = zone;
+        self.relation_planners = vec![Arc::new(WindowTvfPlanner { zone }), Arc::new(UnnestPlanner)];
+    }
+
+    /// `table.local-time-zone`.
+    pub(crate) fn zone(&self) -> Zone {
+        self.zone
+    }
+
+    pub(crate) fn options(&self) -> &Arc<ConfigOptions> {
+        &self.options
+    }
+
+    pub(crate) fn define(&mut self, name: &str, relation: Relation) {
+        self.relations.insert(name.to_owned(), relation);
+    }
+
+    /// The plans of the plain views, by name.
+    pub(crate) fn views(&self) -> impl Iterator<Item = (&str, &LogicalPlan)> {
+        self.relations.iter().filter_map(|(name, relation)| match relation {
+            Relation::View(view) => Some((name.as_str(), view.plan())),
+            Relation::Leaf(_) => None,
+        })
+    }
+
+    pub(crate) fn forget(&mut self, name: &str) {
+        self.relations.remove(name);
+    }
+
+    /// `CREATE FUNCTION name AS …`: another name for a built-in. Returns the name's previous target, if any.
+    pub(crate) fn name_function(&mut self, name: &str, builtin: &str) -> Option<String> {
+        self.function_names.insert(name.to_ascii_lowercase(), builtin.to_owned())
+    }
+
+    /// `DROP FUNCTION name`: returns whether the name was defined by CREATE FUNCTION.
+    pub(crate) fn unname_function(&mut self, name: &str) -> bool {
+        self.function_names.remove(&name.to_ascii_lowercase()).is_some()
+    }
+
+    /// Whether CREATE FUNCTION has defined the name.
+    pub(crate) fn has_named_function(&self, name: &str) -> bool {
+        self.function_names.contains_key(&name.to_ascii_lowercase())
+    }
+
+    fn relation(&self, name: &TableReference) -> Result<&Relation> {
+        let wanted = name.table();
+        if let Some(found) = self.relations.get(wanted) {
+            return Ok(found);
+        }
+        let mut near = self.relations.iter().filter(|(key, _)| key.eq_ignore_ascii_case(wanted));
+        match (near.next(), near.next()) {
+            (Some((_, found)), None) => Ok(found),
+            (Some((a, _)), Some((b, _))) => Err(external(
+                Diagnostic::new(Code::AmbiguousName, format!("`{wanted}` may be `{a}` or `{b}`"))
+                    .hint("write it in double quotes"),
+            )),
+            _ => {
+                let mut names: Vec<&str> = self.relations.keys().map(String::as_str).collect();
+                names.sort_unstable();
+                let diagnostic = Diagnostic::new(Code::UnknownTable, format!("there is no table or view `{wanted}`"));
+                Err(external(if names.is_empty() {
+                    diagnostic.hint("create it before this statement")
+                } else {
+                    diagnostic.hint(format!("there are: {}", names.join(", ")))
+                }))
+            }
+        }
+    }
+
+    fn function_name(&self, name: &str) -> String {
+        let lower = name.to_ascii_lowercase();
+        self.function_names.get(&lower).cloned().unwrap_or(lower)
+    }
+}
+
+/// Configures DataFusion's planner for our semantics of names, numbers and times.
+pub(crate) fn read_as_ours(options: &mut ConfigOptions) {
+    options.sql_parser.parse_float_as_decimal = true;
+    options.sql_parser.enable_ident_normalization = false;
+    options.sql_parser.collect_spans = true;
+    options.sql_parser.map_string_types_to_utf8view = true;
+    options.execution.time_zone = Some("UTC".into());
+}
+
+/// Planners for expressions that DataFusion doesn't support or plans differently.
+pub(crate) fn own_planners() -> [Arc<dyn ExprPlanner>; 4] {
+    [Arc::new(Parts), Arc::new(DateInterval), Arc::new(LongProduct), Arc::new(FieldAccess)]
+}
+
+impl ContextProvider for Session {
+    fn get_table_source(&self, name: TableReference) -> Result<Arc<dyn TableSource>> {
+        Ok(match self.relation(&name)? {
+            Relation::Leaf(leaf) => leaf.clone(),
+            Relation::View(view) => view.clone(),
+        })
+    }
+
+    fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
+        &self.expr_planners
+    }
+
+    fn get_relation_planners(&self) -> &[Arc<dyn RelationPlanner>] {
+        &self.relation_planners
+    }
+
+    fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
+        Some(self.type_planner.clone())
+    }
+
+    fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        self.state.scalar_functions().get(&self.function_name(name)).cloned().or_else(|| join_marker::marker(name))
+    }
+
+    fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
+        self.state.higher_order_functions().get(&name.to_ascii_lowercase()).cloned()
+    }
+
+    fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
+        self.state.aggregate_functions().get(&self.function_name(name)).cloned()
+    }
+
+    fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {
+        self.state.window_functions().get(&name.to_ascii_lowercase()).cloned()
+    }
+
+    fn get_variable_type(&self, _names: &[String]) -> Option<DataType> {
+        None
+    }
+
+    fn options(&self) -> &ConfigOptions {
+        &self.options
+    }
+
+    fn udf_names(&self) -> Vec<String> {
+        self.state.scalar_functions().keys().cloned().collect()
+    }
+
+    fn higher_order_function_names(&self) -> Vec<String> {
+        self.state.higher_order_functions().keys().cloned().collect()
+    }
+
+    fn udaf_names(&self) -> Vec<String> {
+        self.state.aggregate_functions().keys().cloned().collect()
+    }
+
+    fn udwf_names(&self) -> Vec<String> {
+        self.state.window_functions().keys().cloned().collect()
+    }
+}

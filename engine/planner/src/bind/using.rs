@@ -1,0 +1,168 @@
+//! Rewrites USING and NATURAL to ON. A common column comes from the preserved side, and is coalesced in a full join. `*` lists it
+//! once, and first.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{
+    BinaryOperator, CaseWhen, Expr, Ident, JoinConstraint, JoinOperator, Select, SelectItem, TableAlias, TableFactor,
+    TableWithJoins, VisitMut, WildcardAdditionalOptions,
+};
+
+use crate::parse::{names, walk};
+
+/// A column of FROM.
+#[derive(Clone)]
+pub(crate) struct Column {
+    name: String,
+    value: Expr,
+    is_common: bool,
+}
+
+/// The constraint of a plain join, and whether its left and right sides are preserved.
+fn constraint(operator: &mut JoinOperator) -> Option<(&mut JoinConstraint, [bool; 2])> {
+    match operator {
+        JoinOperator::Join(on) | JoinOperator::Inner(on) | JoinOperator::CrossJoin(on) => Some((on, [false, false])),
+        JoinOperator::Left(on) | JoinOperator::LeftOuter(on) => Some((on, [true, false])),
+        JoinOperator::Right(on) | JoinOperator::RightOuter(on) => Some((on, [false, true])),
+        JoinOperator::FullOuter(on) => Some((on, [true, true])),
+        _ => None,
+    }
+}
+
+/// Whether a join of `select` has common columns. If so, gives its unnamed subqueries an alias.
+pub(crate) fn prepare(select: &mut Select) -> bool {
+    if !select.from.iter_mut().any(has_common_columns) {
+        return false;
+    }
+    for (at, relation) in select.from.iter_mut().flat_map(relations).enumerate() {
+        if let TableFactor::Derived { alias: alias @ None, .. } = relation {
+            *alias = Some(TableAlias { explicit: true, name: quoted(&format!("__from{at}")), columns: Vec::new(), at: None });
+        }
+    }
+    true
+}
+
+fn has_common_columns(from: &mut TableWithJoins) -> bool {
+    nested(&mut from.relation).is_some_and(has_common_columns)
+        || from.joins.iter_mut().any(|join| {
+            matches!(constraint(&mut join.join_operator), Some((JoinConstraint::Using(_) | JoinConstraint::Natural, _)))
+                || nested(&mut join.relation).is_some_and(has_common_columns)
+        })
+}
+
+/// A join in parentheses.
+fn nested(relation: &mut TableFactor) -> Option<&mut TableWithJoins> {
+    if let TableFactor::NestedJoin { table_with_joins, alias: None } = relation { Some(table_with_joins) } else { None }
+}
+
+/// The relations of an item of FROM, including those in parentheses.
+pub(crate) fn relations(from: &mut TableWithJoins) -> Vec<&mut TableFactor> {
+    let all = std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation));
+    all.flat_map(|one| if nested(one).is_some() { nested(one).map(relations).unwrap_or_default() } else { vec![one] }).collect()
+}
+
+/// `select` without USING and NATURAL, and the columns of its FROM. `tables`: name and columns of each relation of its FROM.
+/// `None` leaves it to the planner, which reports the error.
+pub(crate) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)]) -> Option<(Select, Vec<Column>)> {
+    let mut select = select.clone();
+    let mut tables = tables.iter().map(|(table, columns)| {
+        let value = |name: &str| Expr::CompoundIdentifier(vec![quoted(table), quoted(name)]);
+        columns.iter().map(|name| Column { name: name.clone(), value: value(name), is_common: false }).collect::<Vec<_>>()
+    });
+    let (mut from, mut all) = (std::mem::take(&mut select.from), Vec::new());
+    for item in &mut from {
+        all.extend(columns_of(item, &mut tables)?);
+    }
+    let item = |column: &Column| SelectItem::ExprWithAlias { expr: column.value.clone(), alias: quoted(&column.name) };
+    for old in std::mem::take(&mut select.projection) {
+        match &old {
+            SelectItem::Wildcard(more) if *more != WildcardAdditionalOptions::default() => return None,
+            SelectItem::Wildcard(_) => select.projection.extend(all.iter().map(item)),
+            SelectItem::UnnamedExpr(expr) => select.projection.push(common(expr, &all).map_or_else(|| old.clone(), item)),
+            _ => select.projection.push(old),
+        }
+    }
+    resolve_common(&mut select, &all);
+    Some((Select { from, ..select }, all))
+}
+
+fn columns_of(from: &mut TableWithJoins, tables: &mut dyn Iterator<Item = Vec<Column>>) -> Option<Vec<Column>> {
+    let mut side = |relation: &mut TableFactor| match nested(relation) {
+        Some(inner) => columns_of(inner, tables),
+        None => tables.next(),
+    };
+    let mut left = side(&mut from.relation)?;
+    for join in &mut from.joins {
+        let (on, outer) = constraint(&mut join.join_operator)?;
+        left = joined(left, side(&mut join.relation)?, on, outer)?;
+    }
+    Some(left)
+}
+
+/// The value of the common column that `expr` names.
+pub(crate) fn value_of(expr: &Expr, columns: &[Column]) -> Option<Expr> {
+    common(expr, columns).map(|column| column.value.clone())
+}
+
+fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint, outer: [bool; 2]) -> Option<Vec<Column>> {
+    let names: Vec<Ident> = match on {
+        JoinConstraint::Using(columns) => columns.iter().map(|name| names::last_ident(name).cloned()).collect::<Option<_>>()?,
+        JoinConstraint::Natural => {
+            let names = left.iter().map(|column| Ident::new(&column.name));
+            names.filter(|name| right.iter().any(|column| names::matches(name, &column.name))).collect()
+        }
+        JoinConstraint::On(condition) => {
+            left.extend(right);
+            resolve_common(condition, &left);
+            return Some(left);
+        }
+        JoinConstraint::None => return Some([left, right].concat()),
+    };
+    let binary = |left, op, right| Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) };
+    let (mut columns, mut equalities) = (Vec::new(), Vec::new());
+    for name in &names {
+        let (a, b) = (left.remove(position(name, &left)?), right.remove(position(name, &right)?));
+        equalities.push(binary(a.value.clone(), BinaryOperator::Eq, b.value.clone()));
+        let value = match outer {
+            [_, false] => a.value,
+            [false, true] => b.value,
+            [true, true] => Expr::Case {
+                case_token: AttachedToken::empty(),
+                end_token: AttachedToken::empty(),
+                operand: None,
+                conditions: vec![CaseWhen { condition: Expr::IsNull(Box::new(a.value.clone())), result: b.value }],
+                else_result: Some(Box::new(a.value)),
+            },
+        };
+        columns.push(Column { name: a.name, value, is_common: true });
+    }
+    let condition = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
+    *on = JoinConstraint::On(condition.unwrap_or(Expr::value(sqlparser::ast::Value::Boolean(true))));
+    Some([columns, left, right].concat())
+}
+
+/// The one column of that name.
+fn position(name: &Ident, columns: &[Column]) -> Option<usize> {
+    let at = names::position(name, columns.iter().map(|column| column.name.as_str()))?;
+    (columns.iter().filter(|column| column.name == columns[at].name).count() == 1).then_some(at)
+}
+
+fn common<'c>(expr: &Expr, columns: &'c [Column]) -> Option<&'c Column> {
+    let Expr::Identifier(name) = expr else { return None };
+    Some(&columns[position(name, columns)?]).filter(|column| column.is_common)
+}
+
+fn quoted(name: &str) -> Ident {
+    Ident::with_quote('"', name)
+}
+
+/// Replaces the names of common columns with their values, except in subqueries, which have their own scope.
+fn resolve_common(node: &mut impl VisitMut, columns: &[Column]) {
+    let _: ControlFlow<()> = walk::outer_expressions_mut(node, |expr| {
+        if let Some(column) = common(expr, columns) {
+            *expr = column.value.clone();
+        }
+        ControlFlow::Continue(())
+    });
+}

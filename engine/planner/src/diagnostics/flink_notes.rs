@@ -1,0 +1,93 @@
+//! Notes about expressions that mean something else in Flink ([`FLINK_DIFFERENCES`]), for a job whose tables are declared in
+//! Flink's style.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{DFSchema, ExprSchema};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use sqlparser::ast::{self, Visit, Visitor};
+
+use crate::error::{Code, Diagnostic, Span};
+use crate::functions::FLINK_DIFFERENCES;
+use crate::parse::tokens::{span_of, span_of_node};
+use crate::parse::walk;
+
+/// The differences found in the job, by table index, with the span of their first occurrence.
+#[derive(Debug, Default)]
+pub(crate) struct FlinkNotes(RefCell<BTreeMap<usize, Option<Span>>>);
+
+impl FlinkNotes {
+    /// Scans a query as written; `ast` provides the source spans.
+    pub(crate) fn look(&self, plan: &LogicalPlan, ast: &impl Visit) {
+        let _nothing_fails = plan.apply_with_subqueries(|node| {
+            let schema = merge_schema(&node.inputs());
+            node.apply_expressions(|expr| {
+                self.scan_expr(expr, &schema, ast);
+                Ok(TreeNodeRecursion::Continue)
+            })
+        });
+    }
+
+    fn scan_expr(&self, expr: &Expr, schema: &DFSchema, ast: &impl Visit) {
+        let _nothing_fails = expr.apply(|part| {
+            // No other expression can differ, and typing is expensive.
+            if matches!(part, Expr::ScalarFunction(_) | Expr::AggregateFunction(_) | Expr::Cast(_) | Expr::TryCast(_)) {
+                for (at, one) in FLINK_DIFFERENCES.iter().enumerate() {
+                    if !self.0.borrow().contains_key(&at) && (one.applies)(part, schema as &dyn ExprSchema) {
+                        self.0.borrow_mut().insert(at, place(one.word, ast));
+                    }
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+    }
+
+    /// The notes, in the order of the table.
+    pub(crate) fn into_diagnostics(self) -> Vec<Diagnostic> {
+        let found = self.0.into_inner().into_iter();
+        found
+            .map(|(at, place)| {
+                let one = &FLINK_DIFFERENCES[at];
+                let message = format!("{} {}; in Flink it {}", one.call, one.here, one.flink);
+                let note = Diagnostic::new(Code::OtherInFlink, message).hint(format!("for Flink's write {}", one.instead));
+                match place {
+                    Some(place) => note.at(place),
+                    None => note,
+                }
+            })
+            .collect()
+    }
+}
+
+/// The first occurrence of `word` as a function, a cast or EXTRACT.
+fn place(word: &'static str, ast: &impl Visit) -> Option<Span> {
+    struct Find(&'static str);
+    impl Visitor for Find {
+        type Break = Option<Span>;
+
+        fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<Self::Break> {
+            let found = match expr {
+                ast::Expr::Function(call) => match call.name.0.last() {
+                    Some(ast::ObjectNamePart::Identifier(name)) if name.value.eq_ignore_ascii_case(self.0) => span_of(name.span),
+                    _ => None,
+                },
+                ast::Expr::Cast { data_type, .. } => match self.0.strip_prefix("CAST ") {
+                    Some(wanted) if data_type.to_string().to_ascii_uppercase().contains(wanted) => span_of_node(expr),
+                    _ => None,
+                },
+                ast::Expr::Extract { .. } if self.0 == "EXTRACT" => span_of_node(expr),
+                ast::Expr::Substring { .. } if self.0 == "substring" => span_of_node(expr),
+                _ => None,
+            };
+            if found.is_some() { ControlFlow::Break(found) } else { ControlFlow::Continue(()) }
+        }
+    }
+    match walk::tree(ast, &mut Find(word)) {
+        ControlFlow::Break(found) => found,
+        ControlFlow::Continue(()) => None,
+    }
+}

@@ -1,0 +1,98 @@
+//! Helpers for logical expressions, shared by all later stages.
+
+pub(crate) mod clock;
+pub(crate) mod kept_names;
+pub(crate) mod number_types;
+pub(crate) mod plans;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError, Result, ScalarValue};
+use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
+
+/// Column `at` of a schema, as an expression.
+pub(crate) fn column_at(schema: &DFSchema, at: usize) -> Expr {
+    Expr::Column(Column::from(schema.qualified_field(at)))
+}
+
+/// Indexes in `schema` of the columns that `exprs` read.
+pub(crate) fn references<'e>(exprs: impl Iterator<Item = &'e Expr>, schema: &DFSchema) -> Result<BTreeSet<usize>> {
+    let mut found = BTreeSet::new();
+    for expr in exprs {
+        for column in expr.column_refs() {
+            let at = schema
+                .maybe_index_of_column(column)
+                .ok_or_else(|| DataFusionError::Internal(format!("column {column} is not in the step before it")))?;
+            found.insert(at);
+        }
+    }
+    Ok(found)
+}
+
+/// The value of a literal, looking through casts and aliases.
+pub(crate) fn literal(expr: &Expr) -> Option<&ScalarValue> {
+    match expr {
+        Expr::Literal(value, _) => Some(value),
+        Expr::Alias(alias) => literal(&alias.expr),
+        Expr::Cast(cast) => literal(&cast.expr),
+        _ => None,
+    }
+}
+
+/// A schema without qualifiers, from arrow.
+pub(crate) fn unqualified(schema: &Schema) -> Result<DFSchemaRef> {
+    Ok(Arc::new(DFSchema::try_from(schema.clone())?))
+}
+
+/// `column['field']`, as `get_field(column, 'field', …)`.
+pub(crate) fn field_access(expr: &Expr) -> Option<(&datafusion::common::Column, &str)> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    if call.name() != "get_field" {
+        return None;
+    }
+    let [Expr::Column(column), Expr::Literal(name, _), ..] = call.args.as_slice() else { return None };
+    name.try_as_str().flatten().map(|field| (column, field))
+}
+
+/// The column that `expr` refers to, looking through aliases.
+pub(crate) fn plain_column(expr: &Expr) -> Option<&datafusion::common::Column> {
+    match expr {
+        Expr::Column(column) => Some(column),
+        Expr::Alias(alias) => plain_column(&alias.expr),
+        _ => None,
+    }
+}
+
+/// All columns of a schema.
+pub(crate) fn columns(schema: &DFSchema) -> Vec<Expr> {
+    (0..schema.fields().len()).map(|at| column_at(schema, at)).collect()
+}
+
+/// Whether `expr` contains a subquery.
+pub(crate) fn is_in(expr: &Expr) -> bool {
+    expr.exists(|part| Ok(subquery_of(part).is_some())).unwrap_or(false)
+}
+
+pub(crate) fn subquery_of(expr: &Expr) -> Option<&LogicalPlan> {
+    match expr {
+        Expr::ScalarSubquery(subquery)
+        | Expr::Exists(Exists { subquery, .. })
+        | Expr::InSubquery(InSubquery { subquery, .. })
+        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(&subquery.subquery),
+        _ => None,
+    }
+}
+
+pub(crate) fn any_expression(node: &LogicalPlan, holds: impl Fn(&Expr) -> bool) -> bool {
+    let walked =
+        node.apply_expressions(|expr| Ok(if holds(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }));
+    matches!(walked, Ok(TreeNodeRecursion::Stop))
+}
+
+pub(crate) fn project(input: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    Projection::try_new(exprs, Arc::new(input)).map(LogicalPlan::Projection)
+}

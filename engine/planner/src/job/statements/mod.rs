@@ -1,0 +1,409 @@
+//! Processes statements in order: definitions go into the catalog, queries become logical plans, and at the end one graph for all of them.
+
+pub(crate) mod assembly;
+pub(crate) mod outputs;
+pub(crate) mod queries;
+pub(crate) mod relations;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::logical_expr::LogicalPlan;
+
+use self::assembly::Assembled;
+use super::{JobPlan, JobTable, PlanOptions};
+use crate::bind::context::{Leaf, LeafKind, Relation, Session};
+use crate::bind::table::{self, PlannedTable};
+use crate::bind::table_check::check_clauses;
+use crate::bind::views::View;
+use crate::catalog::Catalog;
+use crate::connect::{Connectors, Options, Secrets};
+use crate::diagnostics::diagnose;
+use crate::diagnostics::flink_notes::FlinkNotes;
+use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
+use crate::explain::analyze::Analysis;
+use crate::explain::{ExplainFormat, render};
+use crate::normalize::{self, numbers};
+use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
+use crate::parse::names;
+use crate::settings::edition::Edition;
+use crate::settings::{LengthPolicy, Settings};
+use crate::stream::program::Program;
+use crate::time::Zone;
+
+/// Where a query's rows go.
+#[derive(Clone)]
+enum Destination {
+    /// A table of the catalog; the indexes of its sink columns in the order of the query's.
+    Table { name: String, columns: Vec<usize> },
+    /// A table that takes the query's own columns (`CREATE SINK … AS`).
+    OwnColumns { name: String },
+    /// A bare query.
+    Result,
+    /// A materialized view or a stream.
+    Shared { name: String, is_materialized: bool },
+}
+
+/// A query to run, planned as far as possible in isolation.
+#[derive(Clone)]
+struct Output {
+    plan: LogicalPlan,
+    /// The plan before view expansion and optimization.
+    analyzed: LogicalPlan,
+    emit: Emit,
+    destination: Destination,
+    /// The session's zone when the statement was read.
+    zone: Zone,
+    span: Span,
+}
+
+/// A query that was analyzed.
+struct PlannedQuery {
+    /// As it was written, for views: their times follow the rules of the session that reads them.
+    plan: LogicalPlan,
+    /// The plan after type coercion and time rules.
+    analyzed: LogicalPlan,
+}
+
+struct Planner<'o> {
+    /// The job's text, as the user wrote it.
+    text: &'o str,
+    options: &'o PlanOptions,
+    program: Option<&'o dyn Program>,
+    session: Session,
+    catalog: Catalog,
+    settings: Settings,
+    tables: HashMap<String, PlannedTable>,
+    sinks_of_own_columns: HashMap<String, (Options, Vec<usize>, Span)>,
+    outputs: Vec<Output>,
+    /// The flag is set if the statement is also to be run.
+    explains: Vec<(Vec<Output>, ExplainFormat, bool)>,
+    texts: Vec<String>,
+    flink_notes: FlinkNotes,
+    errors: Vec<Diagnostic>,
+    /// Plain views, in the order of their statements.
+    views: Vec<Arc<View>>,
+    /// Names whose definitions were refused, so that their absence isn't reported as well.
+    broken: Vec<String>,
+}
+
+pub(crate) fn plan(
+    text: &str,
+    options: &PlanOptions,
+    edition: Edition,
+    program: Option<&dyn Program>,
+    connectors: &Connectors,
+) -> Result<JobPlan, Diagnostics> {
+    let mut parsed = normalize::parse_nested(text, &options.variables);
+    if !parsed.is_whole {
+        return Err(Diagnostics(parsed.errors));
+    }
+    let unknown: Vec<_> =
+        parsed.script.statements.iter_mut().flat_map(|statement| resolve(statement, &options.secrets, connectors)).collect();
+    if !unknown.is_empty() {
+        parsed.errors.extend(unknown);
+        return Err(Diagnostics(parsed.errors));
+    }
+    if edition != Edition::First {
+        parsed.script.statements.iter_mut().for_each(numbers::write_out_numbers);
+    }
+    let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
+    let whole = Span { start: 0, end: text.len() };
+    let mut session = Session::new(edition).map_err(|e| diagnose(&e, whole))?;
+    session.set_zone(settings.zone);
+    let mut planner = Planner {
+        text,
+        options,
+        program,
+        session,
+        catalog: Catalog::default(),
+        settings,
+        tables: HashMap::new(),
+        sinks_of_own_columns: HashMap::new(),
+        outputs: Vec::new(),
+        explains: Vec::new(),
+        texts: Vec::new(),
+        flink_notes: FlinkNotes::default(),
+        errors: parsed.errors,
+        views: Vec::new(),
+        broken: parsed.broken,
+    };
+    for statement in &parsed.script.statements {
+        if let Err(error) = planner.statement(statement) {
+            let place = error.span.unwrap_or(statement.span);
+            planner.reject(error.at(place));
+            planner.broken.extend(defined_name(&statement.kind));
+        }
+    }
+    planner.finish(whole)
+}
+
+/// Attaches connectors and secret values to a statement's options. Returns an error for each missing secret.
+fn resolve(statement: &mut Statement, secrets: &Secrets, connectors: &Connectors) -> Vec<Diagnostic> {
+    let options = match &mut statement.kind {
+        StatementKind::CreateTable(create) => &mut create.options,
+        StatementKind::CreateSink(create) => &mut create.options,
+        StatementKind::Explain(explain) => return resolve(&mut explain.statement, secrets, connectors),
+        _ => return Vec::new(),
+    };
+    options.set_connectors(connectors);
+    options.resolve(secrets)
+}
+
+/// The name that a statement would define.
+fn defined_name(kind: &StatementKind) -> Option<String> {
+    let name = match kind {
+        StatementKind::CreateTable(create) => &create.name,
+        StatementKind::CreateView(create) => &create.name,
+        StatementKind::CreateSink(create) => &create.name,
+        StatementKind::CreateFunction(create) => &create.name,
+        _ => return None,
+    };
+    Some(names::last(name))
+}
+
+impl Planner<'_> {
+    /// Records an error, unless it is a consequence of an earlier one.
+    fn reject(&mut self, error: Diagnostic) {
+        let message = error.message.to_lowercase().replace('\'', "`");
+        let follows = matches!(error.code, Code::UnknownTable | Code::UnknownFunction)
+            && self.broken.iter().any(|name| message.contains(&format!("`{}`", name.to_lowercase())));
+        if !follows {
+            self.errors.push(error);
+        }
+    }
+
+    fn statement(&mut self, statement: &Statement) -> Result<()> {
+        match &statement.kind {
+            StatementKind::CreateTable(create) => {
+                self.make_way(&create.name, create.or_replace)?;
+                let Some(def) = self.catalog.create_table(create)? else { return Ok(()) };
+                if self.settings.lengths != LengthPolicy::Ignore
+                    && let Some(column) = def.columns.iter().find(|column| column.has_length_inside)
+                {
+                    return Err(Diagnostic::new(
+                        Code::Unsupported,
+                        format!(
+                            "column `{}` of `{}`: a length inside a ROW, ARRAY or MAP can't be kept",
+                            column.field.name(),
+                            def.name
+                        ),
+                    )
+                    .at(column.span)
+                    .hint("write STRING or BYTES there, or SET 'table.exec.sink.type-length-enforcer' = 'ignore' before"));
+                }
+                let planned = PlannedTable::new(&self.session, def.clone())?;
+                if planned.def.options.text("connector").is_some() {
+                    let connector = table::connector_of(&planned.def)?;
+                    check_clauses(create, &planned.def, connector)?;
+                }
+                let leaf = Leaf { name: planned.def.name.clone(), kind: LeafKind::Table, schema: planned.schema.clone() };
+                self.session.define(&planned.def.name, Relation::Leaf(Arc::new(leaf)));
+                self.catalog.learn_types(&planned.def.name, &planned.schema);
+                self.tables.insert(planned.def.name.clone(), planned);
+                Ok(())
+            }
+            StatementKind::CreateSink(create) => self.create_sink(create, statement.span),
+            StatementKind::CreateView(create) => self.create_view(create, statement.span),
+            StatementKind::CreateFunction(create) => {
+                let name = names::last(&create.name);
+                if self.session.has_named_function(&name) {
+                    if create.if_not_exists {
+                        return Ok(());
+                    }
+                    if !create.or_replace {
+                        return Err(Diagnostic::new(Code::DuplicateName, format!("there is a function `{name}` already"))
+                            .at(names::span(&create.name))
+                            .hint("choose another name, or write CREATE OR REPLACE FUNCTION"));
+                    }
+                }
+                self.session.name_function(&name, create.builtin);
+                Ok(())
+            }
+            StatementKind::Insert(insert) => {
+                let output = self.insert(insert)?;
+                self.outputs.push(output);
+                Ok(())
+            }
+            StatementKind::StatementSet(inserts) => {
+                for insert in inserts {
+                    match self.insert(insert) {
+                        Ok(output) => self.outputs.push(output),
+                        Err(error) => {
+                            let place = error.span.unwrap_or(insert.span);
+                            self.reject(error.at(place));
+                        }
+                    }
+                }
+                Ok(())
+            }
+            StatementKind::Query(query) => {
+                let output = self.query(query, Destination::Result)?;
+                self.outputs.push(output);
+                Ok(())
+            }
+            StatementKind::Set(set) => {
+                self.settings.set(&set.key, &set.value, Some(set.key_span))?;
+                self.session.set_zone(self.settings.zone);
+                Ok(())
+            }
+            StatementKind::Reset(key) => self.reset(key.as_ref()),
+            StatementKind::Drop(drop) if drop.kind == DropKind::Function => {
+                let name = names::last(&drop.name);
+                if !self.session.unname_function(&name) && !drop.if_exists {
+                    return Err(Diagnostic::new(
+                        Code::UnknownFunction,
+                        format!("CREATE FUNCTION has not made a function `{name}`"),
+                    )
+                    .at(names::span(&drop.name))
+                    .hint("built-in functions can't be dropped; DROP FUNCTION IF EXISTS skips a name that is not there"));
+                }
+                Ok(())
+            }
+            StatementKind::Drop(drop) => {
+                if let Some(name) = self.catalog.key(&drop.name)?
+                    && let Some(reader) = self.user_of(&name)
+                {
+                    let message = format!("`{name}` can't be dropped: {reader} needs it");
+                    return Err(Diagnostic::new(Code::StillInUse, message).at(names::span(&drop.name)).hint(
+                        "all statements of a script are one job, which starts when all of them are read: drop first what needs it, or leave the DROP out",
+                    ));
+                }
+                if let Some(name) = self.catalog.drop(drop)? {
+                    self.retire(&name);
+                    self.session.forget(&name);
+                    self.tables.remove(&name);
+                }
+                Ok(())
+            }
+            StatementKind::Show(show) => {
+                let text = self.catalog.show(show)?;
+                self.texts.push(text);
+                Ok(())
+            }
+            StatementKind::Describe(name) => {
+                let text = self.catalog.describe(name)?;
+                self.texts.push(text);
+                Ok(())
+            }
+            StatementKind::Explain(explain) => self.explain(explain),
+        }
+    }
+
+    fn reset(&mut self, key: Option<&ast::Set>) -> Result<()> {
+        let fresh = Settings::from_config(&self.options.config).map_err(|mut e| e.remove(0))?;
+        match key {
+            None => {
+                self.settings = fresh;
+                self.session.set_zone(self.settings.zone);
+            }
+            Some(set) => {
+                return Err(Diagnostic::new(Code::Unsupported, "RESET of one key can't be done")
+                    .at(set.key_span)
+                    .hint("SET it to its default"));
+            }
+        }
+        Ok(())
+    }
+
+    fn explain(&mut self, explain: &Explain) -> Result<()> {
+        if explain.analyze && self.program.is_some() {
+            return Err(Diagnostic::new(Code::Unsupported, "EXPLAIN ANALYZE can't be run in a pipeline")
+                .hint("use `tiderace run`; Pipeline::progress tells the rows and the state of each node"));
+        }
+        let format = match explain.format {
+            ast::ExplainFormat::Text => ExplainFormat::Text,
+            ast::ExplainFormat::Json => ExplainFormat::Json,
+            ast::ExplainFormat::Dot => ExplainFormat::Dot,
+        };
+        // The statement is planned like any other, then its outputs are removed: they are shown, not run.
+        let before = self.outputs.len();
+        self.statement(&explain.statement)?;
+        let shown = self.outputs.split_off(before);
+        self.explains.push((shown, format, explain.analyze));
+        Ok(())
+    }
+
+    fn finish(mut self, whole: Span) -> Result<JobPlan, Diagnostics> {
+        self.tables.values_mut().for_each(|table| table.changes_repeat = self.settings.changes_repeat);
+        for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
+            alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
+        }
+        // Go in reverse, since validating a view also validates the earlier views that it reads.
+        for view in self.views.clone().iter().rev() {
+            // Avoid reporting an oversized query twice.
+            if self.errors.iter().any(|error| error.code == Code::QueryTooLarge) {
+                break;
+            }
+            if let Some(error) = self.view_error(view) {
+                self.reject(error);
+            }
+        }
+        let explains = std::mem::take(&mut self.explains);
+        let mut analyses = Vec::new();
+        for (outputs, format, runs) in explains {
+            // The streams and views that an explained statement reads are planned with it.
+            let mut all: Vec<Output> =
+                self.outputs.iter().filter(|o| matches!(o.destination, Destination::Shared { .. })).cloned().collect();
+            all.extend(outputs);
+            match self.assemble_shared(&all, whole) {
+                Ok(Assembled { graph, infos, .. }) if runs => {
+                    let (duration, secrets) = (self.settings.explain_duration, self.options.secrets.clone());
+                    analyses.push(Analysis { graph, infos, format, duration, secrets });
+                }
+                Ok(done) => self.texts.push(render(&done.graph, &done.infos, format)),
+                Err(errors) => errors.into_iter().for_each(|error| self.reject(error)),
+            }
+        }
+        let outputs = std::mem::take(&mut self.outputs);
+        let done = match self.assemble_shared(&outputs, whole) {
+            Ok(done) => Some(done),
+            Err(errors) => {
+                errors.into_iter().for_each(|error| self.reject(error));
+                None
+            }
+        };
+        if outputs.is_empty() && self.texts.is_empty() && analyses.is_empty() && self.errors.is_empty() {
+            self.errors.push(
+                Diagnostic::new(Code::NothingToRun, "the job has no statement that produces rows")
+                    .hint("add INSERT INTO sink SELECT …, or a bare SELECT"),
+            );
+        }
+        match done {
+            Some(done) if self.errors.is_empty() => Ok(JobPlan {
+                graph: done.graph,
+                settings: self.settings,
+                views: done.views,
+                results: done.results,
+                texts: self.texts,
+                analyses,
+                notes: if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() },
+                infos: done.infos,
+                tables: ordered_tables(self.tables),
+            }),
+            _ => {
+                let mut errors = self.errors;
+                if errors.is_empty() {
+                    // Every error was suppressed as a consequence of another. Never fail silently.
+                    errors.push(Diagnostic::new(Code::Internal, "the job can't be planned").at(whole));
+                }
+                errors.sort_by_key(|error| error.span.map_or(usize::MAX, |span| span.start));
+                errors.dedup();
+                Err(Diagnostics(errors))
+            }
+        }
+    }
+}
+
+/// The tables in the order of their statements.
+fn ordered_tables(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
+    let mut tables: Vec<_> = tables.into_values().collect();
+    tables.sort_by_key(|table| table.def.span.start);
+    let job_table = |PlannedTable { def, schema, .. }| JobTable {
+        name: def.name,
+        schema,
+        sources: def.columns.into_iter().map(|column| column.source).collect(),
+        primary_key: def.primary_key,
+    };
+    tables.into_iter().map(job_table).collect()
+}

@@ -1,0 +1,282 @@
+//! The nodes downstream of a query: its sink, result or view, and the sinks of late and rejected rows.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::logical_expr::LogicalPlan;
+
+use super::assembly::Assembled;
+use super::{Destination, Output, Planner};
+use crate::bind::{session_call, table, window_call};
+use crate::connect::memory::MemoryOutput;
+use crate::connect::{Connector, Options, SinkRef, TableSpec, connector, table_options};
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::explain::NodeInfo;
+use crate::job::results::{QueryResult, ResultOrder};
+use crate::operators::Operator;
+use crate::operators::aggregate::TableIds;
+use crate::operators::materialize::{Materialize, ViewHandle};
+use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::settings::OnError;
+use crate::stream::builder::Builder;
+use crate::stream::emission::{self, Emission};
+use crate::stream::io::sink::{self, Target};
+use crate::stream::program::Program;
+use crate::stream::properties::{self, ChangeKind, StateBound};
+use crate::stream::rank::{self, sort};
+use crate::stream::{expiry, known_rows, late_rows};
+
+impl Planner<'_> {
+    pub(crate) fn output(
+        &self,
+        builder: &mut Builder<'_>,
+        output: &Output,
+        done: &mut Assembled,
+        sinks: &mut HashMap<String, Target>,
+    ) -> Result<()> {
+        let emission = Emission::from_clause(&output.emit)?;
+        builder.late_outputs.clear();
+        let stream = match output.destination {
+            Destination::Shared { is_materialized: true, .. } => sort::view_rows(builder, &output.plan, &emission)?,
+            _ => builder.build(&output.plan, &emission)?,
+        };
+        expiry::check_hints(builder, &output.plan)?;
+        expiry::check_subqueries(builder, &output.plan)?;
+        let windowed = builder.infos.iter().any(|i| matches!(i.kind, "WindowAggregate" | "SessionAggregate"));
+        let needs_window = matches!(emission.mode, emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
+        let last = builder.infos[stream.node.0 as usize].kind;
+        // An interval join only emits final rows.
+        let is_final_join = last == "WindowJoin" || (last == "IntervalJoin" && emission.lateness_us == 0);
+        if needs_window && !is_final_join && !reaches_window(&output.plan) && !rank::heeds(&output.plan, &stream, &emission) {
+            return Err(Diagnostic::new(
+                Code::EmitNotPossible,
+                "this EMIT clause needs an aggregation over a window, and the query has none",
+            )
+            .at(output.emit.mode.as_ref().map_or(output.span, |m| m.span))
+            .hint("group by the window_start and window_end of TUMBLE, HOP or CUMULATE"));
+        }
+        let stream = sink::emit(builder, stream, &emission, windowed && reaches_window(&output.plan))?;
+        if let Some(late) = &output.emit.late_data_to {
+            let name = &self.catalog.sink(&late.value).map_err(|e| e.at(late.span))?.name;
+            late_rows::plan(builder, stream.node, self.target(name, sinks)?, late.span)?;
+        }
+        match &output.destination {
+            Destination::Table { name, columns } => {
+                let target = self.target(name, sinks)?;
+                let stream = sink::fit(builder, stream, target, columns, output.span)?;
+                sink::write(builder, stream, target, &emission, output.span)?;
+            }
+            Destination::OwnColumns { name } => {
+                let (options, key, span) = &self.sinks_of_own_columns[name];
+                let target = own_columns(name, options, key, *span, &stream, self.program)?;
+                let columns: Vec<usize> = (0..target.schema.fields().len()).collect();
+                let stream = sink::fit(builder, stream, &target, &columns, output.span)?;
+                sink::write(builder, stream, &target, &emission, output.span)?;
+            }
+            Destination::Result => {
+                let schema = display_schema(&stream);
+                done.queries += 1;
+                let (sink, connector): (SinkRef, &str) = if let Some(program) = self.program {
+                    (program.result(&format!("result{}", done.queries), &schema), "memory")
+                } else if self.options.collect_results {
+                    let memory = MemoryOutput::default();
+                    let order = ResultOrder::of(&output.plan, stream.kind);
+                    let (schema, output, zone) = (schema.clone(), memory.clone(), output.zone);
+                    done.results.push(QueryResult { schema, output, upsert_key: None, zone, order });
+                    (memory.sink(), "result")
+                } else {
+                    (print_sink(&schema, output.span)?, "print")
+                };
+                let number = if self.program.is_some() { done.queries } else { done.results.len().max(1) };
+                let target = Target {
+                    name: format!("result{number}"),
+                    schema,
+                    primary_key: Vec::new(),
+                    lengths: Vec::new(),
+                    sink,
+                    connector: connector.to_owned(),
+                };
+                let node = sink::write(builder, stream, &target, &emission, output.span)?;
+                if let (Some(result), crate::runtime::graph::Role::Sink(spec)) =
+                    (done.results.last_mut(), &builder.graph.nodes[node.0 as usize].role)
+                    && spec.mode == crate::connect::ChangelogMode::Upsert
+                {
+                    result.upsert_key = Some(spec.key.clone());
+                }
+            }
+            Destination::Shared { name, is_materialized } => {
+                let placed = builder.materialize(stream)?;
+                builder.shared.insert(name.clone(), placed.clone());
+                builder.shared_plans.insert(name.clone(), output.plan.clone());
+                if *is_materialized {
+                    let placed = known_rows::checked(builder, placed)?;
+                    let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
+                    let handle = ViewHandle::new(name.clone(), schema.clone());
+                    handle.start(builder.cores);
+                    done.views.insert(name.clone(), handle.clone());
+                    let node = crate::ids::NodeId(builder.graph.nodes.len() as u32);
+                    let factory: OperatorFactory = Arc::new(move |core| {
+                        let state = TableIds::of(node, core).next();
+                        Ok(Box::new(Materialize::new(&handle, core, &[], state)?) as Box<dyn Operator>)
+                    });
+                    let bound = if placed.kind == ChangeKind::Append { "every row" } else { "the query's current rows" };
+                    let info = NodeInfo::new("Materialize")
+                        .kind(placed.kind)
+                        .detail(format!("view {name}"))
+                        .shown(&placed.shown)
+                        .state("the view's rows", StateBound::Keys(bound.into()));
+                    let edge = Input { from: placed.node, port: placed.port, route: Route::Local };
+                    builder.operator("Materialize", factory, vec![edge], schema, info);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the nodes that follow all statements: the paths for rejected rows, and for the late rows of earlier steps.
+    pub(crate) fn side_outputs(&self, builder: &mut Builder<'_>, sinks: &mut HashMap<String, Target>, whole: Span) -> Result<()> {
+        self.dead_letters(builder, sinks, 0, whole)?;
+        let first = builder.graph.nodes.len();
+        late_rows::finish(builder, sinks)?;
+        self.dead_letters(builder, sinks, first, whole)
+    }
+
+    /// Connects the dead letters of the nodes from `first` on.
+    fn dead_letters(
+        &self,
+        builder: &mut Builder<'_>,
+        sinks: &mut HashMap<String, Target>,
+        first: usize,
+        whole: Span,
+    ) -> Result<()> {
+        let mut by_sink: BTreeMap<String, Vec<crate::ids::NodeId>> = BTreeMap::new();
+        for node in builder.rejecting_nodes().into_iter().filter(|node| node.0 as usize >= first) {
+            let spec = &builder.graph.nodes[node.0 as usize];
+            let table = builder.judged_as.get(&node).unwrap_or(&spec.name);
+            let own = self.tables.get(table).and_then(|t| t.on_error.clone());
+            if let OnError::DeadLetter(sink) = own.unwrap_or_else(|| self.settings.on_error.clone()) {
+                by_sink.entry(sink).or_default().push(node);
+            }
+        }
+        // Dead letters of sinks come last, to stay compatible with checkpoints that lack them.
+        for (name, nodes) in by_sink.into_iter().chain(sink::judge(builder, sinks, &self.settings.on_error, first)) {
+            let found =
+                self.tables.keys().find(|k| **k == name).or_else(|| self.tables.keys().find(|k| k.eq_ignore_ascii_case(&name)));
+            let Some(found) = found.cloned() else {
+                return Err(Diagnostic::new(
+                    Code::UnknownTable,
+                    format!("on_error = dead_letter({name}): there is no table `{name}`"),
+                )
+                .at(whole)
+                .hint("create it with columns among: origin STRING, position BIGINT, code STRING, message STRING, raw STRING"));
+            };
+            let target = self.target(&found, sinks)?;
+            let span = self.tables.get(&found).map_or(whole, |t| t.def.span);
+            // The dead-letter sink's own path must not reject into itself.
+            let before = builder.policy;
+            builder.policy = crate::operators::RowPolicy::Fail;
+            let done = sink::rejected(builder, &nodes, target, span);
+            builder.policy = before;
+            done?;
+        }
+        Ok(())
+    }
+
+    fn target<'s>(&self, name: &str, sinks: &'s mut HashMap<String, Target>) -> Result<&'s Target> {
+        if !sinks.contains_key(name) {
+            let planned = self
+                .tables
+                .get(name)
+                .ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("`{name}` is no table that can be written")))?;
+            sinks.insert(name.to_owned(), Target::table(planned, self.program)?);
+        }
+        Ok(&sinks[name])
+    }
+}
+
+/// A bare query's schema. Unnamed columns are named by their expression in SQL syntax rather than DataFusion's.
+fn display_schema(stream: &properties::Stream) -> SchemaRef {
+    let fields = stream.schema.fields();
+    let is_alone = |name: &String| {
+        stream.shown.iter().filter(|other| *other == name).count() == 1 && fields.iter().filter(|f| f.name() == name).count() <= 1
+    };
+    let named = fields
+        .iter()
+        .zip(&stream.shown)
+        .map(|(field, shown)| if is_alone(shown) { Arc::new(field.as_ref().clone().with_name(shown)) } else { field.clone() });
+    Arc::new(Schema::new(named.collect::<Vec<_>>()))
+}
+
+/// Whether the first stateful node from above is an aggregation over a window.
+fn reaches_window(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(aggregate) => has_window(plan) || session_call::is_below(aggregate),
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => {
+            plan.inputs().into_iter().any(reaches_window)
+        }
+        _ => false,
+    }
+}
+
+fn has_window(plan: &LogicalPlan) -> bool {
+    matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<window_call::WindowTvf>())
+        || plan.inputs().into_iter().any(has_window)
+}
+
+fn own_columns(
+    name: &str,
+    options: &Options,
+    key: &[usize],
+    span: Span,
+    stream: &properties::Stream,
+    program: Option<&dyn Program>,
+) -> Result<Target> {
+    let schema = display_schema(stream);
+    let connector_name = options.required("connector").map_err(|e| table::in_table(e, name, span))?;
+    let spec = options.connectors().connector(connector_name).map(Connector::spec).ok_or_else(|| {
+        Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{connector_name}'")).at(options.span("connector"))
+    })?;
+    let make = spec.sink.ok_or_else(|| {
+        Diagnostic::new(Code::InvalidOption, format!("`{name}` can't be written: the connector '{}' is only a source", spec.name))
+            .at(span)
+    })?;
+    let table = TableSpec {
+        name,
+        schema: schema.clone(),
+        physical: schema.clone(),
+        metadata: Vec::new(),
+        primary_key: key.to_vec(),
+        partitioned_by: Vec::new(),
+        options,
+    };
+    let sink = sink::connect(&table, program, make).map_err(|e| table::in_table(e, name, span))?;
+    if let Err(mut unknown) = options.finish(&table_options::options_of(options)) {
+        return Err(table::in_table(unknown.remove(0), name, span));
+    }
+    Ok(Target {
+        name: name.to_owned(),
+        schema,
+        primary_key: key.to_vec(),
+        lengths: Vec::new(),
+        sink,
+        connector: spec.name.to_owned(),
+    })
+}
+
+fn print_sink(schema: &SchemaRef, span: Span) -> Result<SinkRef> {
+    let options = Options::default();
+    let table = TableSpec {
+        name: "result",
+        schema: schema.clone(),
+        physical: schema.clone(),
+        metadata: Vec::new(),
+        primary_key: Vec::new(),
+        partitioned_by: Vec::new(),
+        options: &options,
+    };
+    let print = connector("print")
+        .and_then(|spec| spec.sink)
+        .ok_or_else(|| Diagnostic::new(Code::Internal, "there is no connector 'print'").at(span))?;
+    print(&table)
+}

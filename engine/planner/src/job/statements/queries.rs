@@ -1,0 +1,142 @@
+//! One query, from its syntax to its optimized logical plan.
+
+use datafusion::common::DataFusionError;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::planner::ContextProvider;
+use datafusion::sql::planner::SqlToRel;
+use sqlparser::ast::Query;
+
+use super::{Destination, Output, PlannedQuery, Planner};
+use crate::bind::field_names::name_fields;
+use crate::bind::large::stepwise::analyze;
+use crate::bind::large::{deep_syntax, wide_select};
+use crate::bind::letter_case::{as_written, with_spelling};
+use crate::bind::views::{self, View};
+use crate::bind::{constants, star_names};
+use crate::diagnostics::{diagnose, has_place, locate};
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::optimize::rules::optimize;
+use crate::parse::ast::{Insert, StreamQuery};
+use crate::parse::{names, tokens};
+use crate::stream::emission::Emission;
+use crate::stream::io::sink::Target;
+use crate::workarounds::{conditions, scalar_calls};
+
+impl Planner<'_> {
+    /// Expands the views in an analyzed query and optimizes it. `span` is the statement's span.
+    pub(crate) fn optimize(&self, analyzed: LogicalPlan, keeps_columns: bool, span: Span) -> Result<LogicalPlan> {
+        let (config, zone) = (self.session.options(), self.session.zone());
+        let whole = |plan| optimize(views::expanded(plan, config, zone)?, config, keeps_columns);
+        let mut read = Vec::new();
+        views::read_by(&analyzed, |view| read.extend(self.views.iter().find(|one| std::ptr::eq(one.as_ref(), view)).cloned()));
+        match whole(analyzed) {
+            Ok(plan) => {
+                read.iter().for_each(|view| view.prove());
+                Ok(plan)
+            }
+            // An error in a view is reported at its definition.
+            Err(error) => {
+                let told = diagnose(&error, span);
+                // The size limit applies to the whole query, not to one view.
+                if told.code == Code::QueryTooLarge {
+                    return Err(told);
+                }
+                Err(read.iter().find_map(|view| self.view_error(view)).unwrap_or(told))
+            }
+        }
+    }
+
+    /// The error in a view, or in one that it reads; `None` if it is valid.
+    pub(crate) fn view_error(&self, view: &View) -> Option<Diagnostic> {
+        let config = self.session.options();
+        let alone = |view: &View| {
+            let done = view.expanded(config, view.zone).and_then(|(plan, _)| optimize(plan.as_ref().clone(), config, false));
+            match done {
+                Ok(_) => {
+                    view.prove();
+                    None
+                }
+                Err(error) => Some(diagnose(&error, view.span)),
+            }
+        };
+        if view.is_proven() {
+            return None;
+        }
+        let error = alone(view)?;
+        if error.code == Code::QueryTooLarge {
+            return Some(error);
+        }
+        Some(views::first_unproven(view.plan(), &mut |inner: &View| alone(inner)).unwrap_or(error))
+    }
+
+    /// A query as a plan, as written and analyzed.
+    pub(crate) fn plan_query(&self, query: &Query, span: Span) -> Result<PlannedQuery> {
+        scalar_calls::check(query, |name| self.session.get_function_meta(name).is_some()).map_err(|e| diagnose(&e, span))?;
+        let mut ast = query.clone();
+        name_fields(&mut ast);
+        star_names::make(&mut ast, &self.session);
+        let written = |ast: Query| {
+            wide_select::plan(ast, |ast| {
+                SqlToRel::new(&self.session).sql_statement_to_plan(sqlparser::ast::Statement::Query(Box::new(ast)))
+            })
+        };
+        let attempt = |ast: &Query| -> Result<PlannedQuery, DataFusionError> {
+            let mut marked = ast.clone();
+            let plan = if deep_syntax::mark(&mut marked) {
+                written(marked).and_then(deep_syntax::whole).or_else(|_| written(ast.clone()))?
+            } else {
+                written(marked)?
+            };
+            conditions::check(&plan)?;
+            let analyzed = analyze(plan.clone(), self.session.options(), self.session.zone())?;
+            constants::check(&analyzed, ast)?;
+            self.flink_notes.look(&plan, ast);
+            Ok(PlannedQuery { plan, analyzed })
+        };
+        with_spelling(&mut ast, attempt).map_err(|error| {
+            let found =
+                if has_place(&error) { None } else { locate::find(&ast, self.text, &error, |ast| attempt(ast).map(|_| ())) };
+            as_written(diagnose(&error, found.unwrap_or(span)), self.text)
+        })
+    }
+
+    pub(crate) fn query(&self, query: &StreamQuery, destination: Destination) -> Result<Output> {
+        let planned = self.plan_query(&query.query, query.span)?;
+        let plan = self.optimize(planned.analyzed.clone(), query.emit.late_data_to.is_some(), query.span)?;
+        Emission::from_clause(&query.emit)?;
+        Ok(Output {
+            plan,
+            analyzed: planned.analyzed,
+            emit: query.emit.clone(),
+            destination,
+            zone: self.session.zone(),
+            span: query.span,
+        })
+    }
+
+    pub(crate) fn insert(&self, insert: &Insert) -> Result<Output> {
+        let def = self.catalog.sink(&insert.table)?;
+        let planned = self.tables.get(&def.name).ok_or_else(|| {
+            Diagnostic::new(Code::UnknownTable, format!("`{}` is no table that can be written", def.name)).at(insert.span)
+        })?;
+        let target = Target::table(planned, self.program)?;
+        let columns = if insert.columns.is_empty() {
+            (0..target.schema.fields().len()).collect()
+        } else {
+            let mut columns = Vec::new();
+            for ident in &insert.columns {
+                let at = names::position(ident, target.schema.fields().iter().map(|f| f.name().as_str())).ok_or_else(|| {
+                    let message = format!("`{}` has no column `{}` that can be written", def.name, ident.value);
+                    Diagnostic::new(Code::UnknownColumn, message).at(tokens::span_of(ident.span))
+                })?;
+                if columns.contains(&at) {
+                    let message = format!("the column `{}` is named twice", ident.value);
+                    return Err(Diagnostic::new(Code::DuplicateName, message).at(tokens::span_of(ident.span)));
+                }
+                columns.push(at);
+            }
+            columns
+        };
+        self.query(&insert.query, Destination::Table { name: def.name.clone(), columns })
+    }
+}

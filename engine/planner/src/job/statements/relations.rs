@@ -1,0 +1,142 @@
+//! Creates views and sinks, and checks whether a relation can be dropped or replaced.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{Schema, SchemaRef};
+use datafusion::logical_expr::LogicalPlan;
+
+use super::{Destination, Output, Planner};
+use crate::bind::context::{Leaf, LeafKind, Relation};
+use crate::bind::field_names::name_expressions;
+use crate::bind::views::View;
+use crate::diagnostics::{diagnose, external};
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::expr;
+use crate::optimize::usage;
+use crate::parse::ast::{CreateSink, CreateView, ViewKind};
+use crate::parse::{names, tokens};
+use crate::stream::emission::Emission;
+
+impl Planner<'_> {
+    pub(crate) fn create_sink(&mut self, create: &CreateSink, span: Span) -> Result<()> {
+        let name = names::last(&create.name);
+        let output = self.query(&create.query, Destination::OwnColumns { name: name.clone() })?;
+        let schema = Arc::new(output.plan.schema().as_arrow().clone());
+        let place = |ident: &sqlparser::ast::Ident| {
+            names::position(ident, schema.fields().iter().map(|f: &arrow::datatypes::FieldRef| f.name().as_str())).ok_or_else(
+                || {
+                    Diagnostic::new(Code::UnknownColumn, format!("the query has no column `{}`", ident.value))
+                        .at(tokens::span_of(ident.span))
+                },
+            )
+        };
+        let key = create.primary_key.iter().map(place).collect::<Result<Vec<_>>>()?;
+        if !create.partitioned_by.is_empty() {
+            return Err(Diagnostic::new(Code::Unsupported, "CREATE SINK … AS with PARTITIONED BY can't be run yet")
+                .at(span)
+                .hint("CREATE TABLE with columns and PARTITIONED BY, then INSERT INTO it"));
+        }
+        self.catalog.reserve(&create.name, create.span)?;
+        self.sinks_of_own_columns.insert(name, (create.options.clone(), key, create.span));
+        self.outputs.push(output);
+        Ok(())
+    }
+
+    pub(crate) fn create_view(&mut self, create: &CreateView, span: Span) -> Result<()> {
+        self.make_way(&create.name, create.or_replace)?;
+        let mut query = create.query.query.clone();
+        name_expressions(&mut query);
+        let planned = self.plan_query(&query, create.query.span)?;
+        let renamed = |plan| rename(plan, create).map_err(|e| diagnose(&e, span));
+        let (plan, analyzed) = (renamed(planned.plan)?, renamed(planned.analyzed)?);
+        // Analysis determines time precisions, which are shown in the column types.
+        let schema: SchemaRef = Arc::new(Schema::new(analyzed.schema().fields().iter().cloned().collect::<Vec<_>>()));
+        let Some(name) = self.catalog.create_view(create, schema.clone())? else { return Ok(()) };
+        match create.kind {
+            ViewKind::View => {
+                // The view is validated when it is read, or at the end of the job's planning.
+                let view = Arc::new(View::new(plan, analyzed, self.session.zone(), schema, span));
+                self.session.define(&name, Relation::View(view.clone()));
+                self.views.push(view);
+            }
+            ViewKind::Stream | ViewKind::Materialized => {
+                let plan = self.optimize(analyzed.clone(), create.query.emit.late_data_to.is_some(), span)?;
+                Emission::from_clause(&create.query.emit)?;
+                let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema };
+                self.session.define(&name, Relation::Leaf(Arc::new(leaf)));
+                let is_materialized = create.kind == ViewKind::Materialized;
+                let destination = Destination::Shared { name, is_materialized };
+                let zone = self.session.zone();
+                self.outputs.push(Output { plan, analyzed, emit: create.query.emit.clone(), destination, zone, span });
+            }
+        }
+        Ok(())
+    }
+
+    /// Called before a definition with OR REPLACE: the old relation must not be in use, and isn't run.
+    pub(crate) fn make_way(&mut self, name: &sqlparser::ast::ObjectName, or_replace: bool) -> Result<()> {
+        if !or_replace {
+            return Ok(());
+        }
+        let Some(old) = self.catalog.key(name)? else { return Ok(()) };
+        if let Some(reader) = self.user_of(&old) {
+            let message = format!("`{old}` can't be replaced: {reader} needs it as it is");
+            return Err(Diagnostic::new(Code::StillInUse, message)
+                .at(names::span(name))
+                .hint("define it once, before what needs it, or give the new one another name"));
+        }
+        self.retire(&old);
+        Ok(())
+    }
+
+    /// Describes a statement or view that reads or writes the relation `name`.
+    pub(crate) fn user_of(&self, name: &str) -> Option<String> {
+        if let Some((view, _)) = self.session.views().filter(|(_, plan)| usage::reads(plan, name)).min_by_key(|(view, _)| *view) {
+            return Some(format!("the view `{view}`"));
+        }
+        let explained = self.explains.iter().flat_map(|(outputs, ..)| outputs);
+        self.outputs.iter().chain(explained).find_map(|output| {
+            let late = output.emit.late_data_to.as_ref().and_then(|late| self.catalog.key(&late.value).ok().flatten());
+            let is_written = match &output.destination {
+                Destination::Table { name: table, .. } => table == name,
+                Destination::OwnColumns { .. } | Destination::Result | Destination::Shared { .. } => false,
+            };
+            if !is_written && late.as_deref() != Some(name) && !usage::reads(&output.plan, name) {
+                return None;
+            }
+            Some(match &output.destination {
+                Destination::Table { name, .. } => format!("an INSERT INTO `{name}`"),
+                Destination::OwnColumns { name } => format!("the sink `{name}`"),
+                Destination::Result => "a SELECT".to_owned(),
+                Destination::Shared { name, is_materialized: true } => format!("the materialized view `{name}`"),
+                Destination::Shared { name, is_materialized: false } => format!("the stream `{name}`"),
+            })
+        })
+    }
+
+    /// Removes the query of a dropped or replaced stream, materialized view or sink, so that it doesn't run.
+    pub(crate) fn retire(&mut self, name: &str) {
+        self.outputs.retain(|output| match &output.destination {
+            Destination::OwnColumns { name: own } | Destination::Shared { name: own, .. } => own != name,
+            Destination::Table { .. } | Destination::Result => true,
+        });
+        self.sinks_of_own_columns.remove(name);
+    }
+}
+
+fn rename(plan: LogicalPlan, create: &CreateView) -> Result<LogicalPlan, datafusion::common::DataFusionError> {
+    use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
+    if create.columns.is_empty() {
+        return Ok(plan);
+    }
+    let width = plan.schema().fields().len();
+    if width != create.columns.len() {
+        return Err(external(
+            Diagnostic::new(Code::ColumnCount, format!("the query has {width} columns, the view names {}", create.columns.len()))
+                .at(create.span),
+        ));
+    }
+    let exprs: Vec<Expr> =
+        create.columns.iter().enumerate().map(|(at, name)| expr::column_at(plan.schema(), at).alias(&name.value)).collect();
+    LogicalPlanBuilder::from(plan).project(exprs)?.build()
+}

@@ -1,0 +1,81 @@
+//! Checks hints, `/*+ NAME(…) */` after SELECT. Known but unsupported hints are rejected by name, and others as unknown. No hint
+//! is silently ignored, since the user would assume that it applies.
+
+use sqlparser::ast::{OptimizerHint, Query, SetExpr};
+
+use super::state_ttl;
+use crate::error::{Code, Diagnostic};
+use crate::parse::keyword::closest;
+use crate::parse::tokens::span_of_node;
+
+/// Hints of this language and of Flink, and why they don't apply.
+const KNOWN: &[(&str, &str)] = &[
+    ("BROADCAST", "it names no table"),
+    ("LOOKUP", "it names no table"),
+    ("MULTI_JOIN", "tables are joined two at a time"),
+    ("NEST_LOOP", "streams are always joined by the hash of their keys"),
+    ("SHUFFLE_HASH", "streams are always joined by the hash of their keys"),
+    ("SHUFFLE_MERGE", "streams are always joined by the hash of their keys"),
+    ("STATE_TTL", "it names no table"),
+    ("OPTIONS", "options of a table belong into its WITH (…)"),
+    ("PARALLELISM", "the whole job runs on as many cores as --cores or the manifest says"),
+    ("UID", "state is kept by what an operator does"),
+];
+
+/// Checks the hints of `query`, excluding its subqueries.
+pub(crate) fn check(query: &Query, errors: &mut Vec<Diagnostic>) {
+    body(&query.body, errors);
+}
+
+fn body(set: &SetExpr, errors: &mut Vec<Diagnostic>) {
+    match set {
+        SetExpr::Select(select) => {
+            for hint in &select.optimizer_hints {
+                for name in names(hint).into_iter().filter(|name| !name.eq_ignore_ascii_case(state_ttl::NAME)) {
+                    errors.push(refuse(&name).at(span_of_node(select.as_ref())));
+                }
+            }
+        }
+        SetExpr::SetOperation { left, right, .. } => {
+            body(left, errors);
+            body(right, errors);
+        }
+        _ => {}
+    }
+}
+
+/// The hint names in `A(…), B(…) C`.
+fn names(hint: &OptimizerHint) -> Vec<String> {
+    let (mut found, mut depth) = (Vec::new(), 0usize);
+    let mut word = String::new();
+    for ch in hint.text.chars().chain([' ']) {
+        if depth == 0 && (ch.is_alphanumeric() || ch == '_') {
+            word.push(ch);
+            continue;
+        }
+        if !word.is_empty() {
+            found.push(std::mem::take(&mut word));
+        }
+        match ch {
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    found
+}
+
+fn refuse(name: &str) -> Diagnostic {
+    match KNOWN.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+        Some((known, why)) => {
+            Diagnostic::new(Code::Unsupported, format!("the hint {known} has no effect here: {why}")).hint("leave the hint out")
+        }
+        None => {
+            let error = Diagnostic::new(Code::UnknownHint, format!("there is no hint {name}"));
+            match closest(name, KNOWN.iter().map(|(known, _)| *known)) {
+                Some(near) => error.hint(format!("did you mean {near}?")),
+                None => error.hint("leave the hint out"),
+            }
+        }
+    }
+}

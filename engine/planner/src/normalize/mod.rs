@@ -1,0 +1,66 @@
+//! Stage 2: rewrites syntax trees so that later stages see one form of each construct, and rejects clauses that would be
+//! ignored. [`rewrite`] lists the rewrites in their order. The functions here parse and normalize a script.
+
+pub(crate) mod array_query;
+pub(crate) mod balance;
+pub(crate) mod distinct_on;
+pub(crate) mod fetch;
+pub(crate) mod format_date;
+pub(crate) mod function_forms;
+pub(crate) mod group_window;
+pub(crate) mod grouping;
+pub(crate) mod hints;
+pub(crate) mod named_window;
+pub(crate) mod numbers;
+pub(crate) mod rewrite;
+pub(crate) mod row_values;
+pub(crate) mod state_ttl;
+#[cfg(test)]
+mod tests;
+pub(crate) mod time_join;
+pub(crate) mod unique_names;
+pub(crate) mod unnest;
+pub(crate) mod unsupported;
+
+use std::collections::BTreeMap;
+
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
+
+use crate::error::{Code, Diagnostic, Diagnostics, Result};
+use crate::parse::ast::Script;
+use crate::parse::dialect::TideraceDialect;
+use crate::parse::script::{self, Partial};
+
+/// Like [`parse`], but also returns the valid statements, so that the caller can check them for further errors.
+pub fn parse_partial(text: &str, variables: &BTreeMap<String, String>) -> Partial {
+    script::parse_up_to(text, variables, script::SHALLOW_MAX, false, rewrite::statement)
+}
+
+/// As [`parse_partial`], for a thread with a deep stack: functions, CASE and subqueries may be nested more deeply.
+pub(crate) fn parse_nested(text: &str, variables: &BTreeMap<String, String>) -> Partial {
+    script::parse_up_to(text, variables, script::NESTING_MAX, false, rewrite::statement)
+}
+
+/// Parses all statements of a job. `${name}` is replaced by `variables[name]` first.
+///
+/// Returns either all statements or all errors found. After an invalid statement, parsing resumes at the next `;`.
+pub fn parse(text: &str, variables: &BTreeMap<String, String>) -> Result<Script, Diagnostics> {
+    parse_partial(text, variables).into_result()
+}
+
+/// As [`parse`], with the short forms of batch queries.
+pub(crate) fn parse_batch(text: &str) -> Result<Script, Diagnostics> {
+    script::parse_up_to(text, &BTreeMap::new(), script::SHALLOW_MAX, true, rewrite::statement).into_result()
+}
+
+/// Parses a generated expression that stands in for the user's text at `place`.
+pub(crate) fn expression_at(text: &str, place: sqlparser::tokenizer::Span) -> Result<sqlparser::ast::Expr> {
+    let internal = |error: ParserError| Diagnostic::new(Code::Internal, format!("{error}: {text}"));
+    let tokens = Tokenizer::new(&TideraceDialect, text).tokenize().map_err(|error| internal(error.into()))?;
+    let tokens = tokens.into_iter().map(|token| TokenWithSpan::new(token, place)).collect();
+    let mut expr = Parser::new(&TideraceDialect).with_tokens_with_locations(tokens).parse_expr().map_err(internal)?;
+    let mut errors = Vec::new();
+    rewrite::node(&mut expr, false, &mut errors);
+    errors.into_iter().next().map_or(Ok(expr), Err)
+}

@@ -1,0 +1,128 @@
+//! Normalizes a statement's syntax tree right after parsing, so that the planner sees one form of each construct: `INTERVAL`
+//! literals become strings with units; old group windows become window table functions; functions that are only another spelling
+//! of an expression become that expression.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{Expr, Query, Select, SetExpr, SetOperator, Visit, VisitMut, VisitorMut};
+
+use super::{
+    array_query, balance, distinct_on, fetch, function_forms, group_window, grouping, hints, named_window, numbers, row_values,
+    state_ttl, time_join, unique_names, unnest, unsupported,
+};
+use crate::error::Diagnostic;
+use crate::parse::ast::{ColumnKind, Statement, StatementKind};
+use crate::parse::{interval, walk};
+
+/// Rewrites every query and expression of `statement`. Returns all errors found; the statement is usable only if there are none.
+pub(crate) fn statement(statement: &mut Statement, is_batch: bool) -> Vec<Diagnostic> {
+    let mut errors = Vec::new();
+    match &mut statement.kind {
+        StatementKind::CreateTable(table) => {
+            for column in &mut table.columns {
+                if let ColumnKind::Computed(expr) = &mut column.kind {
+                    node(expr, is_batch, &mut errors);
+                }
+            }
+            if let Some(watermark) = &mut table.watermark {
+                node(&mut watermark.expr, is_batch, &mut errors);
+            }
+        }
+        StatementKind::CreateSink(sink) => node(&mut sink.query.query, is_batch, &mut errors),
+        StatementKind::CreateView(view) => node(&mut view.query.query, is_batch, &mut errors),
+        StatementKind::Insert(insert) => node(&mut insert.query.query, is_batch, &mut errors),
+        StatementKind::StatementSet(inserts) => {
+            for insert in inserts {
+                node(&mut insert.query.query, is_batch, &mut errors);
+            }
+        }
+        StatementKind::Query(one) => node(&mut one.query, is_batch, &mut errors),
+        StatementKind::Explain(explain) => errors.extend(self::statement(&mut explain.statement, is_batch)),
+        StatementKind::CreateFunction(_)
+        | StatementKind::Set(_)
+        | StatementKind::Reset(_)
+        | StatementKind::Drop(_)
+        | StatementKind::Show(_)
+        | StatementKind::Describe(_) => {}
+    }
+    // Some nodes of the tree have no span.
+    errors.into_iter().map(|error| if error.span.is_some() { error } else { error.at(statement.span) }).collect()
+}
+
+pub(crate) fn node(node: &mut (impl Visit + VisitMut), is_batch: bool, errors: &mut Vec<Diagnostic>) {
+    let mut rewriter = Rewriter { is_batch, errors };
+    let flow = walk::tree_mut(node, &mut rewriter);
+    debug_assert!(flow.is_continue(), "the rewriter never stops early");
+}
+
+fn minus_as_except(mut body: &mut SetExpr) {
+    while let SetExpr::SetOperation { op, left, right, .. } = body {
+        if *op == SetOperator::Minus {
+            *op = SetOperator::Except;
+        }
+        minus_as_except(right);
+        body = left.as_mut();
+    }
+}
+
+struct Rewriter<'e> {
+    is_batch: bool,
+    errors: &'e mut Vec<Diagnostic>,
+}
+
+impl VisitorMut for Rewriter<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        balance::branches(query);
+        minus_as_except(&mut query.body);
+        self.errors.extend(time_join::rewrite(query).err());
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        balance::expression(expr);
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        row_values::rewrite_conditions(select);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        self.errors.extend(named_window::rewrite(select).err());
+        self.errors.extend(distinct_on::rewrite(select).err());
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        hints::check(query, self.errors);
+        unsupported::check(query, self.is_batch, self.errors);
+        self.errors.extend(state_ttl::rewrite(query).err());
+        self.errors.extend(named_window::rewrite_order(query).err());
+        unique_names::make(query);
+        unnest::rewrite(query);
+        distinct_on::match_order(query);
+        self.errors.extend(fetch::rewrite(query).err());
+        grouping::rewrite(query);
+        if let Err(error) = group_window::rewrite(query) {
+            self.errors.push(error);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        unsupported::check_expr(expr, self.errors);
+        self.errors.extend(row_values::rewrite(expr).err());
+        self.errors.extend(array_query::rewrite(expr).err());
+        if let Expr::Interval(literal) = expr {
+            if let Err(error) = interval::normalize(literal) {
+                self.errors.push(error);
+            }
+        } else if let Err(error) = function_forms::rewrite(expr).and_then(|()| numbers::rewrite(expr)) {
+            self.errors.push(error);
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,116 @@
+//! Rules for filters: pushdown, and rebalancing of long conditions.
+
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, Result};
+use datafusion::logical_expr::utils::split_conjunction_owned;
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, Projection, lit};
+use datafusion::optimizer::push_down_filter::PushDownFilter;
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+
+use super::time_join;
+use crate::bind::session_call;
+use crate::expr::plain_column;
+use crate::normalize::balance::in_pairs;
+
+/// The maximum node count to which a condition may grow when pushed through a projection or into another filter.
+const PUSHED_PARTS_MAX: usize = 1000;
+
+/// Pushes filters down, with exceptions. A filter without columns doesn't go below an aggregation without keys, which has a row
+/// even without input, so `WHERE 1 = 0` means something else below. And no filter grows without bound: below `SELECT x + x AS x`
+/// a condition on `x` is twice as long.
+#[derive(Debug)]
+pub(crate) struct PushDownColumnFilter(pub PushDownFilter);
+
+impl OptimizerRule for PushDownColumnFilter {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn supports_rewrite(&self) -> bool {
+        true
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        if let LogicalPlan::Filter(filter) = &plan {
+            if let Some(join) = time_join::TimeJoin::of(&filter.input) {
+                return join.push_down(filter);
+            }
+            let stays = match filter.input.as_ref() {
+                LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty() || session_call::is_below(aggregate),
+                LogicalPlan::Projection(projection) => grows(&filter.predicate, projection),
+                LogicalPlan::Filter(below) => {
+                    let parts = parts(&filter.predicate, |_| 1) + parts(&below.predicate, |_| 1);
+                    parts > PUSHED_PARTS_MAX
+                }
+                _ => false,
+            };
+            if stays {
+                return Ok(Transformed::no(plan));
+            }
+        }
+        self.0.rewrite(plan, config)
+    }
+}
+
+/// The node count of `expr`, where `of` gives each column's weight.
+fn parts(expr: &Expr, of: impl Fn(&Column) -> usize) -> usize {
+    let mut count = 0usize;
+    let _always_walks = expr.apply(|part| {
+        count = count.saturating_add(part.try_as_col().map_or(1, &of));
+        Ok(TreeNodeRecursion::Continue)
+    });
+    count
+}
+
+/// Whether pushing a condition below `projection` would grow it and exceed the limit.
+fn grows(condition: &Expr, projection: &Projection) -> bool {
+    if projection.expr.iter().all(|expr| plain_column(expr).is_some()) {
+        return false;
+    }
+    let below = parts(condition, |column| {
+        let at = projection.schema.maybe_index_of_column(column);
+        at.and_then(|at| projection.expr.get(at)).map_or(1, |expr| parts(expr, |_| 1))
+    });
+    below > PUSHED_PARTS_MAX && below > parts(condition, |_| 1)
+}
+
+/// Balances long conditions again: pushing filters down joins them one by one into a deep tree.
+#[derive(Debug)]
+pub(crate) struct FlatConditions;
+
+/// Chains up to this length stay as they are.
+const CHAIN_MAX: usize = 32;
+
+impl OptimizerRule for FlatConditions {
+    fn name(&self) -> &str {
+        "flat_conditions"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn supports_rewrite(&self) -> bool {
+        true
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
+        let mut length = 0;
+        let mut at = &filter.predicate;
+        while let Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, .. }) = at {
+            length += 1;
+            at = left;
+        }
+        if length <= CHAIN_MAX {
+            return Ok(Transformed::no(LogicalPlan::Filter(filter)));
+        }
+        let conditions = split_conjunction_owned(std::mem::take(&mut filter.predicate));
+        filter.predicate = in_pairs(conditions, Expr::and).unwrap_or_else(|| lit(true));
+        Ok(Transformed::yes(LogicalPlan::Filter(filter)))
+    }
+}

@@ -1,0 +1,13 @@
+//! Stage 4: rewrites of logical plans.
+
+pub(crate) mod checked_expressions;
+pub(crate) mod distinct_on;
+pub(crate) mod filters;
+pub(crate) mod join_condition;
+pub(crate) mod query_time;
+pub(crate) mod rules;
+pub(crate) mod set_operation;
+pub(crate) mod shared_views;
+pub(crate) mod subquery;
+pub(crate) mod time_join;
+pub(crate) mod usage;

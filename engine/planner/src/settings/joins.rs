@@ -1,0 +1,56 @@
+//! The settings `join.*` and `table.exec.state.ttl`, and the hint STATE_TTL for joins.
+
+use crate::error::Result;
+use crate::normalize::state_ttl;
+
+/// Settings for all joins of a job.
+#[derive(Clone, Copy, Debug)]
+pub struct JoinSettings {
+    /// `join.state-ttl`; 0 keeps rows for ever.
+    pub(crate) ttl_us: Option<i64>,
+    /// `table.exec.state.ttl`, for joins without a TTL of their own and for other operators.
+    pub(crate) state_ttl_us: i64,
+    /// `table.exec.state.ttl.retract`.
+    pub(crate) retracts_state: bool,
+    /// `join.state-ttl.retract`.
+    pub(crate) retracts_expired: Option<bool>,
+    /// `join.cross.max-rows`.
+    pub(crate) cross_rows_max: u64,
+    /// Whether the job has an expression that may fail on a half-applied update.
+    pub(crate) nets_changes: bool,
+}
+
+impl Default for JoinSettings {
+    fn default() -> Self {
+        Self {
+            ttl_us: None,
+            state_ttl_us: 0,
+            retracts_state: false,
+            retracts_expired: None,
+            cross_rows_max: 10_000,
+            nets_changes: false,
+        }
+    }
+}
+
+impl JoinSettings {
+    /// Applies a setting. The error describes the expected value.
+    pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        let ttl_us = |text: &str| state_ttl::parse_us(text).ok_or("a duration such as '1 d'");
+        let switch = || value.to_ascii_lowercase().parse::<bool>().or(Err("true or false"));
+        match key {
+            "join.state-ttl" => self.ttl_us = Some(ttl_us(value)?),
+            "join.state-ttl.retract" => self.retracts_expired = Some(switch()?),
+            // As in Flink, a bare number is milliseconds.
+            "table.exec.state.ttl" => self.state_ttl_us = ttl_us(&format!("{value} ms")).or_else(|_| ttl_us(value))?,
+            "table.exec.state.ttl.retract" => self.retracts_state = switch()?,
+            _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a number above 0")?,
+        }
+        Ok(())
+    }
+
+    /// A job that is written for Flink expects results to stay in its sinks.
+    pub(crate) fn retracts_expired(&self) -> bool {
+        self.retracts_expired.unwrap_or(self.state_ttl_us == 0 || self.retracts_state)
+    }
+}

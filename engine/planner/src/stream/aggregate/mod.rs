@@ -1,0 +1,184 @@
+//! Plans `GROUP BY`: chooses the operator and collects its calls.
+
+pub(crate) mod group;
+pub(crate) mod grouping_sets;
+pub(crate) mod session;
+pub(crate) mod window;
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::DFSchemaRef;
+use datafusion::logical_expr::expr::{AggregateFunction as AggregateExpr, AggregateFunctionParams};
+use datafusion::logical_expr::{Aggregate, Expr};
+
+use super::builder::Builder;
+use super::emission::Emission;
+use super::implied_bounds;
+use super::properties::{StateBound, Stream};
+use super::sql_text::spell;
+use crate::error::{Code, Diagnostic, Result};
+use crate::expr::literal;
+use crate::operators::aggregate::{AggregateCall, AggregateFunction};
+
+/// Calls of aggregate functions, with the columns that they need besides the keys.
+pub(crate) struct Calls {
+    /// Arguments, filters and order columns. They follow the keys in the aggregation's input.
+    pub exprs: Vec<Expr>,
+    /// The calls; columns are indexes into `exprs`.
+    pub calls: Vec<AggregateCall>,
+    /// The calls as the user writes them.
+    pub shown: Vec<String>,
+    /// Empty grouping sets, which have a row even without input. The last key is the grouping set's id.
+    pub totals: Vec<u64>,
+}
+
+impl Calls {
+    pub(crate) fn collect(builder: &Builder<'_>, input: &Stream, aggregates: &[Expr]) -> Result<Self> {
+        let mut exprs: Vec<Expr> = Vec::new();
+        let mut calls = Vec::new();
+        for aggregate in aggregates {
+            let plain = aggregate.clone().unalias_nested().data;
+            let Expr::AggregateFunction(AggregateExpr { func, params }) = &plain else {
+                return Err(Diagnostic::new(Code::Internal, format!("{plain} is no aggregate")));
+            };
+            let AggregateFunctionParams { args, distinct, filter, order_by, null_treatment } = params;
+            let Some(function) = AggregateFunction::from_name(func.name()) else {
+                let known: Vec<&str> = AggregateFunction::NAMES.iter().map(|(_, names)| names[0]).collect();
+                return Err(builder.unsupported(
+                    Code::UnknownFunction,
+                    &format!("the aggregate function `{}` can't be run over a stream", func.name()),
+                    &format!("there are: {}", known.join(", ")),
+                ));
+            };
+            let mut column = |expr: &Expr| {
+                exprs.iter().position(|e| e == expr).unwrap_or_else(|| {
+                    exprs.push(expr.clone());
+                    exprs.len() - 1
+                })
+            };
+            let mut constants = Vec::new();
+            let mut columns = Vec::new();
+            for (at, arg) in args.iter().enumerate() {
+                match (function, literal(arg)) {
+                    // count(*) is count(1): a constant that is not NULL counts rows.
+                    (AggregateFunction::Count, Some(value)) if !value.is_null() && !distinct => {}
+                    (AggregateFunction::StringAgg, Some(value)) if at == 1 => constants.push(value.clone()),
+                    (AggregateFunction::StringAgg, None) if at == 1 => {
+                        return Err(builder.unsupported(
+                            Code::InvalidArgument,
+                            "the separator of string_agg must be a constant",
+                            "write it as 'text'",
+                        ));
+                    }
+                    _ => columns.push(column(arg)),
+                }
+            }
+            let filter = filter.as_ref().map(|f| column(f));
+            let order_by = order_by
+                .iter()
+                .map(|s| (column(&s.expr), arrow::compute::SortOptions { descending: !s.asc, nulls_first: s.nulls_first }))
+                .collect();
+            let ignore_nulls = matches!(null_treatment, Some(datafusion::logical_expr::expr::NullTreatment::IgnoreNulls));
+            // The output's type is determined when the input's columns are known. The name is only used in messages.
+            let output = Arc::new(Field::new(spell(aggregate, input.names()), DataType::Null, true));
+            calls.push(AggregateCall {
+                function,
+                args: columns,
+                filter,
+                distinct: *distinct,
+                order_by,
+                ignore_nulls,
+                constants,
+                output,
+            });
+        }
+        let shown = aggregates.iter().map(|aggregate| spell(aggregate, input.names())).collect();
+        Ok(Self { exprs, calls, shown, totals: Vec::new() })
+    }
+
+    /// Whether each call keeps a fixed number of values of a group, not each distinct value.
+    pub(crate) fn are_of_fixed_size(&self, append_only: bool) -> bool {
+        use AggregateFunction as F;
+        self.calls.iter().all(|call| match call.function {
+            F::ArrayAgg | F::StringAgg => false,
+            F::Min | F::Max | F::FirstValue | F::LastValue | F::ArgMin | F::ArgMax => append_only,
+            _ => !call.distinct,
+        })
+    }
+
+    /// The calls over an input whose columns `offset..` are `exprs`, with their result types.
+    pub(crate) fn over(self, input: &SchemaRef, offset: usize) -> Result<Vec<AggregateCall>> {
+        self.calls
+            .into_iter()
+            .map(|mut call| {
+                for at in &mut call.args {
+                    *at += offset;
+                }
+                call.filter = call.filter.map(|f| f + offset);
+                for (at, _) in &mut call.order_by {
+                    *at += offset;
+                }
+                let types: Vec<DataType> = call.args.iter().map(|at| input.field(*at).data_type().clone()).collect();
+                let kind = call.function.return_type(&types)?;
+                call.output = Arc::new(Field::new(call.output.name(), kind, call.function != AggregateFunction::Count));
+                Ok(call)
+            })
+            .collect()
+    }
+}
+
+/// Renames the leading columns to `names`, for messages about a group.
+pub(crate) fn with_names(columns: &Schema, names: &[String]) -> SchemaRef {
+    let fields = columns.fields().iter().enumerate().map(|(at, field)| match names.get(at) {
+        Some(name) => Arc::new(field.as_ref().clone().with_name(name)),
+        None => field.clone(),
+    });
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
+/// Describes when an aggregation frees its state.
+pub(crate) fn keys_bound(names: &[String], is_of_fixed_size: bool) -> StateBound {
+    match (names, is_of_fixed_size) {
+        ([], true) => StateBound::Fixed("one row".into()),
+        ([], false) => StateBound::Keys("every different value of its arguments".into()),
+        (_, true) => StateBound::Keys(format!("one entry for each ({})", names.join(", "))),
+        (_, false) => StateBound::Keys(format!("every different value for each ({})", names.join(", "))),
+    }
+}
+
+impl Builder<'_> {
+    pub(crate) fn aggregate(&mut self, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
+        let input = session::aggregate_input(self, aggregate, emission)?;
+        self.ttl_hints.turn_to(&aggregate.input);
+        if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
+            return self.grouping_sets(aggregate, sets, input, emission);
+        }
+        let keys = aggregate.group_expr.clone();
+        if let Some(end) = implied_bounds::DerivedEnd::of_keys(self, &input, &keys) {
+            return end.aggregate(self, input, aggregate, emission);
+        }
+        self.aggregate_over(input, &keys, &aggregate.aggr_expr, &aggregate.schema, emission, &[])
+    }
+
+    pub(crate) fn aggregate_over(
+        &mut self,
+        input: Stream,
+        keys: &[Expr],
+        aggregates: &[Expr],
+        schema: &DFSchemaRef,
+        emission: &Emission,
+        totals: &[u64],
+    ) -> Result<Stream> {
+        self.check_deterministic(&input, keys.iter().chain(aggregates))?;
+        let calls = Calls { totals: totals.to_vec(), ..Calls::collect(self, &input, aggregates)? };
+        let window = window::group_window(self, &input, keys)?;
+        match window {
+            Some(window) if window.id.session.is_some() => {
+                session::aggregate(self, input, keys, &window, calls, schema, emission)
+            }
+            Some(window) => window::aggregate(self, input, keys, &window, calls, schema, emission),
+            None => group::aggregate(self, input, keys, calls, schema, emission),
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! Turns an optimized logical plan into nodes of a graph. Each logical node has an arm; one that can't be run is refused here, with a code.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+
+use super::emission::Emission;
+use super::io::source::{self, Tables};
+use super::join::{self, ttl};
+use super::program::Program;
+use super::properties::{ChangeKind, Stream, TimeRole};
+use super::rank::{over, sort, top_n};
+use super::time_join::as_of;
+use super::{expiry, late_rows, temporal_filter, window_assign};
+use crate::bind::context::{Leaf, LeafKind};
+use crate::bind::session_call;
+use crate::bind::time::TimeRules;
+use crate::bind::window_call::WindowTvf;
+use crate::compile::{LogicalStep, compile};
+use crate::diagnostics::diagnose;
+use crate::error::{Code, Diagnostic, Result, Span};
+use crate::explain::NodeInfo;
+use crate::expr;
+use crate::ids::NodeId;
+use crate::operators::chain::ChainOperator;
+use crate::operators::{Operator, PORT_MAIN, PORT_REJECTED, RowPolicy};
+use crate::optimize::{set_operation, time_join};
+use crate::runtime::graph::{Graph, Input, NodeSpec, OperatorFactory, Role, Route};
+use crate::settings::joins::JoinSettings;
+use crate::settings::{AggregatePhases, LengthPolicy};
+use crate::state::Consistency;
+use crate::time::Zone;
+
+/// Builds the graph of one job.
+pub(crate) struct Builder<'t> {
+    /// The embedding program, if it provides its own tables.
+    pub program: Option<&'t dyn Program>,
+    pub graph: Graph,
+    pub infos: Vec<NodeInfo>,
+    pub tables: Tables<'t>,
+    /// Streams and materialized views, by name.
+    pub shared: HashMap<String, Stream>,
+    /// Their queries.
+    pub shared_plans: HashMap<String, LogicalPlan>,
+    /// Planned subplans. The flag is `derives_bounds`.
+    memo: HashMap<(LogicalPlan, Emission, bool), Stream>,
+    pub policy: RowPolicy,
+    pub consistency: Consistency,
+    /// Non-source nodes governed by a table's `on_error`, mapped to that table's name.
+    pub judged_as: HashMap<NodeId, String>,
+    pub cores: usize,
+    pub allowed_future_us: Option<i64>,
+    pub phases: AggregatePhases,
+    pub joins: JoinSettings,
+    pub lengths: LengthPolicy,
+    /// The rules for time zones and precision, for sinks that take times as another type.
+    pub times: TimeRules,
+    /// Whether to bound state by conditions that only imply a window or an interval. That makes rows late which a plain join or
+    /// aggregation accepts, and has other state, so it is reserved for otherwise refused statements and their inputs.
+    pub derives_bounds: bool,
+    pub next_window: u32,
+    pub top_ns: top_n::Planned,
+    /// Where late rows of the current statement go: set by window aggregations, read by the statement's planner.
+    pub late_outputs: Vec<(NodeId, SchemaRef)>,
+    pub late: late_rows::LateSteps,
+    pub ttl_hints: expiry::Hints,
+    /// The current statement, for errors without a span of their own.
+    pub statement: Span,
+}
+
+impl<'t> Builder<'t> {
+    pub(crate) fn new(tables: Tables<'t>, policy: RowPolicy, cores: usize) -> Self {
+        Self {
+            program: None,
+            graph: Graph::default(),
+            infos: Vec::new(),
+            tables,
+            shared: HashMap::new(),
+            shared_plans: HashMap::new(),
+            memo: HashMap::new(),
+            policy,
+            consistency: Consistency::Strict,
+            judged_as: HashMap::new(),
+            cores,
+            allowed_future_us: None,
+            phases: AggregatePhases::Auto,
+            joins: JoinSettings::default(),
+            lengths: LengthPolicy::default(),
+            times: TimeRules { zone: Zone::UTC },
+            derives_bounds: false,
+            next_window: 0,
+            top_ns: HashMap::new(),
+            late_outputs: Vec::new(),
+            late: Default::default(),
+            ttl_hints: Default::default(),
+            statement: Span { start: 0, end: 0 },
+        }
+    }
+
+    /// Adds a node; its id is its index.
+    pub(crate) fn add(&mut self, kind: &str, role: Role, inputs: Vec<Input>, schema: SchemaRef, info: NodeInfo) -> NodeId {
+        let id = NodeId(self.graph.nodes.len() as u32);
+        let name = format!("{kind}#{id}");
+        let mut policy = self.policy;
+        if !matches!(role, Role::Source(_) | Role::Sink(_))
+            && let Some(table) = self.judging_table(&inputs)
+        {
+            policy = self.graph.nodes[inputs[0].from.0 as usize].policy;
+            self.judged_as.insert(id, table);
+        }
+        self.graph.nodes.push(NodeSpec { id, name: name.clone(), role, inputs, policy, schema });
+        self.infos.push(NodeInfo { name, statement: Some(self.statement), ..info });
+        id
+    }
+
+    pub(crate) fn operator(
+        &mut self,
+        kind: &str,
+        factory: OperatorFactory,
+        inputs: Vec<Input>,
+        schema: SchemaRef,
+        info: NodeInfo,
+    ) -> NodeId {
+        self.add(kind, Role::Operator(factory), inputs, schema, info)
+    }
+
+    pub(crate) fn refuse(&self, error: &DataFusionError) -> Diagnostic {
+        diagnose(error, self.statement)
+    }
+
+    pub(crate) fn unsupported(&self, code: Code, what: &str, hint: &str) -> Diagnostic {
+        Diagnostic::new(code, what).at(self.statement).hint(hint)
+    }
+
+    /// Plans `plan`. `emission` is for the topmost stateful node.
+    pub(crate) fn build(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
+        let key = (plan.clone(), self.late.written(emission), self.derives_bounds);
+        let shareable = !matches!(
+            plan,
+            LogicalPlan::TableScan(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Filter(_)
+        );
+        if shareable && let Some(stream) = self.memo.get(&key) {
+            return Ok(stream.clone());
+        }
+        let stream = late_rows::build_node(self, plan, emission)?;
+        if shareable {
+            self.memo.insert(key, stream.clone());
+        }
+        Ok(stream)
+    }
+
+    pub(crate) fn build_node(&mut self, plan: &LogicalPlan, emission: &Emission) -> Result<Stream> {
+        if let Some(join) = time_join::TimeJoin::of(plan) {
+            return as_of::plan(self, join, emission);
+        }
+        if let LogicalPlan::Join(join) = plan
+            && let Some(stream) = super::time_join::interval::plan(self, join, emission)?
+        {
+            return ttl::refuse_hints(self, join).map(|()| stream);
+        }
+        if let Some(operation) = set_operation::SetOperation::of(plan) {
+            return operation.plan(self, emission);
+        }
+        if let Some(stream) = top_n::bounded(self, plan, emission)? {
+            return Ok(stream);
+        }
+        if let Some(session) = session_call::as_session(plan) {
+            return super::aggregate::session::assign(self, session, emission);
+        }
+        match plan {
+            LogicalPlan::TableScan(scan) => {
+                let leaf = scan
+                    .source
+                    .downcast_ref::<Leaf>()
+                    .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is no table of the job", scan.table_name)))?
+                    .clone();
+                let stream = match leaf.kind {
+                    LeafKind::Table => self.source(&leaf.name)?,
+                    LeafKind::Shared => self
+                        .shared
+                        .get(&leaf.name)
+                        .cloned()
+                        .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not planned", leaf.name)))?,
+                };
+                let exprs: Vec<Expr> = scan
+                    .projected_schema
+                    .fields()
+                    .iter()
+                    .map(|field| Expr::Column(Column::new_unqualified(field.name())))
+                    .collect();
+                let unqualified = expr::unqualified(stream.schema.as_arrow()).map_err(|e| self.refuse(&e))?;
+                stream.rename(&unqualified).project(&exprs, &scan.projected_schema).map_err(|e| self.refuse(&e))
+            }
+            LogicalPlan::Projection(projection) => {
+                if projection.expr.iter().any(|e| e.exists(|x| Ok(matches!(x, Expr::WindowFunction(_)))).unwrap_or(false)) {
+                    return Err(self.over());
+                }
+                let input = self.build(&projection.input, emission)?;
+                self.check_deterministic(&input, projection.expr.iter())?;
+                input.project(&projection.expr, &projection.schema).map_err(|e| self.refuse(&e))
+            }
+            LogicalPlan::Filter(filter) => {
+                let input = self.build(&filter.input, emission)?;
+                temporal_filter::filter(self, input, &filter.predicate)
+            }
+            LogicalPlan::SubqueryAlias(alias) => Ok(self.build(&alias.input, emission)?.rename(&alias.schema)),
+            LogicalPlan::Union(union) => {
+                let mut inputs = Vec::new();
+                for input in &union.inputs {
+                    inputs.push(self.build(input, emission)?);
+                }
+                self.union(inputs, &union.schema)
+            }
+            LogicalPlan::Aggregate(aggregate) => self.aggregate(aggregate, emission),
+            LogicalPlan::Extension(extension) => match extension.node.as_any().downcast_ref::<WindowTvf>() {
+                Some(window) => self.window(window),
+                None => Err(Diagnostic::new(Code::Internal, format!("unknown plan node {}", extension.node.name()))),
+            },
+            LogicalPlan::Unnest(unnest) => self.unnest(unnest),
+            LogicalPlan::Values(values) => {
+                let rows: Vec<&[Expr]> = values.values.iter().map(Vec::as_slice).collect();
+                self.values(&rows, &values.schema)
+            }
+            LogicalPlan::EmptyRelation(empty) => {
+                let one: &[Expr] = &[];
+                let rows: Vec<&[Expr]> = if empty.produce_one_row { vec![one] } else { Vec::new() };
+                self.values(&rows, &empty.schema)
+            }
+            LogicalPlan::Join(join) => join::plan(self, join, emission),
+            LogicalPlan::Window(window) => over::over(self, window, emission),
+            LogicalPlan::Sort(sort) => sort::sort(self, sort, emission),
+            LogicalPlan::Limit(limit) => top_n::limit(self, limit, emission),
+            LogicalPlan::RecursiveQuery(_) => {
+                Err(self.unsupported(Code::Unsupported, "WITH RECURSIVE can't be run", "there is no other way yet"))
+            }
+            LogicalPlan::Subquery(_) => {
+                Err(self.unsupported(Code::UnsupportedJoin, "LATERAL can't be run here", "write a join with ON"))
+            }
+            _ => Err(self.unsupported(
+                Code::Unsupported,
+                "a part of this statement can't be run",
+                "docs/guide/sql.md says what a query may be made of",
+            )),
+        }
+    }
+
+    pub(crate) fn over(&self) -> Diagnostic {
+        self.unsupported(
+            Code::UnsupportedOver,
+            "an OVER window can only stand in SELECT, QUALIFY and ORDER BY",
+            "compute it in a subquery",
+        )
+    }
+
+    /// Rejects volatile functions over retractable rows, since a retraction would not match its insert.
+    pub(crate) fn check_deterministic<'e>(&self, input: &Stream, exprs: impl Iterator<Item = &'e Expr>) -> Result<()> {
+        if input.kind == ChangeKind::Append {
+            return Ok(());
+        }
+        for expr in exprs {
+            let volatile = expr
+                .exists(|e| {
+                    Ok(matches!(e, Expr::ScalarFunction(call)
+                        if call.func.signature().volatility == datafusion::logical_expr::Volatility::Volatile))
+                })
+                .unwrap_or(false);
+            if volatile {
+                return Err(self.unsupported(
+                    Code::NonDeterministic,
+                    "a function that is not deterministic (now(), random(), uuid()) is computed over rows that may be retracted",
+                    "compute it before the aggregation, over the rows as they arrive",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn source(&mut self, name: &str) -> Result<Stream> {
+        if let Some(stream) = self.tables.built.get(name) {
+            return Ok(stream.clone());
+        }
+        let stream = source::build(self, name)?;
+        self.tables.built.insert(name.to_owned(), stream.clone());
+        Ok(stream)
+    }
+
+    /// `node` and the nodes that it reads, directly or not, as far as `follows` holds for them.
+    pub(crate) fn upstream(&self, node: NodeId, follows: impl Fn(&NodeInfo) -> bool) -> HashSet<usize> {
+        let (mut open, mut seen) = (vec![node.0 as usize], HashSet::new());
+        while let Some(at) = open.pop() {
+            if follows(&self.infos[at]) && seen.insert(at) {
+                open.extend(self.graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize));
+            }
+        }
+        seen
+    }
+
+    /// Removes the last node, an unused source.
+    pub(crate) fn remove_last_source(&mut self) {
+        let removed = self.graph.nodes.pop().map(|node| node.id);
+        self.infos.pop();
+        self.tables.built.retain(|_, stream| Some(stream.node) != removed);
+        self.memo.retain(|_, stream| Some(stream.node) != removed);
+    }
+
+    /// Adds nodes for a stream's window and steps; afterwards it has neither.
+    pub(crate) fn materialize(&mut self, stream: Stream) -> Result<Stream> {
+        self.place(stream, None)
+    }
+
+    /// Like `materialize`. Rows whose column `event_time` is NULL are refused while their original columns are still known.
+    fn place(&mut self, mut stream: Stream, event_time: Option<usize>) -> Result<Stream> {
+        if let Some(window) = stream.window.take() {
+            let before = Stream {
+                steps: window.before.clone(),
+                notes: window.notes.clone(),
+                shown: window.shown.clone(),
+                schema: window.input.clone(),
+                window: None,
+                roles: vec![TimeRole::None; window.input.fields().len()],
+                unique_keys: Vec::new(),
+                ..stream.clone()
+            };
+            let placed = self.place(before, (!window.id.is_processing).then_some(window.time))?;
+            let (node, schema) = window_assign::assign(self, &placed, &window)?;
+            stream.node = node;
+            stream.port = PORT_MAIN;
+            stream.base = with_types(&window.output, &schema).map_err(|e| self.refuse(&e))?;
+        }
+        if !stream.steps.iter().all(|step| matches!(step, LogicalStep::Rename(_))) {
+            let mut chain = compile(&stream.base, &stream.steps).map_err(|e| self.refuse(&e))?;
+            if let Some(column) = event_time {
+                chain = chain.with_event_time(column);
+            }
+            let info = NodeInfo::new("Chain").notes(&stream.notes).shown(&stream.shown);
+            let schema = chain.output().clone();
+            let make = if join::halves_updates(self, stream.node) { ChainOperator::behind_join } else { ChainOperator::new };
+            let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(make(chain.clone())) as Box<dyn Operator>));
+            let input = Input { from: stream.node, port: stream.port, route: Route::Local };
+            stream.node = self.operator("Chain", factory, vec![input], schema.clone(), info.kind(stream.kind));
+            stream.port = PORT_MAIN;
+            stream.base = with_types(&stream.schema, &schema).map_err(|e| self.refuse(&e))?;
+        } else {
+            stream.base = with_types(&stream.schema, stream.base.as_arrow()).map_err(|e| self.refuse(&e))?;
+        }
+        stream.schema = stream.base.clone();
+        stream.steps.clear();
+        stream.notes.clear();
+        Ok(stream)
+    }
+
+    /// Projects a stream to `exprs` under `names` and materializes it.
+    pub(crate) fn columns(&mut self, stream: Stream, exprs: Vec<Expr>, names: &[String]) -> Result<Stream> {
+        let exprs: Vec<Expr> = exprs.into_iter().zip(names).map(|(e, n)| e.unalias_nested().data.alias(n)).collect();
+        let fields = exprs
+            .iter()
+            .map(|e| e.to_field(stream.schema.as_ref()).map(|(_, f)| (None, f)))
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|e| self.refuse(&e))?;
+        let schema = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| self.refuse(&e))?;
+        let stream = stream.project(&exprs, &Arc::new(schema)).map_err(|e| self.refuse(&e))?;
+        self.materialize(stream)
+    }
+
+    /// The table whose `on_error` applies to a node that reads these inputs: a table's own policy applies to its rows until they are
+    /// combined with those of another table.
+    pub(crate) fn judging_table(&self, inputs: &[Input]) -> Option<String> {
+        let table_of = |input: &Input| {
+            let spec = &self.graph.nodes[input.from.0 as usize];
+            let has_own = |name: &String| self.tables.planned.get(name).is_some_and(|table| table.on_error.is_some());
+            match spec.role {
+                // The policy isn't applied to rejected rows again, which would loop forever.
+                _ if input.port == PORT_REJECTED => None,
+                Role::Source(_) => Some(&spec.name).filter(|name| has_own(name)),
+                _ => self.judged_as.get(&input.from),
+            }
+        };
+        let first = table_of(inputs.first()?)?;
+        inputs.iter().all(|input| table_of(input) == Some(first)).then(|| first.clone())
+    }
+
+    /// Edges for the rejected rows of every node under `dead_letter`.
+    pub(crate) fn rejecting_nodes(&self) -> Vec<NodeId> {
+        self.graph
+            .nodes
+            .iter()
+            .filter(|n| n.policy == RowPolicy::DeadLetter && !matches!(n.role, Role::Sink(_) | Role::Union))
+            .map(|n| n.id)
+            .collect()
+    }
+
+    /// The port of rejected rows.
+    pub(crate) const REJECTED: usize = PORT_REJECTED;
+}
+
+/// Combines the names of `schema` with the types of `real`.
+pub(crate) fn with_types(schema: &DFSchemaRef, real: &Schema) -> Result<DFSchemaRef, DataFusionError> {
+    let fields = schema
+        .iter()
+        .zip(real.fields())
+        .map(|((q, f), r)| {
+            let field = Field::new(f.name(), r.data_type().clone(), r.is_nullable()).with_metadata(f.metadata().clone());
+            (q.cloned(), Arc::new(field))
+        })
+        .collect();
+    Ok(Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?))
+}

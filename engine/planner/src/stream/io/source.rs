@@ -1,0 +1,315 @@
+//! Turns `CREATE TABLE` into a source node: the columns that the job reads, computed columns, the watermark, `on_error`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DataFusionError, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
+
+use super::declared_length::of_source;
+use super::upserts;
+use crate::bind::table::{PlannedTable, connector_of, in_table};
+use crate::catalog::ColumnSource;
+use crate::compile::{LogicalStep, compile, physical};
+use crate::connect::filesystem::FILE_RECORD;
+use crate::connect::{ConnectorSpec, TableSpec};
+use crate::diagnostics::diagnose;
+use crate::error::{Code, Diagnostic, Result};
+use crate::explain::NodeInfo;
+use crate::expr::{self, clock, references, unqualified};
+use crate::functions::{cuts_times, least_digits, time_cut};
+use crate::operators::RowPolicy;
+use crate::operators::chain::PLACE_COLUMNS;
+use crate::optimize::usage::{ColumnUsage, TableUsage};
+use crate::runtime::graph::{Role, SourceSpec};
+use crate::settings::{LengthPolicy, OnError};
+use crate::stream::builder::Builder;
+use crate::stream::properties::{ChangeKind, Stream, TimeRole};
+use crate::stream::sql_text::{Names, own_names, spell};
+use crate::time::WatermarkSpec;
+
+/// The tables of a job, their usage, and the sources built so far.
+pub(crate) struct Tables<'t> {
+    pub planned: &'t HashMap<String, PlannedTable>,
+    pub usages: BTreeMap<String, TableUsage>,
+    pub built: HashMap<String, Stream>,
+}
+
+/// Adds the source node of a table that some query reads.
+pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
+    let planned = builder
+        .tables
+        .planned
+        .get(name)
+        .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
+    let span = planned.def.span;
+    let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
+    let upsert_key = upserts::key_of_planned(planned)?;
+    upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
+    // The columns that the source node emits: those read, and the time column.
+    let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
+    if let Some((time, expr)) = &planned.watermark {
+        wanted.push(*time);
+        usage.add_column(*time, ColumnUsage::Whole);
+        let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
+        wanted.extend(references(std::iter::once(expr), &all).map_err(|e| diagnose(&e, span))?);
+    }
+    wanted.sort_unstable();
+    wanted.dedup();
+    // The columns that the connector must decode to produce them.
+    let mut read: BTreeMap<usize, ColumnUsage> = BTreeMap::new();
+    let mut add = |column: usize, usage: ColumnUsage| match read.get_mut(&column) {
+        Some(all) => all.add(usage),
+        None => {
+            read.insert(column, usage);
+        }
+    };
+    for column in &wanted {
+        match &planned.computed[*column] {
+            Some(expr) => {
+                for (column, usage) in fields_read(expr, &planned.schema).map_err(|e| diagnose(&e, span))? {
+                    add(column, usage);
+                }
+            }
+            None => add(*column, usage.columns.get(column).cloned().unwrap_or(ColumnUsage::Whole)),
+        }
+    }
+    let spec = connector_of(&planned.def)?;
+    let make = spec.source.ok_or_else(|| {
+        Diagnostic::new(Code::InvalidOption, format!("`{name}` can't be read: the connector '{}' is only a sink", spec.name))
+            .at(span)
+    })?;
+    let read: Vec<(usize, ColumnUsage)> = read.into_iter().collect();
+    let policy = planned.on_error.as_ref().map_or(builder.policy, OnError::policy);
+    // Appended after the table's columns, to locate rows that are rejected later.
+    let places = if policy == RowPolicy::DeadLetter { place_columns(spec) } else { Vec::new() };
+    let mut source_fields: Vec<FieldRef> =
+        read.iter().map(|(at, usage)| narrowed(&planned.schema.fields()[*at], usage)).collect();
+    if let Some(key) = upsert_key {
+        // A delete has nothing but its key. No row may be skipped, as it replaces another.
+        for (field, _) in source_fields.iter_mut().zip(&read).filter(|(_, (at, _))| !key.contains(at)) {
+            Arc::make_mut(field).set_nullable(true);
+        }
+        usage.only = None;
+    }
+    let shown_columns = source_fields.iter().map(|f| f.name().clone()).collect::<Vec<_>>().join(", ");
+    source_fields.extend(places.iter().map(|(field, _)| field.clone()));
+    let source_schema: SchemaRef = Arc::new(Schema::new(source_fields));
+    let mut metadata: Vec<(usize, String)> = read
+        .iter()
+        .enumerate()
+        .filter_map(|(at, (column, _))| match &planned.def.columns[*column].source {
+            ColumnSource::Metadata { key, .. } => Some((at, key.clone())),
+            ColumnSource::Physical | ColumnSource::Computed(_) => None,
+        })
+        .collect();
+    metadata.extend(places.iter().enumerate().map(|(at, (_, key))| (read.len() + at, (*key).to_owned())));
+    let place = |column: usize| read.iter().position(|(c, _)| *c == column);
+    let primary_key: Option<Vec<usize>> = planned.def.primary_key.iter().map(|c| place(*c)).collect();
+    let only = usage.only.as_ref().and_then(|readers| {
+        let (first, _) = readers.first()?;
+        let at = place(*first)?;
+        if readers.iter().any(|(column, _)| column != first) || planned.computed[*first].is_some() {
+            return None;
+        }
+        Some((at, readers.iter().flat_map(|(_, values)| values.clone()).collect::<Vec<_>>()))
+    });
+    let declared: Vec<usize> =
+        (0..planned.def.columns.len()).filter(|at| matches!(planned.def.columns[*at].source, ColumnSource::Physical)).collect();
+    let table = TableSpec {
+        name,
+        schema: source_schema.clone(),
+        physical: Arc::new(Schema::new(declared.iter().map(|at| planned.schema.fields()[*at].clone()).collect::<Vec<_>>())),
+        metadata,
+        primary_key: primary_key.unwrap_or_default(),
+        partitioned_by: planned.def.partitioned_by.iter().filter_map(|c| declared.iter().position(|p| p == c)).collect(),
+        options: &planned.def.options,
+    };
+    let of_program = builder.program.map_or(Ok(None), |program| program.source(&table));
+    let mut source = match of_program {
+        Ok(Some(source)) => Ok(source),
+        Ok(None) => make(&table),
+        Err(error) => Err(error),
+    }
+    .map_err(|e| in_table(e, name, span))?;
+    if let Some((at, values)) = only
+        && let Some(restricted) = source.restrict(at, &values)
+    {
+        source = restricted;
+    }
+    let base = unqualified(&source.schema()).map_err(|e| diagnose(&e, span))?;
+    // Truncate times to their column's declared precision, unless the connector's precision is no higher.
+    let finest = source.time_digits();
+    let by_name: HashMap<&str, &FieldRef> = base.fields().iter().map(|field| (field.name().as_str(), field)).collect();
+    let cut = |name: &str| {
+        let column = Expr::Column(Column::new_unqualified(name));
+        match by_name.get(name) {
+            Some(field) if cuts_times(field) && finest.is_none_or(|finest| finest > least_digits(field)) => {
+                time_cut(column, field)
+            }
+            _ => column,
+        }
+    };
+    let is_cut = |name: &str| !matches!(cut(name), Expr::Column(_));
+    let with_cuts = |expr: Expr| {
+        expr.transform_up(|part| match &part {
+            Expr::Column(column) if is_cut(&column.name) => {
+                Ok(Transformed::new(cut(&column.name), true, TreeNodeRecursion::Jump))
+            }
+            _ => Ok(Transformed::no(part)),
+        })
+        .map(|done| done.data)
+        .map_err(|e| diagnose(&e, span))
+    };
+    // Evaluate computed columns, then keep only the wanted ones.
+    let exprs: Vec<Expr> = wanted
+        .iter()
+        .map(|at| {
+            let name = planned.schema.field(*at).name();
+            Ok(match (&planned.computed[*at], planned.def.columns[*at].length) {
+                (Some(expr), _) => with_cuts(expr.clone())?.alias(name),
+                (None, Some(length)) if builder.lengths == LengthPolicy::Error => {
+                    of_source(cut(name), length, builder.lengths, &format!("{}.{name}", planned.def.name)).alias(name)
+                }
+                (None, _) if is_cut(name) => cut(name).alias(name),
+                (None, _) => cut(name),
+            })
+        })
+        .chain(places.iter().map(|(field, _)| Ok(Expr::Column(Column::new_unqualified(field.name())))))
+        .collect::<Result<_>>()?;
+    let has_lengths = builder.lengths == LengthPolicy::Error && wanted.iter().any(|at| planned.def.columns[*at].length.is_some());
+    let has_cuts = wanted.iter().any(|at| planned.computed[*at].is_none() && is_cut(planned.schema.field(*at).name()));
+    let is_identity =
+        !has_lengths && !has_cuts && wanted.len() == read.len() && wanted.iter().zip(&read).all(|(w, (r, _))| w == r);
+    let (chain, schema) = if is_identity {
+        (None, source.schema())
+    } else {
+        let fields = exprs
+            .iter()
+            .map(|e| e.to_field(base.as_ref()).map(|(_, f)| (None, f)))
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|e| diagnose(&e, span))?;
+        let named = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| diagnose(&e, span))?;
+        let chain = compile(&base, &[LogicalStep::Project(exprs, Arc::new(named))]).map_err(|e| diagnose(&e, span))?;
+        let schema = chain.output().clone();
+        (Some(chain), schema)
+    };
+    let out = unqualified(&schema).map_err(|e| diagnose(&e, span))?;
+    let mut roles = vec![TimeRole::None; wanted.len() + places.len()];
+    let mut info = NodeInfo::new("Source").detail(format!("connector {}", spec.name));
+    for (at, column) in wanted.iter().enumerate() {
+        if planned.computed[*column].as_ref().is_some_and(clock::is_proctime) {
+            roles[at] = TimeRole::Processing;
+        }
+    }
+    let watermark = match &planned.watermark {
+        None => None,
+        Some((time, expr)) => {
+            let at = wanted.iter().position(|w| w == time).unwrap_or_default();
+            roles[at] = TimeRole::Event;
+            let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
+            let own = own_names(&all);
+            let spelled = spell(expr, Names { schema: &all, shown: &own });
+            info = info.time(format!("{} (watermark {spelled})", planned.schema.field(*time).name()));
+            Some(WatermarkSpec {
+                column: at,
+                expr: physical(&without_calendar(expr.clone()), out.as_ref()).map_err(|e| diagnose(&e, span))?,
+                idle_timeout_us: planned.alignment.idle_timeout_us,
+                max_future_us: builder.allowed_future_us,
+                max_drift: planned.alignment.max_drift.clone(),
+            })
+        }
+    };
+    let has_watermark = watermark.is_some();
+    let changes = if source.is_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
+    info = info.kind(changes).detail(format!("columns {shown_columns}"));
+    if chain.is_some() {
+        for (at, column) in wanted.iter().enumerate() {
+            if let Some(expr) = &planned.computed[*column] {
+                let own = own_names(&base);
+                info = info.detail(format!("{} AS {}", out.field(at).name(), spell(expr, Names { schema: &base, shown: &own })));
+            }
+        }
+    }
+    info.details.extend(source.notes());
+    if let Some(on_error) = &planned.on_error {
+        info = info.detail(format!("on_error {on_error}"));
+    }
+    let policy = planned.on_error.as_ref().map(OnError::policy);
+    let node = builder.add(name, Role::Source(SourceSpec { source, chain, watermark }), Vec::new(), schema, info);
+    let place = node.0 as usize;
+    name.clone_into(&mut builder.graph.nodes[place].name);
+    name.clone_into(&mut builder.infos[place].name);
+    if let Some(policy) = policy {
+        builder.graph.nodes[place].policy = policy;
+    }
+    // Use the table's column names, so that scans find their columns by name.
+    let stream = Stream::behind(node, out, roles, changes, has_watermark);
+    let Some(key) = upsert_key else { return Ok(stream) };
+    let key = key.iter().filter_map(|column| wanted.iter().position(|at| at == column)).collect();
+    Ok(upserts::normalize(builder, stream, key))
+}
+
+/// The hidden columns that give a row's origin, with their metadata keys. Empty if the connector doesn't provide them.
+fn place_columns(spec: &ConnectorSpec) -> Vec<(FieldRef, &'static str)> {
+    if !spec.metadata.iter().any(|(key, _)| *key == "file.line") {
+        return Vec::new();
+    }
+    let [file, line, record] = PLACE_COLUMNS;
+    let field = |name: &str, kind| Arc::new(Field::new(name, kind, true));
+    vec![
+        (field(file, DataType::Utf8View), "file.path"),
+        (field(line, DataType::Int64), "file.line"),
+        (field(record, DataType::Utf8View), FILE_RECORD),
+    ]
+}
+
+/// `ts - INTERVAL '4' SECOND` as arithmetic on microseconds. Arrow subtracts intervals by calendar dates, which took half of the time of a
+/// pass-through query. Only for intervals without months; other expressions stay.
+fn without_calendar(expr: Expr) -> Expr {
+    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) = &expr else { return expr };
+    let (Expr::Column(_), Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(span)), _)) = (&**left, &**right) else {
+        return expr;
+    };
+    let day_us = i64::from(span.days).checked_mul(86_400_000_000);
+    let Some(delay_us) = day_us.and_then(|days| days.checked_add(span.nanoseconds / 1000)) else { return expr };
+    if span.months != 0 || span.nanoseconds % 1000 != 0 {
+        return expr;
+    }
+    let micros = Expr::Cast(Cast::new(left.clone(), DataType::Int64));
+    let earlier = Expr::BinaryExpr(BinaryExpr {
+        left: Box::new(micros),
+        op: Operator::Minus,
+        right: Box::new(Expr::Literal(ScalarValue::Int64(Some(delay_us)), None)),
+    });
+    Expr::Cast(Cast::new(Box::new(earlier), DataType::Timestamp(TimeUnit::Microsecond, None)))
+}
+
+/// Which columns, and which fields of them, an expression reads.
+fn fields_read(expr: &Expr, schema: &SchemaRef) -> Result<Vec<(usize, ColumnUsage)>, DataFusionError> {
+    let mut found = Vec::new();
+    expr.apply(|e| {
+        if let Some((column, field)) = expr::field_access(e) {
+            if let Ok(at) = schema.index_of(&column.name) {
+                found.push((at, ColumnUsage::Fields([field.to_owned()].into())));
+            }
+            return Ok(TreeNodeRecursion::Jump);
+        }
+        if let Expr::Column(column) = e
+            && let Ok(at) = schema.index_of(&column.name)
+        {
+            found.push((at, ColumnUsage::Whole));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(found)
+}
+
+/// A ROW column with only the fields that are read, in their order.
+fn narrowed(field: &FieldRef, usage: &ColumnUsage) -> FieldRef {
+    let (ColumnUsage::Fields(names), DataType::Struct(all)) = (usage, field.data_type()) else { return field.clone() };
+    let kept: Fields = all.iter().filter(|f| names.contains(f.name())).cloned().collect();
+    Arc::new(Field::new(field.name(), DataType::Struct(kept), field.is_nullable()).with_metadata(field.metadata().clone()))
+}

@@ -1,0 +1,40 @@
+//! The time to live of a regular join.
+
+use datafusion::logical_expr::{Join, LogicalPlan};
+
+use super::partial_functions;
+use crate::error::{Code, Result};
+use crate::normalize::state_ttl;
+use crate::settings::joins::JoinSettings;
+use crate::stream::builder::Builder;
+
+pub(crate) fn hinted_us(input: &LogicalPlan) -> Option<i64> {
+    match input {
+        LogicalPlan::SubqueryAlias(alias) => state_ttl::of_alias(alias.alias.table()).or_else(|| hinted_us(&alias.input)),
+        LogicalPlan::Projection(projection) => hinted_us(&projection.input),
+        LogicalPlan::Filter(filter) => hinted_us(&filter.input),
+        _ => None,
+    }
+}
+
+/// Rejects TTL hints on a join whose state is already bounded by time.
+pub(crate) fn refuse_hints(builder: &Builder<'_>, join: &Join) -> Result<()> {
+    if hinted_us(&join.left).or(hinted_us(&join.right)).is_none() {
+        return Ok(());
+    }
+    let what = "the hint STATE_TTL has no effect here: this join forgets its rows when they can no longer match";
+    Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"))
+}
+
+impl JoinSettings {
+    /// The settings for a job of these queries.
+    pub(crate) fn for_queries<'p>(self, mut queries: impl Iterator<Item = &'p LogicalPlan>) -> Self {
+        Self { nets_changes: queries.any(partial_functions::may_fail_behind_a_join), ..self }
+    }
+}
+
+impl JoinSettings {
+    pub(crate) fn ttl_us_of(&self, input: &LogicalPlan) -> Option<i64> {
+        Some(hinted_us(input).or(self.ttl_us).unwrap_or(self.state_ttl_us)).filter(|us| *us > 0)
+    }
+}

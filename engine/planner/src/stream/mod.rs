@@ -1,0 +1,21 @@
+//! Stage 5: logical plans to streaming operators. [`builder`] has one arm for each logical node; the other files plan one operator
+//! each.
+
+pub(crate) mod aggregate;
+pub(crate) mod builder;
+pub(crate) mod emission;
+pub(crate) mod expiry;
+pub(crate) mod implied_bounds;
+pub(crate) mod io;
+pub(crate) mod join;
+pub(crate) mod known_rows;
+pub(crate) mod late_rows;
+pub(crate) mod program;
+pub(crate) mod properties;
+pub(crate) mod rank;
+pub(crate) mod sql_text;
+pub(crate) mod temporal_filter;
+pub(crate) mod time_join;
+pub(crate) mod union;
+pub(crate) mod unnest;
+pub(crate) mod window_assign;

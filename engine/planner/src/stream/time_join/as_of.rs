@@ -1,0 +1,314 @@
+//! Plans ASOF joins, probes and temporal joins.
+
+use std::sync::Arc;
+
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator as BinaryOperator};
+
+use super::bounds::Bounds;
+use super::sides::{Sides, behind, clock_of, key_position, late_rows, origin, output, position, roles_behind};
+use super::{length, lookup, versioned};
+use crate::bind::join_marker::invalid;
+use crate::catalog::ColumnSource;
+use crate::compile::LogicalStep;
+use crate::error::{Code, Diagnostic, Result};
+use crate::explain::NodeInfo;
+use crate::expr::clock::is_proctime;
+use crate::expr::plans;
+use crate::ids::NodeId;
+use crate::operators::time_join::{AsOfJoin, AsOfPlan, Clock, Direction, Untimed, Versions};
+use crate::operators::{Operator, PORT_MAIN};
+use crate::optimize::time_join::{Kind, TimeJoin};
+use crate::runtime::graph::{Input, OperatorFactory, Route};
+use crate::stream::builder::Builder;
+use crate::stream::emission::Emission;
+use crate::stream::join::ttl::hinted_us;
+use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+use crate::stream::rank::top_n;
+use crate::stream::temporal_filter::has_present;
+
+/// How a left row finds its right row.
+struct Pick {
+    operator: &'static str,
+    /// The time column of each side; `None`: by processing time.
+    times: Option<[usize; 2]>,
+    direction: Direction,
+    offsets_us: Vec<i64>,
+    versions: Versions,
+    /// The first of the right side's steps that filters versions.
+    first_filter: Option<usize>,
+    /// For EXPLAIN.
+    told: String,
+}
+
+/// Plans any [`TimeJoin`].
+pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emission) -> Result<Stream> {
+    if hinted_us(&join.left).or(hinted_us(&join.right)).is_some() {
+        let what = "the hint STATE_TTL has no effect on an ASOF, temporal or lookup join";
+        return Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"));
+    }
+    let left = builder.build(&join.left, &Emission::default())?;
+    let is_now =
+        |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
+    let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
+    let nodes_before = builder.graph.nodes.len();
+    let (mut join, mut versions) = (join.clone(), None);
+    if join.kind == Kind::Temporal && !is_processing {
+        if let Some(right) = versioned::inline_streams(builder, &join.right).map_err(|e| builder.refuse(&e))? {
+            join.right = Arc::new(right);
+        }
+        versions = top_n::versions(builder, &join.right)?;
+    }
+    let join = &join;
+    let (right, deduplicated_at) = match versions {
+        Some((right, at)) => (right, Some(at)),
+        None => (builder.build(&join.right, &Emission::default())?, None),
+    };
+    let mut sides = Sides::new(builder, [left, right], Some(&join.condition))?;
+    sides.find_keys();
+    if (is_processing || join.kind == Kind::Broadcast)
+        && let Some(stream) = lookup::plan(builder, join, &sides, nodes_before)?
+    {
+        return Ok(stream);
+    }
+    if join.hint.is_some() {
+        let what = "the hint LOOKUP has no effect here: the table is read as a stream of versions, not asked";
+        return Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"));
+    }
+    let pick = match join.kind {
+        Kind::Broadcast => {
+            let what = "only a table that ends and has no deletes can be broadcast, such as files or a database, with filters and computed columns";
+            return Err(invalid(what, "leave the hint BROADCAST out"));
+        }
+        _ if sides.streams[0].kind != ChangeKind::Append => {
+            return Err(invalid(
+                "the left side of this join retracts rows, whose partners may have changed by then",
+                "join before what retracts, or write a plain JOIN, which follows changes of both sides",
+            ));
+        }
+        Kind::Temporal => version(builder, join, &mut sides, is_processing, deduplicated_at)?,
+        Kind::AsOf | Kind::Nearest | Kind::Probe(_) => event(join, &mut sides)?,
+    };
+    add(builder, join, &sides, pick, emission)
+}
+
+/// The matching rule of an ASOF join or a probe.
+fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
+    if sides.streams[1].kind != ChangeKind::Append {
+        let hint = "for a table that changes write JOIN … FOR SYSTEM_TIME AS OF";
+        return Err(invalid("the right side of an ASOF join or a probe retracts rows", hint));
+    }
+    let pick = |operator, times, direction, offsets_us, told| Pick {
+        operator,
+        times: Some(times),
+        direction,
+        offsets_us,
+        versions: Versions::Events,
+        first_filter: None,
+        told,
+    };
+    let named = |left: usize, right: usize| {
+        Some([
+            position(join.times.get(left)?, &sides.streams[0].schema)?,
+            position(join.times.get(right)?, &sides.streams[1].schema)?,
+        ])
+    };
+    let picked = match (&join.kind, sides.residual.as_slice()) {
+        (Kind::AsOf, [comparison]) => Bounds::of(comparison, &sides.pairs, sides.width(0)).and_then(|bounds| {
+            let (direction, offset_us, which) = match (bounds.least_us, bounds.most_us, bounds.are_exact) {
+                (None, Some(most_us), true) => (Direction::Backward, most_us, "last"),
+                (Some(least_us), None, true) => (Direction::Forward, least_us, "first"),
+                _ => return None,
+            };
+            let told = format!("the {which} right row with {}", sides.spell(comparison));
+            Some(pick("AsOfJoin", bounds.times, direction, vec![offset_us], told))
+        }),
+        (Kind::Nearest, []) => named(0, 1)
+            .or(named(1, 0))
+            .map(|times| pick("AsOfJoin", times, Direction::Nearest, vec![0], "the nearest right row".into())),
+        (Kind::Probe(offsets_us), []) => named(0, 1).map(|times| {
+            let (first, last) = (length(offsets_us[0]), length(offsets_us[offsets_us.len() - 1]));
+            let told = format!("the last right row at {} offsets from {first} to {last}", offsets_us.len());
+            pick("TemporalProbe", times, Direction::Backward, offsets_us.clone(), told)
+        }),
+        _ => None,
+    };
+    sides.residual.clear();
+    picked.ok_or_else(|| {
+        invalid(
+            "an ASOF join or a probe compares one time column of the left side with one of the right, and has only equalities beside that",
+            "filter the rows to choose from in a subquery, and the chosen ones in WHERE",
+        )
+    })
+}
+
+/// The matching rule of a temporal join. Leaves in `sides.keys` only the key of the versions: the other equalities are checked
+/// against the matched version. For a deduplicated view, `deduplicated_at` is the first step that reads its versions.
+fn version(
+    builder: &Builder<'_>,
+    join: &TimeJoin,
+    sides: &mut Sides,
+    is_processing: bool,
+    deduplicated_at: Option<usize>,
+) -> Result<Pick> {
+    let [left, right] = &sides.streams;
+    let columns: Vec<Option<usize>> = sides.keys.iter().map(|[_, key]| key_position(key, &right.schema)).collect();
+    let joined = || columns.iter().flatten().copied();
+    let declared = joined().find_map(|at| origin(&join.right, at)).and_then(|(name, _)| {
+        let table = builder.tables.planned.get(name).filter(|table| !table.def.primary_key.is_empty())?;
+        let find = |key: &usize| joined().find(|at| origin(&join.right, *at) == Some((name, table.schema.field(*key).name())));
+        table.def.primary_key.iter().map(find).collect::<Option<Vec<usize>>>()
+    });
+    // An operator nets the changes of an epoch, so versions would be missing.
+    let has_all_versions = is_processing || right.kind == ChangeKind::Append;
+    let derived = right.unique_keys.iter().find(|key| has_all_versions && key.iter().all(|at| columns.contains(&Some(*at))));
+    // No filter needs care if a key has only one version, or if the previous one is retracted and its time doesn't matter.
+    let versioned_at =
+        declared.as_ref().map(|_| 0).or(deduplicated_at).filter(|_| !is_processing || right.kind == ChangeKind::Append);
+    let first_filter =
+        versioned_at.and_then(|first| (first..right.steps.len()).find(|at| matches!(right.steps[*at], LogicalStep::Filter(_))));
+    // A temporal filter drops versions before the join sees them. Only plain comparisons on a table with a key are allowed to.
+    let is_or = |part: &Expr| matches!(part, Expr::BinaryExpr(binary) if binary.op == BinaryOperator::Or);
+    let is_refused = |part: &Expr| has_present(part) && (deduplicated_at.is_some() || (declared.is_some() && is_or(part)));
+    let hides_versions = |step: &LogicalPlan| match step {
+        LogicalPlan::Filter(filter) => split_conjunction(&filter.predicate).into_iter().any(is_refused),
+        _ => false,
+    };
+    if plans::peel(&join.right, true).0.into_iter().any(hides_versions) {
+        return Err(invalid(
+            "the right side of FOR SYSTEM_TIME AS OF is filtered by the present time, so versions would be missing",
+            "compare with the left row's time in ON instead",
+        ));
+    }
+    let Some(key) = declared.or_else(|| derived.cloned()) else {
+        return Err(invalid(
+            "the right side of FOR SYSTEM_TIME AS OF has no primary key that ON covers with equalities",
+            "declare its PRIMARY KEY, or read a view that keeps the last row of each key by ROW_NUMBER; for events write ASOF JOIN",
+        ));
+    };
+    let mut times = None;
+    if !is_processing {
+        let Some(asked) = join.times.first().and_then(|time| position(time, &left.schema)) else {
+            return Err(invalid(
+                "FOR SYSTEM_TIME AS OF takes a time column of the left side",
+                "name its event time, or PROCTIME()",
+            ));
+        };
+        let valid_from = right.roles.iter().position(|role| *role == TimeRole::Event);
+        times = Some([asked, valid_from.ok_or_else(|| no_time("the right side of FOR SYSTEM_TIME AS OF has"))?]);
+    }
+    let versions = match times.and_then(|[_, time]| upserts(builder, join, right, time)) {
+        Some(source) => {
+            sides.streams[1].node = source;
+            Versions::Upserts
+        }
+        None if right.kind == ChangeKind::Append => Versions::Upserts,
+        None => Versions::Changes(builder.consistency),
+    };
+    for ([left, right], column) in std::mem::take(&mut sides.keys).into_iter().zip(columns) {
+        if column.is_some_and(|at| key.contains(&at)) {
+            sides.keys.push([left, right])
+        } else {
+            sides.residual.push(left.eq(right))
+        }
+    }
+    let told = if is_processing { "the newest version" } else { "the version at the left row's time" }.to_owned();
+    Ok(Pick {
+        operator: "TemporalJoin",
+        times,
+        direction: Direction::Backward,
+        offsets_us: vec![0],
+        versions,
+        first_filter,
+        told,
+    })
+}
+
+/// The source of the upserts that feed `right`, if its tombstones have a time. That time is lost once they become retractions.
+fn upserts(builder: &Builder<'_>, join: &TimeJoin, right: &Stream, time: usize) -> Option<NodeId> {
+    let (table, name) = origin(&join.right, time)?;
+    let column = builder.tables.planned.get(table)?.def.columns.iter().find(|column| column.field.name() == name)?;
+    let node = right.node.0 as usize;
+    (builder.infos[node].kind == "UpsertNormalize" && matches!(column.source, ColumnSource::Metadata { .. }))
+        .then(|| builder.graph.nodes[node].inputs[0].from)
+}
+
+fn no_time(subject: &str) -> Diagnostic {
+    Diagnostic::new(Code::NoTimeAttribute, format!("{subject} no time column: nothing says when a row's partner is known"))
+        .hint("declare WATERMARK FOR ts AS ts - INTERVAL '5' SECOND in its CREATE TABLE, and select that column as it is")
+}
+
+/// How far rows may lag the watermark; refuses columns that are not event time.
+fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i64> {
+    let of = |side: usize| match clock_of(sides.streams[side].roles[times[side]]) {
+        Some((Clock::Event, slack_us)) => Ok(slack_us),
+        _ => Err(no_time(&format!("`{}` is", sides.name(side, times[side])))),
+    };
+    let slack_us = of(0)?.max(of(1)?);
+    let [left, right] = [0, 1].map(|side| sides.streams[side].schema.field(times[side]).data_type());
+    if left != right && !builder.times.zone.is_utc() {
+        return Err(invalid(
+            "one time of this join is a TIMESTAMP, the other a TIMESTAMP_LTZ",
+            "declare both with the same type",
+        ));
+    }
+    Ok(slack_us)
+}
+
+fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, emission: &Emission) -> Result<Stream> {
+    let Pick { operator, times, direction, offsets_us, versions, first_filter, told } = pick;
+    let slack_us = times.map_or(Ok(0), |times| slack_us(builder, sides, times))?;
+    let (left, left_edge) = sides.place(builder, 0, times.map(|[left, _]| left))?;
+    let right_time = times.map(|[_, right]| right);
+    let (right, mut right_edge) = match first_filter {
+        Some(first) => versioned::place_filtered(builder, sides, first, right_time)?,
+        None => sides.place(builder, 1, right_time)?,
+    };
+    let filter = first_filter.map(|_| right.width);
+    if times.is_none() {
+        let info = NodeInfo::new("Untimed").kind(sides.streams[1].kind).detail("nobody waits for its watermark");
+        let factory: OperatorFactory = Arc::new(|_| Ok(Box::new(Untimed) as Box<dyn Operator>));
+        let edge = Input { route: Route::Local, ..right_edge };
+        (right_edge.from, right_edge.port) =
+            (builder.operator("Untimed", factory, vec![edge], right.schema.clone(), info), PORT_MAIN);
+    }
+    let (node, kind) = (NodeId(builder.graph.nodes.len() as u32), join.join_type());
+    let schema = output(builder, &join.schema, [&left, &right], kind)?;
+    let plan = AsOfPlan {
+        direction,
+        versions,
+        offsets_us,
+        shows_offsets: matches!(join.kind, Kind::Probe(_)),
+        is_outer: join.is_outer,
+        condition: sides.condition(builder, [&left, &right])?,
+        clock: if times.is_some() { Clock::Event } else { Clock::Processing },
+        slack_us,
+        late: if emission.wants_late { late_rows(builder, node, [&left, &right]) } else { None },
+        output: schema.inner().clone(),
+        inputs: [left, right],
+    };
+    AsOfJoin::new(&plan, node)?;
+    let bound = match direction {
+        Direction::Backward if sides.keys.is_empty() => StateBound::Watermark("one right row stays".into()),
+        Direction::Backward => StateBound::Keys("the newest right row of each key stays".into()),
+        Direction::Forward => StateBound::Keys("a left row stays until its key has a later right row".into()),
+        Direction::Nearest => StateBound::Keys("the newest right row of each key stays, and left rows whose key has none".into()),
+    };
+    let info = sides.info(operator, kind).detail(told);
+    let (info, roles) = match times {
+        Some([left, right]) => {
+            let mut time = format!("{}, {}", sides.name(0, left), sides.name(1, right));
+            if plan.delay_us() > 0 && direction == Direction::Backward {
+                time += &format!(" (holds the watermark back by {})", length(plan.delay_us()));
+            }
+            // No watermark can wait for a row that looks ahead without a limit.
+            let roles = roles_behind(&sides.streams[0], Some(left).filter(|_| direction == Direction::Backward), false);
+            (info.time(time).state("rows of both sides until both watermarks have passed them", bound), roles)
+        }
+        None => (info.time("processing time").state("rows of the running epoch", bound), sides.streams[0].roles.clone()),
+    };
+    let factory: OperatorFactory =
+        Arc::new(move |_| Ok(Box::new(AsOfJoin::new(&plan, node)?.with_filter(filter)) as Box<dyn Operator>));
+    builder.operator(operator, factory, vec![left_edge, right_edge], schema.inner().clone(), info);
+    Ok(behind(builder, node, schema, roles, sides.shown(kind)))
+}

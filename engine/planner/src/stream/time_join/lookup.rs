@@ -1,0 +1,179 @@
+//! Plans lookup joins and broadcast joins. Their table is planned like any source, then taken out of the graph and given to the operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::logical_expr::Expr;
+
+use super::sides::{Sides, behind, key_position, origin, output};
+use crate::bind::join_marker::invalid;
+use crate::bind::table::in_table;
+use crate::compile::compile;
+use crate::connect::lookup::{Caching, LookupOptions};
+use crate::connect::{Options, SourceRef, table_options};
+use crate::error::{Code, Result};
+use crate::explain::NodeInfo;
+use crate::ids::NodeId;
+use crate::operators::chain::FusedChain;
+use crate::operators::lookup::{Access, Deferral, DeferredLookup, LookupJoin, LookupPlan, Retractions, TableRows, WholeTable};
+use crate::operators::time_join::JoinInput;
+use crate::operators::{Operator, RowPolicy};
+use crate::optimize::time_join::{Kind, TimeJoin};
+use crate::runtime::graph::{OperatorFactory, Role, Route};
+use crate::settings::OnError;
+use crate::stream::builder::Builder;
+use crate::stream::properties::{ChangeKind, StateBound, Stream, TimeRole};
+
+/// A database that can't be queried by the join's key is copied. Without reloads, the copy would stay stale.
+const DEFAULT_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Plans `join` if its right side is a table that can be queried or read in full. Nodes from `nodes_before` on were created for
+/// that side.
+pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, nodes_before: usize) -> Result<Option<Stream>> {
+    let (stream, keys) = sides.with_keys(builder, 1)?;
+    let node = builder.graph.nodes[stream.node.0 as usize].clone();
+    let (Role::Source(spec), None) = (node.role, &stream.window) else { return Ok(None) };
+    let (name, is_broadcast) = (node.name, join.kind == Kind::Broadcast);
+    let (asked, columns) = asked_keys(join, sides, &spec.source);
+    let by_key = if columns.is_empty() || is_broadcast { None } else { spec.source.lookup(&columns)? };
+    // A source that follows checkpoints belongs to a run, and can't be opened separately.
+    let can_be_held = spec.source.is_bounded() && spec.source.is_append_only() && !spec.source.follows_checkpoints();
+    if by_key.is_none() && !can_be_held {
+        return Ok(None);
+    }
+    let (mut options, policy) = read_options(builder, &name, is_broadcast, by_key.is_some())?;
+    if by_key.is_none() && !is_broadcast && is_uncached_database(builder, &name, &spec.source) {
+        options.cache = Caching::Full(Some(DEFAULT_RELOAD_INTERVAL));
+    }
+    let chain = compile(&stream.base, &stream.steps).map_err(|e| builder.refuse(&e))?;
+    let input = JoinInput { schema: chain.output().clone(), width: sides.width(1), keys, nulls_match: false, time: None };
+    let right = TableRows { name: name.clone(), chains: spec.chain.into_iter().chain([chain]).collect(), input };
+    let retracts = sides.streams[0].kind != ChangeKind::Append;
+    if right.chains.iter().any(FusedChain::uses_time) || (retracts && Expr::is_volatile(&join.condition)) {
+        let what = format!("which rows of `{name}` are joined depends on the present time or on chance");
+        return Err(builder.unsupported(Code::NonDeterministic, &what, "compute that on the other side of the join"));
+    }
+    if stream.node.0 as usize >= nodes_before {
+        builder.remove_last_source();
+    }
+    let (left, mut edge) = sides.place(builder, 0, None)?;
+    let size = StateBound::Fixed(format!("at most {} bytes, in no checkpoint", options.bytes_max));
+    let operator = if is_broadcast { "BroadcastJoin" } else { "LookupJoin" };
+    let info = sides.info(operator, join.join_type()).kind(sides.streams[0].kind);
+    let (access, mut info) = match (by_key, options.cache) {
+        (Some(table), Caching::None | Caching::Partial(_)) => {
+            let found = JoinInput { schema: spec.source.schema(), width: 0, keys: columns, nulls_match: false, time: None };
+            let names: Vec<&str> = found.keys.iter().map(|at| found.schema.field(*at).name().as_str()).collect();
+            let info = info.detail(format!("asks {name} by {}", names.join(", ")));
+            options.bytes_max /= builder.cores;
+            let access = Access::ByKey { table, found, asked: asked.iter().map(|key| left.keys[*key]).collect() };
+            (access, if matches!(options.cache, Caching::None) { info } else { info.state("recent answers", size) })
+        }
+        _ if can_be_held => {
+            let mut info = info.detail(format!("reads {name} whole")).state("one copy of the table for all cores", size);
+            if let Caching::Full(Some(interval)) = options.cache {
+                info = info.detail(format!("reloads it every {interval:?}"));
+            }
+            (Access::Whole(WholeTable::new(spec.source, is_broadcast)), info)
+        }
+        _ => return Err(invalid(format!("`{name}` can't be read whole"), "write 'lookup.cache' = 'PARTIAL'")),
+    };
+    let schema = output(builder, &join.schema, [&left, &right.input], join.join_type())?;
+    let condition = sides.condition(builder, [&left, &right.input])?;
+    let retractions = if retracts && !is_broadcast {
+        if left.keys.is_empty() {
+            return Err(invalid(
+                "a lookup of rows that may be retracted needs an equality in ON",
+                "write a plain JOIN with the hint BROADCAST",
+            ));
+        }
+        let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
+        info = info.state(cache + "what each left row got", StateBound::Keys("until that row is retracted".into()));
+        // A retraction has a processing time of its own.
+        let repeated = (0..left.width).filter(|at| sides.streams[0].roles[*at] != TimeRole::Processing);
+        Retractions::Pinned(repeated.collect(), builder.consistency)
+    } else {
+        if left.keys.is_empty() || !join.hint.as_ref().is_some_and(|hint| hint.shuffles) {
+            edge.route = Route::Local;
+        }
+        if retracts { Retractions::SameTable } else { Retractions::None }
+    };
+    let deferral = join.hint.as_ref().and_then(|hint| hint.deferral);
+    if let Some(deferral) = deferral {
+        if retracts {
+            let what = "the hint LOOKUP lets rows wait beyond their epoch, and the left side of this join retracts rows";
+            return Err(builder.unsupported(
+                Code::Unsupported,
+                what,
+                "look up before what retracts, or leave the hint out: keys are then asked for in batches, in order",
+            ));
+        }
+        info = deferred(info, deferral);
+    }
+    let (node, output) = (NodeId(builder.graph.nodes.len() as u32), schema.inner().clone());
+    let plan = LookupPlan { left, retractions, right, access, options, policy, condition, is_outer: join.is_outer, output };
+    let factory: OperatorFactory = Arc::new(move |_| {
+        Ok(match deferral {
+            Some(deferral) => Box::new(DeferredLookup::new(&plan, deferral, node)?) as Box<dyn Operator>,
+            None => Box::new(LookupJoin::new(&plan, node)?),
+        })
+    });
+    builder.operator(operator, factory, vec![edge], schema.inner().clone(), info.notes(&sides.streams[1].notes));
+    // Rows of two tables meet here, so the left one's `on_error` no longer applies.
+    builder.judged_as.remove(&node);
+    builder.graph.nodes[node.0 as usize].policy = builder.policy;
+    Ok(Some(behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()))))
+}
+
+/// Whether the table can be queried by some key, and its options name no cache.
+fn is_uncached_database(builder: &Builder<'_>, name: &str, source: &SourceRef) -> bool {
+    let Some(table) = builder.tables.planned.get(name) else { return false };
+    let names_cache = table.def.options.iter().any(|(key, _)| key == "lookup.cache" || key.starts_with("lookup.full-cache."));
+    !names_cache && (0..source.schema().fields().len()).any(|at| matches!(source.lookup(&[at]), Ok(Some(_))))
+}
+
+/// Describes the LOOKUP hint for EXPLAIN.
+fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
+    if deferral.attempts_max > 1 {
+        info = info.detail(format!("asks {} times for a key without rows, {:?} apart", deferral.attempts_max, deferral.delay));
+    }
+    let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
+    let size = if let StateBound::Fixed(size) = &info.bound { format!("{size}; ") } else { String::new() };
+    info.detail(if deferral.is_ordered { "rows keep their order" } else { "rows come out as they are answered" })
+        .state(cache + "rows that wait for an answer", StateBound::Fixed(format!("{size}{} rows a core", deferral.rows_max)))
+}
+
+/// The keys of the join that are columns of the source, and these columns.
+fn asked_keys(join: &TimeJoin, sides: &Sides, source: &SourceRef) -> (Vec<usize>, Vec<usize>) {
+    let column = |key: &Expr| source.schema().index_of(origin(&join.right, key_position(key, &sides.streams[1].schema)?)?.1).ok();
+    let mut found: Vec<(usize, usize)> =
+        sides.keys.iter().enumerate().filter_map(|(at, [_, key])| Some((at, column(key)?))).collect();
+    found.sort_by_key(|(_, column)| *column);
+    found.dedup_by_key(|(_, column)| *column);
+    found.into_iter().unzip()
+}
+
+/// A table's `lookup.*` options, and its own `on_error`.
+fn read_options(
+    builder: &Builder<'_>,
+    name: &str,
+    is_broadcast: bool,
+    is_asked: bool,
+) -> Result<(LookupOptions, Option<RowPolicy>)> {
+    let read = |options: &Options| match is_broadcast {
+        true => LookupOptions::with_cache(options, Caching::Full(None)),
+        false => LookupOptions::read(options, is_asked),
+    };
+    // VALUES has no options.
+    let Some(table) = builder.tables.planned.get(name) else { return Ok((read(&Options::default())?, None)) };
+    let (options, policy) = (&table.def.options, table.on_error.as_ref().map(OnError::policy));
+    let checked = read(options).and_then(|read| {
+        if policy == Some(RowPolicy::DeadLetter) {
+            let error = options.invalid(table_options::ON_ERROR, "of a table that is looked up must be fail or skip");
+            return Err(error.hint("SET 'on_error' of the job to keep its bad rows"));
+        }
+        options.finish(&table_options::options_of(options)).map_err(|mut unread| unread.remove(0))?;
+        Ok((read, policy))
+    });
+    checked.map_err(|error| in_table(error, name, table.def.span))
+}

@@ -1,0 +1,97 @@
+//! Plans `TUMBLE`, `HOP` and `CUMULATE`. A window stays pending, since the aggregation above may assign it itself.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+
+use super::builder::Builder;
+use super::emission::Emission;
+use super::properties::{PendingWindow, Stream, TimeRole, WindowId};
+use crate::bind::window_call::WindowTvf;
+use crate::error::{Code, Diagnostic, Result};
+use crate::explain::NodeInfo;
+use crate::expr::plain_column;
+use crate::ids::NodeId;
+use crate::operators::Operator;
+use crate::operators::window::{WindowAssign, WindowKind, WindowTime};
+use crate::runtime::graph::{Input, OperatorFactory, Route};
+
+impl Builder<'_> {
+    pub(crate) fn window(&mut self, node: &WindowTvf) -> Result<Stream> {
+        let input = self.build(&node.input, &Emission::default())?;
+        let mut input = if input.window.is_some() { self.materialize(input)? } else { input };
+        let Some(time) = plain_column(&node.time).and_then(|c| input.schema.maybe_index_of_column(c)) else {
+            return Err(Diagnostic::new(Code::Internal, "a window's time column is gone").at(node.span));
+        };
+        let role = input.roles[time];
+        let is_processing = match role {
+            TimeRole::Processing => true,
+            TimeRole::Event => false,
+            TimeRole::WindowTime(id) => id.is_processing,
+            TimeRole::None | TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::Window(_) => {
+                let name = &node.time_name;
+                let is_joined =
+                    self.upstream(input.node, |_| true).iter().any(|at| matches!(self.infos[*at].kind, "Join" | "CrossJoin"));
+                let hint = if role == TimeRole::None && is_joined {
+                    "no column is event time behind a regular join: use an interval, window, temporal or lookup join".into()
+                } else if role == TimeRole::None {
+                    format!("declare WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND in its CREATE TABLE, or use PROCTIME()")
+                } else {
+                    "use the inner window's window_time".into()
+                };
+                return Err(Diagnostic::new(
+                    Code::NoTimeAttribute,
+                    format!("`{name}` is no time column: nothing says when a window is complete"),
+                )
+                .at(node.span)
+                .hint(hint));
+            }
+        };
+        let number = self.next_window;
+        self.next_window += 1;
+        let is_cumulative = matches!(node.spec.kind(), WindowKind::Cumulate { .. });
+        let length_us = match node.spec.kind() {
+            WindowKind::Tumble { size } | WindowKind::Hop { size, .. } if (size.months, size.days) == (0, 0) => Some(size.micros),
+            _ => None,
+        };
+        let id = WindowId { number, is_processing, is_cumulative, length_us, session: None };
+        let mut roles = input.roles.clone();
+        for r in &mut roles {
+            // The columns of an earlier window lose their time roles.
+            if matches!(r, TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_) | TimeRole::Window(_)) {
+                *r = TimeRole::None;
+            }
+        }
+        roles.extend([TimeRole::WindowStart(id), TimeRole::WindowEnd(id), TimeRole::WindowTime(id)]);
+        let output = datafusion::logical_expr::UserDefinedLogicalNodeCore::schema(node).clone();
+        input.window = Some(PendingWindow {
+            id,
+            spec: node.spec,
+            before: std::mem::take(&mut input.steps),
+            notes: std::mem::take(&mut input.notes),
+            shown: input.shown.clone(),
+            input: input.schema.clone(),
+            time,
+            output: output.clone(),
+        });
+        input.shown.extend(["window_start", "window_end", "window_time"].map(str::to_owned));
+        input.unique_keys.clear();
+        input.schema = output;
+        input.roles = roles;
+        Ok(input)
+    }
+}
+
+/// Places a pending window as an operator of its own. The columns are `window.output`'s.
+pub(crate) fn assign(builder: &mut Builder<'_>, placed: &Stream, window: &PendingWindow) -> Result<(NodeId, SchemaRef)> {
+    let input: SchemaRef = Arc::new(placed.base.as_arrow().clone());
+    let time = if window.id.is_processing { WindowTime::Processing } else { WindowTime::Column(window.time) };
+    let operator = WindowAssign::new(&input, time, window.spec).map_err(|e| e.at(builder.statement))?;
+    let schema = operator.schema().clone();
+    let spec = window.spec;
+    let factory: OperatorFactory = Arc::new(move |_| Ok(Box::new(WindowAssign::new(&input, time, spec)?) as Box<dyn Operator>));
+    let info = NodeInfo::new("WindowAssign").kind(placed.kind).detail(spec.to_string()).time(window.shown[window.time].clone());
+    let edge = Input { from: placed.node, port: placed.port, route: Route::Local };
+    let node = builder.operator("WindowAssign", factory, vec![edge], schema.clone(), info);
+    Ok((node, schema))
+}
