@@ -147,6 +147,10 @@ impl KafkaSink {
 }
 
 impl Sink for KafkaSink {
+    fn stores_by_key(&self) -> bool {
+        true
+    }
+
     fn accepts(&self, mode: ChangelogMode) -> bool {
         mode == ChangelogMode::Append || mode == self.takes
     }

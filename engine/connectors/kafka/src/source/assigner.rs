@@ -12,7 +12,7 @@ use rdkafka::Offset;
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::KafkaError;
 
-use super::place::{self, DELETED, LAYOUT, Place};
+use super::offset::{self, DELETED, LAYOUT, PartitionOffset};
 use super::scan::{Bound, Scan, Topics};
 use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_TIMEOUT, at_start, list, unknown_topic};
 use crate::connect::{ConnectorStatus, JobRun};
@@ -33,7 +33,7 @@ const PARKED_BYTES: (usize, usize) = (1 << 20, 8 << 20);
 /// An assigned partition. Replaced by a new split after data loss.
 pub struct Split {
     /// Where its reader begins.
-    pub start: Place,
+    pub start: PartitionOffset,
     /// The partition was empty when assigned, so it doesn't hold the watermark back.
     pub was_empty: bool,
     /// The reader's next offset.
@@ -45,7 +45,7 @@ pub struct Split {
 }
 
 impl Split {
-    fn new(start: Place, low: i64, high: i64) -> Arc<Self> {
+    fn new(start: PartitionOffset, low: i64, high: i64) -> Arc<Self> {
         Arc::new(Self {
             was_empty: low >= high,
             offset: start.offset.into(),
@@ -96,10 +96,10 @@ impl SharedState {
     }
 
     /// Writes the group's offsets, without waiting: they are for people and lag monitors.
-    pub fn publish(&self, places: &[Place]) {
+    pub fn publish(&self, partitions: &[PartitionOffset]) {
         let client = lock(&self.assignment).client.clone();
-        let Some(client) = client.filter(|_| !places.is_empty() && lock(&self.outage).is_none()) else { return };
-        let offsets = list(places.iter().map(|place| (place.topic.as_str(), place.partition, Offset::Offset(place.offset))));
+        let Some(client) = client.filter(|_| !partitions.is_empty() && lock(&self.outage).is_none()) else { return };
+        let offsets = list(partitions.iter().map(|position| (position.topic.as_str(), position.partition, Offset::Offset(position.offset))));
         if let Err(error) = offsets.and_then(|offsets| client.consumer.commit(&offsets, CommitMode::Async)) {
             tracing::warn!(%error, "the group's offsets can't be written; the checkpoint has them");
         }
@@ -184,7 +184,7 @@ impl Assigner {
     /// Assigns the existing partitions and starts the thread.
     pub fn start(scan: &Arc<Scan>, login: Arc<Login>, run: &JobRun) -> Result<Arc<SharedState>> {
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0);
-        let places = restored.map_or(Ok(Vec::new()), |checkpoints| place::all(&checkpoints.positions))?;
+        let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| offset::all(&checkpoints.positions))?;
         let cores = run.cores.max(1);
         let parked_bytes_max = (run.buffer_bytes / run.local_cores().len().max(1) / 4).clamp(PARKED_BYTES.0, PARKED_BYTES.1);
         let shared =
@@ -195,7 +195,7 @@ impl Assigner {
             login,
             run: run.clone(),
             shared: shared.clone(),
-            splits: places.into_iter().map(|place| Split::new(place, 0, 0)).collect(),
+            splits: partitions.into_iter().map(|position| Split::new(position, 0, 0)).collect(),
             unlisted: HashMap::new(),
         };
         at_start(run, || assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
@@ -292,7 +292,7 @@ impl Assigner {
 
     /// Whether a core of this worker reads the partition.
     fn is_local(&self, topic: &str, partition: i32) -> bool {
-        let core = place::number(topic, partition) % self.shared.cores as u64;
+        let core = offset::number(topic, partition) % self.shared.cores as u64;
         self.run.workers() == 1 || self.run.local_cores().contains(&(core as usize))
     }
 
@@ -303,53 +303,53 @@ impl Assigner {
             return Ok(false);
         }
         let is_out_of_range = split.is_out_of_range.load(std::sync::atomic::Ordering::Acquire);
-        let (place, key) = (Place { offset: split.offset.load(Relaxed), ..split.start.clone() }, split.start.key());
+        let (position, key) = (PartitionOffset { offset: split.offset.load(Relaxed), ..split.start.clone() }, split.start.key());
         let (Some(topic), Some(&low), Some(&high)) =
-            (listing.topics.get(&place.topic), listing.lows.get(&key), listing.highs.get(&key))
+            (listing.topics.get(&position.topic), listing.lows.get(&key), listing.highs.get(&key))
         else {
-            let is_noted = place.topic_id == DELETED;
+            let is_noted = position.topic_id == DELETED;
             if is_noted || self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < TOPIC_TIMEOUT {
                 return Ok(false);
             }
-            self.lose(&place, "the partition is not there any more", split.high.load(Relaxed) - place.offset)?;
+            self.lose(&position, "the partition is not there any more", split.high.load(Relaxed) - position.offset)?;
             self.splits[at] =
-                Split::new(Place { topic_id: DELETED.to_owned(), end: place.end.map(|_| 0), offset: 0, ..place }, 0, 0);
+                Split::new(PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, ..position }, 0, 0);
             return Ok(true);
         };
         self.unlisted.remove(&at);
         let is_anew =
-            place.topic_id == DELETED || !place.topic_id.is_empty() && !topic.id.is_empty() && place.topic_id != topic.id;
+            position.topic_id == DELETED || !position.topic_id.is_empty() && !topic.id.is_empty() && position.topic_id != topic.id;
         // While the job runs, records below the first offset may have been fetched in time.
         let offset = if is_anew {
-            self.lose(&place, "the topic was created anew, or this is another cluster", split.high.load(Relaxed) - place.offset)?;
+            self.lose(&position, "the topic was created anew, or this is another cluster", split.high.load(Relaxed) - position.offset)?;
             low
-        } else if is_out_of_range || refresh == Refresh::Restore && place.offset < low {
-            self.within(&place, low, high)?
+        } else if is_out_of_range || refresh == Refresh::Restore && position.offset < low {
+            self.within(&position, low, high)?
         } else {
             split.high.store(high, Relaxed);
             if refresh == Refresh::Restore {
-                self.splits[at] = Split::new(place, low, high);
+                self.splits[at] = Split::new(position, low, high);
             }
             return Ok(false);
         };
-        let end = place.end.map(|end| end.min(high));
-        self.splits[at] = Split::new(Place { topic_id: topic.id.clone(), offset, end, ..place }, low, high);
+        let end = position.end.map(|end| end.min(high));
+        self.splits[at] = Split::new(PartitionOffset { topic_id: topic.id.clone(), offset, end, ..position }, low, high);
         Ok(true)
     }
 
     /// Where to resume in place of an offset that the broker doesn't have.
-    fn within(&self, place: &Place, low: i64, high: i64) -> Result<i64> {
-        let gone = low - place.offset;
+    fn within(&self, position: &PartitionOffset, low: i64, high: i64) -> Result<i64> {
+        let gone = low - position.offset;
         let what = if gone > 0 {
             format!("it begins at {low}: {gone} records are gone")
         } else {
             format!("its log was cut, or never got there: it ends at {high}")
         };
-        self.lose(place, &what, gone).map(|()| place.offset.min(high).max(low))
+        self.lose(position, &what, gone).map(|()| position.offset.min(high).max(low))
     }
 
-    fn lose(&self, place: &Place, what: &str, records: i64) -> Result<()> {
-        let message = format!("partition {} is to be read from offset {}, but {what}", place.name(), place.offset);
+    fn lose(&self, position: &PartitionOffset, what: &str, records: i64) -> Result<()> {
+        let message = format!("partition {} is to be read from offset {}, but {what}", position.name(), position.offset);
         if !self.scan.goes_on_after_loss {
             let hint = "check the brokers' address and the topic's retention; if the records can't be brought back, 'scan.on-data-loss' = 'continue' counts them and goes on";
             return Err(Diagnostic::new(Code::RecordsGone, message).hint(hint));
@@ -381,11 +381,11 @@ impl Assigner {
                 (None, _) => low,
             };
             let end = ends.as_ref().map(|ends| ends.get(key).copied().unwrap_or(low));
-            let mut place = Place { layout: LAYOUT, topic_id: listing.topics[&topic].id.clone(), topic, partition, offset, end };
+            let mut position = PartitionOffset { layout: LAYOUT, topic_id: listing.topics[&topic].id.clone(), topic, partition, offset, end };
             if offset < low {
-                place.offset = self.within(&place, low, high)?;
+                position.offset = self.within(&position, low, high)?;
             }
-            splits.push(Split::new(place, low, high));
+            splits.push(Split::new(position, low, high));
         }
         match (refresh, self.scan.kind, splits.len()) {
             (Refresh::FirstStart, ..) | (.., 0) => {}

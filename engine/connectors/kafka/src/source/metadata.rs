@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, FieldRef, TimeUnit};
 use arrow::error::ArrowError;
 
 use super::fetched::{Record, Wanted};
-use super::place::Place;
+use super::offset::PartitionOffset;
 use crate::error::Result;
 use crate::frame;
 use crate::layout::{header_entry, wrong_metadata};
@@ -50,14 +50,14 @@ impl Metadata {
     pub fn column<'a>(
         &self,
         field: &FieldRef,
-        rows: impl Iterator<Item = (&'a Place, Record<'a>)>,
+        rows: impl Iterator<Item = (&'a PartitionOffset, Record<'a>)>,
     ) -> Result<ArrayRef, ArrowError> {
         let kind = field.data_type();
         // A NOT NULL column keeps Kafka's −1 for a missing value.
         let known = |number: i64| (number != -1 || !field.is_nullable()).then_some(number);
         match self {
-            Self::Topic => cast(&StringViewArray::from_iter_values(rows.map(|(place, _)| place.topic.as_str())), kind),
-            Self::Partition => cast(&Int32Array::from_iter_values(rows.map(|(place, _)| place.partition)), kind),
+            Self::Topic => cast(&StringViewArray::from_iter_values(rows.map(|(position, _)| position.topic.as_str())), kind),
+            Self::Partition => cast(&Int32Array::from_iter_values(rows.map(|(position, _)| position.partition)), kind),
             Self::Offset => cast(&Int64Array::from_iter_values(rows.map(|(_, record)| record.head.offset)), kind),
             Self::LeaderEpoch => {
                 cast(&rows.map(|(_, record)| known(record.head.leader_epoch.into())).collect::<Int64Array>(), kind)

@@ -3,7 +3,7 @@
 mod assigner;
 mod fetched;
 mod metadata;
-mod place;
+mod offset;
 mod reader;
 mod rows;
 mod scan;
@@ -105,7 +105,7 @@ impl Source for KafkaSource {
     }
 
     fn checkpointed(&self, positions: &[Position]) -> Result<()> {
-        self.shared()?.publish(&place::all(positions)?);
+        self.shared()?.publish(&offset::all(positions)?);
         Ok(())
     }
 

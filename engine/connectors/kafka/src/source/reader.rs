@@ -13,7 +13,7 @@ use tiderace_base::ids::SplitId;
 
 use super::assigner::{SharedState, Split};
 use super::fetched::{Fetched, Wanted};
-use super::place::{self, DELETED, Place};
+use super::offset::{self, DELETED, PartitionOffset};
 use super::rows::{RowMaker, RowPlan, Run};
 use crate::client::list;
 use crate::connect::{EventTime, SourceEvent, SourcePoll, SourceReader};
@@ -104,7 +104,7 @@ pub struct Reader {
     wanted: Wanted,
     queue: Option<Queue>,
     generation: u64,
-    /// By [`place::number`], like the two sets.
+    /// By [`offset::number`], like the two sets.
     partitions: BTreeMap<u64, Partition>,
     /// Partitions with new records or events.
     touched: BTreeSet<u64>,
@@ -160,7 +160,7 @@ impl Reader {
         let queue = self.queue.get_or_insert_with(|| Queue::new(&client));
         let mut assigned = Vec::new();
         for (at, split) in assignment.splits.iter().enumerate() {
-            let (place, number) = (&split.start, split.start.number());
+            let (position, number) = (&split.start, split.start.number());
             let old = self.partitions.get(&number);
             if number % self.shared.cores as u64 != self.core as u64 || old.is_some() && !is_new {
                 continue;
@@ -169,8 +169,8 @@ impl Reader {
                 Partition { is_announced: old.is_some_and(|old| old.is_announced), ..Partition::new(SplitId(at as u32), split) };
             partition.is_assigned = !partition.is_over();
             if partition.is_assigned {
-                queue.attach(&place.topic, place.partition).map_err(internal)?;
-                assigned.push((place.topic.as_str(), place.partition, Offset::Offset(partition.fetched)));
+                queue.attach(&position.topic, position.partition).map_err(internal)?;
+                assigned.push((position.topic.as_str(), position.partition, Offset::Offset(partition.fetched)));
             }
             self.partitions.insert(number, partition);
             self.touched.insert(number);
@@ -203,7 +203,7 @@ impl Reader {
             rows += messages.len();
             let now = Instant::now();
             for run in messages.chunk_by(Message::is_of_same_partition) {
-                let number = place::number(run[0].topic(), run[0].partition());
+                let number = offset::number(run[0].topic(), run[0].partition());
                 let Some(partition) = self.partitions.get_mut(&number) else { continue };
                 if partition.records.is_empty() {
                     partition.records = std::mem::take(&mut self.spare);
@@ -241,8 +241,8 @@ impl Reader {
             .iter()
             .map(|number| &self.partitions[number])
             .filter(|one| !one.records.is_empty() && !self.is_held(one));
-        let runs: Vec<Run<'_>> = ready.map(|one| Run { split: one.id, place: &one.split.start, records: &one.records }).collect();
-        let numbers: Vec<u64> = runs.iter().map(|run| run.place.number()).collect();
+        let runs: Vec<Run<'_>> = ready.map(|one| Run { split: one.id, position: &one.split.start, records: &one.records }).collect();
+        let numbers: Vec<u64> = runs.iter().map(|run| run.position.number()).collect();
         let made = self.maker.make(&runs, out)?;
         self.shared.tombstones.fetch_add(made.tombstones, Relaxed);
         self.has_delivered = made.taken.iter().any(|taken| *taken > 0);
@@ -278,8 +278,8 @@ impl Reader {
             }
             let pauses = partition.is_over() || is_parked && (is_full || partition.is_paused);
             if partition.is_assigned && std::mem::replace(&mut partition.is_paused, pauses) != pauses {
-                let (place, consumer) = (&partition.split.start, &queue.client().consumer);
-                let one = list([(place.topic.as_str(), place.partition, Offset::Invalid)]);
+                let (position, consumer) = (&partition.split.start, &queue.client().consumer);
+                let one = list([(position.topic.as_str(), position.partition, Offset::Invalid)]);
                 one.and_then(|one| if pauses { consumer.pause(&one) } else { consumer.resume(&one) }).map_err(internal)?;
             }
         }
@@ -327,7 +327,7 @@ impl SourceReader for Reader {
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
         for number in std::mem::take(&mut self.moved) {
             let partition = &self.partitions[&number];
-            changed.push((number, serde_json::json!(Place { offset: partition.offset(), ..partition.split.start.clone() })));
+            changed.push((number, serde_json::json!(PartitionOffset { offset: partition.offset(), ..partition.split.start.clone() })));
         }
     }
 

@@ -12,7 +12,7 @@ use tiderace_base::ids::SplitId;
 
 use super::fetched::{Fetched, Record, Wanted};
 use super::metadata::Metadata;
-use super::place::Place;
+use super::offset::PartitionOffset;
 use crate::connect::{Rejected, SourceBatch, SourceEvent, TableSpec};
 use crate::error::record::{value, with_values};
 use crate::error::{Code, Diagnostic, Result};
@@ -100,7 +100,7 @@ impl RowPlan {
 /// The records of one partition.
 pub struct Run<'a> {
     pub split: SplitId,
-    pub place: &'a Place,
+    pub position: &'a PartitionOffset,
     pub records: &'a Fetched,
 }
 
@@ -144,7 +144,7 @@ impl RowMaker {
                     made.waits_for = Some(what);
                     break;
                 } else {
-                    records.push((run.place, record));
+                    records.push((run.position, record));
                 }
                 taken += 1;
             }
@@ -159,7 +159,7 @@ impl RowMaker {
         for (run, end) in runs.iter().zip(ends) {
             let count = lines.partition_point(|record| *record < end as i64) - first;
             let placed = |bad: Rejected| Rejected {
-                origin: format!("{}{}", Rejected::PARTITION, run.place.name()),
+                origin: format!("{}{}", Rejected::PARTITION, run.position.name()),
                 position: bad.position.map(|record| records[record as usize].1.head.offset as u64),
                 message: rejection_message(&bad, bad.position.map(|record| &records[record as usize].1)),
                 ..bad
@@ -192,7 +192,7 @@ impl RowMaker {
     }
 
     /// The rows of all records, in the table's schema.
-    fn finish(&mut self, records: &[(&Place, Record<'_>)]) -> Result<Decoded> {
+    fn finish(&mut self, records: &[(&PartitionOffset, Record<'_>)]) -> Result<Decoded> {
         let mut all = self.values.finish()?;
         let (mut of_key, mut of_value) = (Vec::new(), all.rows.columns().to_vec());
         if let Some(keys) = &mut self.keys {
@@ -218,7 +218,7 @@ impl RowMaker {
 }
 
 /// Pairs keys and values by their records. A record is bad if either is; it then appears once in `values.rejected`.
-fn join(records: &[(&Place, Record<'_>)], keys: &Decoded, values: &mut Decoded, needs_key: bool) -> Joined {
+fn join(records: &[(&PartitionOffset, Record<'_>)], keys: &Decoded, values: &mut Decoded, needs_key: bool) -> Joined {
     let mut rejected: BTreeMap<_, _> = values.rejected.drain(..).map(|bad| (bad.position, bad)).collect();
     let mut bad_keys = keys.rejected.iter().peekable();
     let (mut joined, mut key, mut value) = (Joined::default(), 0..0, 0..0);

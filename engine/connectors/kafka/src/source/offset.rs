@@ -11,7 +11,7 @@ pub const LAYOUT: u32 = 1;
 pub const DELETED: &str = "deleted";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Place {
+pub struct PartitionOffset {
     pub layout: u32,
     pub topic: String,
     pub topic_id: String,
@@ -28,7 +28,7 @@ pub fn number(topic: &str, partition: i32) -> u64 {
     (XxHash3_64::oneshot(topic.as_bytes()) >> 1).wrapping_add(partition as u64)
 }
 
-impl Place {
+impl PartitionOffset {
     pub fn number(&self) -> u64 {
         number(&self.topic, self.partition)
     }
@@ -46,10 +46,10 @@ impl Place {
     }
 }
 
-pub fn all(positions: &[Position]) -> Result<Vec<Place>> {
-    let read = |value| Place::deserialize(value).ok().filter(|place| place.layout == LAYOUT);
-    let places: Option<Vec<Place>> = positions.iter().flat_map(Position::values).map(read).collect();
-    places.ok_or_else(|| {
+pub fn all(positions: &[Position]) -> Result<Vec<PartitionOffset>> {
+    let read = |value| PartitionOffset::deserialize(value).ok().filter(|position| position.layout == LAYOUT);
+    let partitions: Option<Vec<PartitionOffset>> = positions.iter().flat_map(Position::values).map(read).collect();
+    partitions.ok_or_else(|| {
         Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has offsets in a layout that this version can't read")
     })
 }
