@@ -2,8 +2,13 @@
 //!
 //! Use this crate through `tiderace-engine`.
 
+mod builtin;
 pub mod connect;
 pub mod format;
 pub mod infer;
+#[doc(hidden)]
+pub mod outbox;
+mod table;
+mod traits;
 
 use tiderace_base::{batch, error, ids, time, types};

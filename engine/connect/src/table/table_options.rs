@@ -1,7 +1,7 @@
 //! Options common to all connectors, and the full option list of a table, used for both documentation and validation.
 
-use super::lookup::LOOKUP_OPTIONS;
-use super::{Connector, ConnectorSpec, OptionSpec, OptionType, Options};
+use crate::connect::lookup::LOOKUP_OPTIONS;
+use crate::connect::{Connector, ConnectorSpec, OptionSpec, OptionType, Options};
 use crate::error::{Code, Diagnostic};
 use crate::format::records::FORMAT_KEYS;
 use crate::format::{self, FormatSpec};

@@ -12,13 +12,13 @@ mod place;
 mod sink;
 mod source;
 
-use super::{ConnectorSpec, OptionSpec, OptionType, Options};
+use crate::connect::{ConnectorSpec, OptionSpec, OptionType, Options};
 
 /// The metadata key for a record's raw text, which the planner requests when rejected rows are kept.
 #[doc(hidden)]
 pub const FILE_RECORD: &str = "file.record";
 
-/// See [`super::registry`].
+/// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "filesystem",
     doc: "Reads files of a folder or glob, once or as they appear; writes part files into a folder.",

@@ -1,8 +1,8 @@
-//! Connector specs, and the built-in connectors. [`super::Connectors`] has those that a job is planned with.
+//! Connector specs, and the built-in connectors. [`crate::connect::Connectors`] has those that a job is planned with.
 
 use arrow::datatypes::SchemaRef;
 
-use super::{OptionSpec, Options, SinkRef, SourceRef, blackhole, datagen, filesystem, memory, nexmark, print};
+use crate::connect::{OptionSpec, Options, SinkRef, SourceRef, blackhole, datagen, filesystem, memory, nexmark, print};
 use crate::error::Result;
 
 /// The table definition passed to a connector.

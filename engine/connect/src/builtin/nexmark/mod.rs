@@ -29,10 +29,12 @@ use self::generate::{Field, Generator, Shape, Value};
 use self::reader::NexmarkReader;
 use self::text::Text;
 use self::timeline::{Kind, Run, Timeline};
-use super::{ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Options, Ring, Source, SourceReader, SourceRef, TableSpec};
+use crate::connect::{
+    ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Options, Ring, Source, SourceReader, SourceRef, TableSpec,
+};
 use crate::error::{Code, Diagnostic, Result};
 
-/// See [`super::registry`].
+/// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "nexmark",
     doc: "The Nexmark benchmark's stream of persons, auctions and bids, generated",

@@ -1,36 +1,6 @@
-//! Sources and sinks: the traits that every connector implements, and the connectors that need no external client.
-//!
-//! ```text
-//! CREATE TABLE … WITH (…) ── ConnectorSpec::source/sink ──▶ dyn Source / dyn Sink     (planned once, checked before any I/O)
-//!                                                              │ open(core)
-//!                                                              ▼
-//!                                               dyn SourceReader / dyn SinkWriter      (one per core)
-//! ```
-//! A reader or writer that may block (files, sockets) declares [`Ring::Io`] and is hosted on a thread of its own, behind a
-//! bounded ring; one that only computes (generators, `blackhole`) declares [`Ring::Core`] and is called on the pinned core
-//! itself, where it must never block.
-
-pub mod blackhole;
-mod connectors;
-pub mod datagen;
-pub mod filesystem;
-pub mod lookup;
-pub mod memory;
-pub mod nexmark;
-mod options;
-pub mod outbox;
-pub mod print;
-#[doc(hidden)]
-pub mod random;
-mod registry;
-mod row_digest;
-mod run;
-mod secrets;
-pub mod table_options;
-pub mod values;
+//! The traits of sources and their readers.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -39,34 +9,12 @@ use datafusion::common::ScalarValue;
 use serde_json::Value;
 
 use crate::batch::Weights;
+use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, Slot, lookup};
 use crate::error::{Code, Diagnostic, Result};
-use crate::ids::{CoreId, Epoch, SplitId};
-use crate::time::Watermark;
+use crate::ids::SplitId;
 
-pub use connectors::{Connector, Connectors};
-pub use options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
-pub use registry::{ConnectorSpec, TableSpec, connector, connectors};
-pub use run::{ConnectorStatus, JobRun, RunCheckpoints, RunFlags, Slot};
-pub use secrets::Secrets;
-pub use tiderace_base::row::{Rejected, RowKind};
-
-/// Where a reader or writer runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ring {
-    /// On the pinned core: never blocks, makes no system call.
-    Core,
-    /// On an I/O thread.
-    Io,
-}
-
-/// Which core of the job opens a reader or writer.
-#[derive(Clone, Copy, Debug)]
-pub struct CoreInit {
-    /// This core.
-    pub core: CoreId,
-    /// How many cores the job has in all.
-    pub cores: usize,
-}
+/// A source, shared by the plan and all cores.
+pub type SourceRef = Arc<dyn Source>;
 
 /// A planned source: its options are checked, nothing is open yet.
 pub trait Source: std::fmt::Debug + Send + Sync {
@@ -123,6 +71,25 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     /// no row flows unless all workers report the same.
     fn input_digest(&self) -> Option<u64> {
         None
+    }
+    /// The source as its own type, so that sources of one connector can find each other in [`Self::link`].
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
+    /// Called once on each source of a planned job, in order, with all its sources and the names of its sink tables. Returns
+    /// warnings. Does no I/O.
+    fn link(&self, _sources: &[&dyn Source], _sinks: &[&str]) -> Vec<Diagnostic> {
+        Vec::new()
+    }
+    /// Sources with the same number advance in lockstep: on each core, their n-th polls that aren't [`SourcePoll::Idle`] belong
+    /// to one epoch. An idle poll must deliver nothing. Only on [`Ring::Io`], and without watermark alignment.
+    fn lockstep_group(&self) -> Option<usize> {
+        None
+    }
+    /// Whether the input up to these positions is a state that the external system has had: not so within a snapshot or a
+    /// transaction. Only asked if it [follows checkpoints](Self::follows_checkpoints); see [`super::Sink::holds_back`].
+    fn is_consistent(&self, _positions: &[Position]) -> bool {
+        true
     }
     /// Called once at the start of a run, before readers are opened. The place to list splits for all cores. The job can't be
     /// stopped yet, so waits need a timeout.
@@ -257,133 +224,3 @@ pub struct SourceBatch {
     /// Records that could not be decoded; the table's `on_error` applies to them.
     pub rejected: Vec<Rejected>,
 }
-
-/// Net changes of an epoch, or a part of them, for a sink.
-#[derive(Clone, Debug)]
-pub struct Changes {
-    /// One row per change. A row of weight n appears n times.
-    pub rows: RecordBatch,
-    /// What happened to each row; `None` when all are inserted.
-    pub kinds: Option<Vec<RowKind>>,
-}
-
-/// The kinds of change that a sink gets, decided when the job is planned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangelogMode {
-    /// Only `+I`.
-    Append,
-    /// `+I`, `+U` and `-D`, identified by the primary key: no old images.
-    Upsert,
-    /// All four kinds.
-    Retract,
-}
-
-/// A planned sink: its options are checked, nothing is open yet.
-pub trait Sink: std::fmt::Debug + Send + Sync {
-    /// Whether it writes to the process's stdout, which is then not used for anything else.
-    fn writes_stdout(&self) -> bool {
-        false
-    }
-    /// The local folder that it writes to, if any.
-    fn folder(&self) -> Option<&Path> {
-        None
-    }
-    /// Whether nobody will read its rows any more: the reader of a pipe has gone. A job ends when all its sinks are abandoned.
-    fn is_abandoned(&self) -> bool {
-        false
-    }
-    /// Whether it can take such changes (`Append` must always be true).
-    fn accepts(&self, mode: ChangelogMode) -> bool;
-    /// Extra details for EXPLAIN.
-    fn notes(&self) -> Vec<String> {
-        Vec::new()
-    }
-    /// Whether its writers may [reject rows](SinkWriter::take_rejected). Only on [`Ring::Io`].
-    fn rejects_rows(&self) -> bool {
-        false
-    }
-    /// Where its writers run.
-    fn ring(&self) -> Ring;
-    /// Whether its writers may run in several processes ([`JobRun::workers`]). Otherwise such a job is refused.
-    fn supports_workers(&self) -> bool {
-        false
-    }
-    /// Whether one process must write all rows. With several workers they then go to core 0; other writers get none.
-    fn needs_one_publisher(&self) -> bool {
-        false
-    }
-    /// The first call of a run, made once. The job can't be stopped before writers are opened, so waits until then need a
-    /// timeout.
-    fn begin(&self, _run: &JobRun) -> Result<()> {
-        Ok(())
-    }
-    /// Called when the run ends, successfully or not.
-    fn end(&self) {}
-    /// The status of the connection to the external system. Never blocks.
-    fn status(&self) -> ConnectorStatus {
-        ConnectorStatus::default()
-    }
-    /// Called next, if the job keeps checkpoints: `job` is its unique name, `run` counts its runs. Returns whether writers from
-    /// now on publish rows only when they are [committed](Self::commit), so that each row appears exactly once despite crashes.
-    /// `false`: rows after the last checkpoint are written again after a crash.
-    fn begin_checkpoints(&self, _job: &str, _run: u64) -> Result<bool> {
-        Ok(false)
-    }
-    /// Publishes parts that writers have [prepared](SinkWriter::prepare). Must be idempotent: after a crash the same ones are
-    /// committed again.
-    fn commit(&self, _pieces: &[String]) -> Result<()> {
-        Ok(())
-    }
-    /// [`Self::commit`] with the checkpoint's number; the runtime only calls this. Called for every checkpoint, with the parts of
-    /// all statements that write to the table, on a thread off the data path. The next checkpoint waits for it.
-    fn commit_version(&self, _version: u64, pieces: &[String]) -> Result<()> {
-        if pieces.is_empty() { Ok(()) } else { self.commit(pieces) }
-    }
-    /// Called at startup with parts that a sink of the same name has prepared in another revision of the job, and perhaps not
-    /// published. They may be another connector's.
-    fn commit_earlier(&self, _earlier: &RunCheckpoints, _pieces: &[String]) -> Result<()> {
-        Ok(())
-    }
-    /// Called after a crash, before writers are opened and after all sinks have committed the checkpoint's parts: removes everything else
-    /// that earlier runs of the job have prepared. Other sinks of the job may write to the same place.
-    fn remove_uncommitted(&self) -> Result<()> {
-        Ok(())
-    }
-    /// Like `remove_uncommitted`, for another job, by its name: an earlier revision of this one that can no longer be rolled back
-    /// to.
-    fn remove_uncommitted_of(&self, _job: &str) -> Result<()> {
-        Ok(())
-    }
-    /// Opens this core's writer.
-    fn open(&self, init: CoreInit, schema: SchemaRef, mode: ChangelogMode) -> Result<Box<dyn SinkWriter>>;
-}
-
-/// One core's writer of a sink. Calls come in epoch order; none follows an error.
-pub trait SinkWriter: Send {
-    /// Writes changes of `epoch`.
-    fn write(&mut self, epoch: Epoch, changes: &Changes) -> Result<()>;
-    /// The rows that the last [`Self::write`] skipped because the target rejected them; `on_error` applies to them.
-    fn take_rejected(&mut self) -> Vec<Rejected> {
-        Vec::new()
-    }
-    /// The watermark at the end of the running epoch; called before that epoch's `end_epoch`. Only matters to sinks that wait for event
-    /// time (to complete a partition).
-    fn watermark(&mut self, _watermark: Watermark) -> Result<()> {
-        Ok(())
-    }
-    /// All changes of `epoch` were written. Data need not be durable yet.
-    fn end_epoch(&mut self, epoch: Epoch) -> Result<()>;
-    /// A checkpoint between two epochs: makes everything that was written durable, and returns the parts that [`Sink::commit`]
-    /// will publish.
-    fn prepare(&mut self) -> Result<Vec<String>> {
-        Ok(Vec::new())
-    }
-    /// The job ends normally: make everything durable and visible. The last call. Not called if [`Sink::begin_checkpoints`]
-    /// returned `true`: then the last checkpoint publishes the rest.
-    fn finish(&mut self) -> Result<()>;
-}
-
-/// A source or sink, shared by the plan and all cores.
-pub type SourceRef = Arc<dyn Source>;
-/// A sink, shared by the plan and all cores.
-pub type SinkRef = Arc<dyn Sink>;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::Position;
+use crate::connect::Position;
 
 /// Whether a job is ending.
 pub trait RunFlags: fmt::Debug + Send + Sync {
@@ -29,6 +29,8 @@ pub struct JobRun {
     pub buffer_bytes: usize,
     /// `None` if the job keeps no checkpoints.
     pub checkpoints: Option<RunCheckpoints>,
+    /// Whether another definition of the job has a checkpoint on its volumes.
+    pub has_other_revisions: bool,
     flags: Option<Arc<dyn RunFlags>>,
     worker: usize,
     /// How many other workers there are.
@@ -109,7 +111,7 @@ pub struct RunCheckpoints {
     pub version: u64,
     /// A folder of the table's own beside the checkpoints. It may not exist yet.
     pub folder: PathBuf,
-    /// The positions of all cores in that checkpoint, for a source that [follows checkpoints](super::Source::follows_checkpoints).
+    /// The positions of all cores in that checkpoint, for a source that [follows checkpoints](crate::connect::Source::follows_checkpoints).
     /// Those of other workers' cores are empty.
     pub positions: Vec<Position>,
 }

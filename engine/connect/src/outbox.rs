@@ -8,6 +8,7 @@
 //! sent-<version>                                          an empty file: the target has everything up to this checkpoint
 //! ```
 
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -135,13 +136,19 @@ impl Outbox {
     pub fn note_sent(&self, version: u64, pieces: &[String]) -> Result<()> {
         let noted = File::create(self.folder.join(format!("{SENT}{version}"))).and_then(|_| sync_directory(&self.folder));
         noted.map_err(|e| self.failed(&e))?;
-        let files: Vec<&str> = pieces.iter().filter_map(|piece| Piece::parse(piece)).map(|piece| piece.file).collect();
-        self.remove(|name| files.contains(&name) || sent_version(name).is_some_and(|older| older < version))
+        let files = files_of(pieces);
+        self.remove(|name| files.contains(name) || sent_version(name).is_some_and(|older| older < version))
     }
 
     /// Removes all pieces. Call at startup, once the checkpoint's pieces are sent and no writer is open.
     pub fn clear(&self) -> Result<()> {
-        self.remove(|name| name.ends_with(SUFFIX))
+        self.clear_except(&[])
+    }
+
+    /// Like [`Self::clear`], but keeps pieces that are [held back](crate::connect::Sink::holds_back).
+    pub fn clear_except(&self, pieces: &[String]) -> Result<()> {
+        let kept = files_of(pieces);
+        self.remove(|name| name.ends_with(SUFFIX) && !kept.contains(name))
     }
 
     fn remove(&self, goes: impl Fn(&str) -> bool) -> Result<()> {
@@ -166,6 +173,10 @@ impl Outbox {
         let message = format!("the outbox file {} can't be read: {because}", self.folder.join(file).display());
         Diagnostic::new(Code::CheckpointDamaged, message).hint("bring the file back from a copy: its rows are nowhere else")
     }
+}
+
+fn files_of(pieces: &[String]) -> HashSet<&str> {
+    pieces.iter().filter_map(|piece| Piece::parse(piece)).map(|piece| piece.file).collect()
 }
 
 fn sent_version(name: &str) -> Option<u64> {

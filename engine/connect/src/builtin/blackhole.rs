@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use arrow::datatypes::SchemaRef;
 
 use super::row_digest::RowDigests;
-use super::{
+use crate::connect::{
     ChangelogMode, Changes, ConnectorSpec, CoreInit, OptionSpec, OptionType, Ring, RowKind, Sink, SinkRef, SinkWriter, TableSpec,
 };
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
 
-/// See [`super::registry`].
+/// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "blackhole",
     doc: "Takes all changes and drops them; counts them and can sum them up to a digest",
@@ -64,7 +64,7 @@ pub struct Total {
     pub rows: i64,
     /// The sum of the digests of the rows inserted minus those deleted, mod 2¹²⁸; 0 without the option `digest`.
     ///
-    /// A row's digest is defined in `connect/row_digest.rs`. It depends on the columns' values and order, not on their names.
+    /// A row's digest is defined in `builtin/row_digest.rs`. It depends on the columns' values and order, not on their names.
     pub digest: u128,
 }
 
@@ -170,8 +170,8 @@ mod tests {
 
     use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, StringViewArray};
 
-    use super::super::Options;
     use super::*;
+    use crate::connect::Options;
     use crate::ids::CoreId;
 
     fn rows(ids: &[i64]) -> RecordBatch {

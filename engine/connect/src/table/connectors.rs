@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-use super::{ConnectorSpec, Options, connectors};
+use crate::connect::{ConnectorSpec, Options, connectors};
 use crate::format::records::RecordFormat;
 use crate::format::text_records::TEXT_FORMATS;
 

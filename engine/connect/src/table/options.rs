@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use super::Connectors;
 use super::secrets::{self, Secrets};
 use super::table_options::{is_of_record_format, unknown_option};
+use crate::connect::Connectors;
 use crate::error::{Code, Diagnostic, Result, Span};
 
 /// The type of an option's value, for its check and for the reference.

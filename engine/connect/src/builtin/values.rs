@@ -6,8 +6,8 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use serde_json::Value;
 
-use super::{CoreInit, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use crate::batch::Weights;
+use crate::connect::{CoreInit, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use crate::error::Result;
 use crate::ids::SplitId;
 

@@ -19,7 +19,7 @@ mod timeline;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{ConnectorSpec, OptionSpec, OptionType, SinkRef, SourceRef, TableSpec};
+use crate::connect::{ConnectorSpec, OptionSpec, OptionType, SinkRef, SourceRef, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 
 pub use feed::{MemoryFeed, PushError};
@@ -27,7 +27,7 @@ pub use input::{MemoryInput, Scatter, Shuffle};
 pub use output::{Collected, MemoryOutput};
 pub use timeline::{GivenRows, Timeline};
 
-/// See [`super::registry`].
+/// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "memory",
     doc: "Rows from and to the process that runs the job, through the library",

@@ -13,15 +13,15 @@ use arrow::datatypes::SchemaRef;
 use serde_json::{Value, json};
 
 use self::column::{Column, Scope};
-use super::{
+use crate::batch::Weights;
+use crate::connect::{
     ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Position, Ring, Source, SourceBatch, SourceEvent, SourcePoll,
     SourceReader, SourceRef, TableSpec,
 };
-use crate::batch::Weights;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::SplitId;
 
-/// See [`super::registry`].
+/// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "datagen",
     doc: "Random rows and sequences, for tests and demonstrations",

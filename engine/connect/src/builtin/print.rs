@@ -8,7 +8,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
-use super::{
+use crate::connect::{
     ChangelogMode, Changes, ConnectorSpec, CoreInit, JobRun, OptionSpec, OptionType, Ring, RowKind, Sink, SinkRef, SinkWriter,
     TableSpec,
 };
@@ -16,7 +16,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::ids::Epoch;
 use crate::time::interval_text::with_interval_texts;
 
-/// See [`super::registry`].
+/// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "print",
     doc: "Writes each change as a line to stdout or stderr",
@@ -226,8 +226,8 @@ mod tests {
     use arrow::array::{ArrayRef, Int64Array, ListArray, StringArray, StructArray, TimestampMicrosecondArray};
     use arrow::datatypes::{DataType, Field, Int32Type};
 
-    use super::super::Options;
     use super::*;
+    use crate::connect::Options;
     use crate::ids::CoreId;
 
     /// What was written, a piece for each call.

@@ -1,0 +1,12 @@
+//! The connectors that need no external client.
+
+pub mod blackhole;
+pub mod datagen;
+pub mod filesystem;
+pub mod memory;
+pub mod nexmark;
+pub mod print;
+#[doc(hidden)]
+pub mod random;
+mod row_digest;
+pub mod values;

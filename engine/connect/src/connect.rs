@@ -1,0 +1,28 @@
+//! Sources and sinks: the traits that every connector implements, and the connectors that need no external client.
+//!
+//! ```text
+//! CREATE TABLE … WITH (…) ── ConnectorSpec::source/sink ──▶ dyn Source / dyn Sink     (planned once, checked before any I/O)
+//!                                                              │ open(core)
+//!                                                              ▼
+//!                                               dyn SourceReader / dyn SinkWriter      (one per core)
+//! ```
+//! A reader or writer that may block (files, sockets) declares [`Ring::Io`] and is hosted on a thread of its own, behind a
+//! bounded ring; one that only computes (generators, `blackhole`) declares [`Ring::Core`] and is called on the pinned core
+//! itself, where it must never block.
+
+pub use tiderace_base::row::{Rejected, RowKind};
+
+#[doc(hidden)]
+pub use crate::builtin::random;
+pub use crate::builtin::{blackhole, datagen, filesystem, memory, nexmark, print, values};
+#[doc(inline)]
+pub use crate::outbox;
+pub use crate::table::connectors::{Connector, Connectors};
+pub use crate::table::options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
+pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors};
+pub use crate::table::secrets::Secrets;
+pub use crate::table::table_options;
+pub use crate::traits::run::{ConnectorStatus, JobRun, RunCheckpoints, RunFlags, Slot};
+pub use crate::traits::sink::{ChangelogMode, Changes, Sink, SinkRef, SinkWriter};
+pub use crate::traits::source::{EventTime, Position, Source, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef};
+pub use crate::traits::{CoreInit, Ring, lookup};

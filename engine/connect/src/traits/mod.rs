@@ -1,0 +1,26 @@
+//! The traits that connectors implement, and the context in which they run.
+
+pub mod lookup;
+pub mod run;
+pub mod sink;
+pub mod source;
+
+use crate::ids::CoreId;
+
+/// Where a reader or writer runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ring {
+    /// On the pinned core: never blocks, makes no system call.
+    Core,
+    /// On an I/O thread.
+    Io,
+}
+
+/// Which core of the job opens a reader or writer.
+#[derive(Clone, Copy, Debug)]
+pub struct CoreInit {
+    /// This core.
+    pub core: CoreId,
+    /// How many cores the job has in all.
+    pub cores: usize,
+}
