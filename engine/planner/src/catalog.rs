@@ -164,10 +164,10 @@ impl Catalog {
             if schema.fields()[..index].iter().any(|other| other.name() == field.name()) {
                 return Err(Diagnostic::new(
                     Code::DuplicateName,
-                    format!("`{}` has the column `{}` twice", create.name, field.name()),
+                    format!("`{}` has two columns named `{}`", create.name, field.name()),
                 )
                 .at(create.query.span)
-                .hint("give one of them another name with AS"));
+                .hint("rename one of them with AS"));
             }
         }
         let name = names::last(&create.name);
@@ -195,15 +195,13 @@ impl Catalog {
         match self.find(name)? {
             Relation::Table(table) if table.role != TableRole::Source => Ok(table),
             Relation::Sink(_) => {
-                Err(Diagnostic::new(Code::InvalidArgument, format!("the sink `{name}` is filled by its own query"))
+                Err(Diagnostic::new(Code::InvalidArgument, format!("cannot insert into sink `{name}`: it is defined by a query"))
                     .at(names::span(name))
-                    .hint("create it with columns, and INSERT INTO it from several queries"))
+                    .hint("create the sink with a column list, then use INSERT INTO for each query"))
             }
-            other => {
-                Err(Diagnostic::new(Code::InvalidArgument, format!("`{name}` is a {}, which can't be written", other.what()))
-                    .at(names::span(name))
-                    .hint("only a table or a sink can be written"))
-            }
+            other => Err(Diagnostic::new(Code::InvalidArgument, format!("cannot write to `{name}`: it is a {}", other.what()))
+                .at(names::span(name))
+                .hint("only tables and sinks can be written to")),
         }
     }
 
@@ -299,7 +297,7 @@ impl Catalog {
                 Relation::Sink(_) => {
                     return Err(Diagnostic::new(
                         Code::Unsupported,
-                        format!("the sink `{name}` has a query of its own, which can't be shown"),
+                        format!("cannot show sink `{name}`: it is defined by a query"),
                     )
                     .at(names::span(name)));
                 }
@@ -353,8 +351,11 @@ impl Catalog {
                 }
             }
             Relation::Sink(_) => {
-                return Err(Diagnostic::new(Code::Unsupported, format!("the sink `{name}` has the columns of its query"))
-                    .at(names::span(name)));
+                return Err(Diagnostic::new(
+                    Code::Unsupported,
+                    format!("cannot describe sink `{name}`: its columns come from its query"),
+                )
+                .at(names::span(name)));
             }
         }
         out.truncate(out.trim_end_matches('\n').len());
@@ -366,13 +367,13 @@ impl Catalog {
         let [one] = name.0.as_slice() else {
             return Err(Diagnostic::new(
                 Code::Unsupported,
-                format!("`{name}` has a catalog or database, of which there is only one"),
+                format!("`{name}` names a catalog or database, which is not supported"),
             )
             .at(names::span(name))
             .hint(format!("write {}", names::last(name))));
         };
         let Some(ident) = one.as_ident() else {
-            return Err(Diagnostic::new(Code::Syntax, format!("`{name}` is no name")));
+            return Err(Diagnostic::new(Code::Syntax, format!("`{name}` is not a valid name")));
         };
         if self.relations.len() >= RELATIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("the job defines more than {RELATIONS_MAX} relations"))
@@ -395,7 +396,7 @@ impl Catalog {
             self.relations.remove(&taken);
             return Ok(true);
         }
-        Err(Diagnostic::new(Code::DuplicateName, format!("there is a {what} `{taken}` already"))
+        Err(Diagnostic::new(Code::DuplicateName, format!("{what} `{taken}` already exists"))
             .at(names::span(name))
             .hint("choose another name, or write CREATE OR REPLACE"))
     }
@@ -415,12 +416,12 @@ impl Catalog {
     }
 
     fn unknown(&self, name: &ObjectName) -> Diagnostic {
-        let error = Diagnostic::new(Code::UnknownTable, format!("there is no table or view `{}`", names::last(name)))
+        let error = Diagnostic::new(Code::UnknownTable, format!("table or view `{}` does not exist", names::last(name)))
             .at(names::span(name));
         match closest_name(&names::last(name), self.relations.keys().map(String::as_str)) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
             None if self.relations.is_empty() => error.hint("create it before this statement"),
-            None => error.hint(format!("there are: {}", self.relations.keys().cloned().collect::<Vec<_>>().join(", "))),
+            None => error.hint(format!("available: {}", self.relations.keys().cloned().collect::<Vec<_>>().join(", "))),
         }
     }
 }
@@ -441,11 +442,8 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
     for column in &create.columns {
         let name = &column.name.value;
         if columns.iter().any(|other| other.field.name() == name) {
-            return Err(Diagnostic::new(
-                Code::DuplicateName,
-                format!("the table `{}` has the column `{name}` twice", create.name),
-            )
-            .at(span_of(column.name.span)));
+            return Err(Diagnostic::new(Code::DuplicateName, format!("table `{}` has two columns named `{name}`", create.name))
+                .at(span_of(column.name.span)));
         }
         let (field, source) = match &column.kind {
             ColumnKind::Physical { data_type, not_null } => (types::field(name, data_type, *not_null), ColumnSource::Physical),
@@ -476,7 +474,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
         names::resolve(ident, columns.iter().map(|column| column.field.name().as_str()))?.ok_or_else(|| {
             let error = Diagnostic::new(
                 Code::UnknownColumn,
-                format!("{what} of `{}`: there is no column `{}`", create.name, ident.value),
+                format!("{what} of `{}`: column `{}` does not exist", create.name, ident.value),
             )
             .at(span_of(ident.span));
             match closest_name(&ident.value, columns.iter().map(|column| column.field.name().as_str())) {
@@ -503,11 +501,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
     let watermark = match &create.watermark {
         None => None,
         Some(mark) if create.role == TableRole::Sink => {
-            return Err(Diagnostic::new(
-                Code::Syntax,
-                format!("the sink `{}` has a watermark, which only a source can have", create.name),
-            )
-            .at(mark.span));
+            return Err(Diagnostic::new(Code::Syntax, format!("sink `{}` cannot have a watermark", create.name)).at(mark.span));
         }
         Some(mark) => Some(WatermarkDef { column: place(&mark.column, "WATERMARK")?, expr: mark.expr.clone(), span: mark.span }),
     };
@@ -518,7 +512,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
                 format!("PRIMARY KEY of `{}` names the computed column `{}`", create.name, columns[*index].field.name()),
             )
             .at(columns[*index].span)
-            .hint("a key is made of columns that are stored"));
+            .hint("a key cannot contain computed columns"));
         }
         // Key columns are implicitly NOT NULL.
         let field = columns[*index].field.as_ref().clone().with_nullable(false);

@@ -342,7 +342,7 @@ fn a_job_that_is_made_again_goes_on_with_what_had_not_ended() {
 fn a_job_that_cannot_run_leaves_its_cause_behind() {
     let table = "CREATE TABLE t (a INT) WITH (connector = 'datagen', 'number-of-rows' = '1');\n";
     for (sql, cause) in [
-        (format!("{table}SELECT a,\n  b FROM t"), "TR-1002 line 3, column 3: there is no column `b`"),
+        (format!("{table}SELECT a,\n  b FROM t"), "TR-1002 line 3, column 3: column `b` does not exist"),
         (
             "CREATE TABLE t (a INT) WITH (connector = 'filesystem', path = '/nowhere/at/all', format = 'csv'); SELECT a FROM t"
                 .to_owned(),

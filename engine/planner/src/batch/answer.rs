@@ -117,9 +117,9 @@ fn with_own_names(schema: &SchemaRef) -> SchemaRef {
 /// Translates an execution error into a diagnostic.
 pub(crate) fn to_diagnostic(error: &DataFusionError, memory_bytes: usize) -> Diagnostic {
     if let DataFusionError::ResourcesExhausted(_) = error.find_root() {
-        let message = format!("the question needs more than the {} MiB of memory that it may use", memory_bytes >> 20);
+        let message = format!("the query exceeded its memory limit of {} MiB", memory_bytes >> 20);
         return Diagnostic::new(Code::MemoryExceeded, message)
-            .hint("give it more with --memory, join the larger table with the smaller one, or ask for fewer rows and columns");
+            .hint("raise the limit with --memory, put the larger table first in a join, or select fewer rows and columns");
     }
     let mut diagnostic = diagnose(error, Span { start: 0, end: 0 });
     if diagnostic.code == Code::Datafusion {

@@ -286,8 +286,8 @@ impl Accumulator for Total {
         }
         let too_large = || {
             external(
-                Diagnostic::new(Code::Overflow, format!("a sum has no room in its type, {}", self.kind))
-                    .hint("add up a DECIMAL(38, 0) or a DOUBLE: sum(CAST(x AS …))"),
+                Diagnostic::new(Code::Overflow, format!("sum is out of range for {}", self.kind))
+                    .hint("cast the argument to DECIMAL(38, 0) or DOUBLE: sum(CAST(x AS …))"),
             )
         };
         if self.is_average {

@@ -76,7 +76,7 @@ impl BatchSession {
             match reading.take_misjudged() {
                 Some(path) if self.whole_files.insert(path.clone()) => {
                     notes.push(format!(
-                        "'{path}' has other values further on than at its start: its columns were found by all of it"
+                        "the sample of '{path}' did not match its later rows, so its column types were inferred from the whole file"
                     ));
                 }
                 _ => return Err(error),
@@ -125,7 +125,7 @@ impl BatchSession {
             let schema_of = |name: &str| read.tables.iter().find(|(key, _)| key == name).map(|(_, table)| table.schema());
             star_names::make_with(&mut query, &schema_of);
         }
-        let internal = |error| Diagnostic::new(Code::Internal, format!("a question can't be asked: {error}"));
+        let internal = |error| Diagnostic::new(Code::Internal, format!("cannot prepare the query: {error}"));
         let state = session_state(self.settings.zone, Some(self.environment.clone())).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
         for (name, table) in read.tables {
@@ -150,8 +150,8 @@ impl BatchSession {
         if matches!(written, "-" | "/dev/stdin") {
             let stdin = self.options.stdin.as_ref().and_then(|path| path.to_str());
             return stdin.map(str::to_owned).ok_or_else(|| {
-                Diagnostic::new(Code::PathNotFound, "nothing comes from the standard input")
-                    .hint("write the file's name, or: cat FILE | tiderace query \"SELECT * FROM '-'\"")
+                Diagnostic::new(Code::PathNotFound, "standard input is not available")
+                    .hint("name a file, or pipe one in: cat FILE | tiderace query \"SELECT * FROM '-'\"")
             });
         }
         let home = self.options.home.as_ref().and_then(|home| home.to_str());
@@ -238,16 +238,16 @@ impl Read<'_> {
 
     /// The error for an unknown relation, which may have been meant as a file.
     fn unknown(&self, name: &str) -> Diagnostic {
-        let error = Diagnostic::new(Code::UnknownTable, format!("there is no table or view `{name}`"));
+        let error = Diagnostic::new(Code::UnknownTable, format!("table or view `{name}` does not exist"));
         let here = files_in(Path::new("."));
         let lower = name.to_lowercase();
         let file = here.iter().find(|file| file.to_lowercase() == lower || infer::of_path(file).to_lowercase() == lower);
         if let Some(file) = file {
-            return error.hint(format!("the name of a file stands in quotes: FROM {}", literal(file)));
+            return error.hint(format!("put file names in single quotes: FROM {}", literal(file)));
         }
         match keyword::closest(name, self.session.names()) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
-            None => error.hint("the name of a file stands in quotes: FROM 'data/events.csv'"),
+            None => error.hint("put file names in single quotes: FROM 'data/events.csv'"),
         }
     }
 
@@ -262,7 +262,7 @@ impl Read<'_> {
             let mut query = view.clone();
             self.depth += 1;
             if self.depth > VIEWS_DEEP_MAX {
-                let message = format!("more than {VIEWS_DEEP_MAX} views stand in each other");
+                let message = format!("views are nested more than {VIEWS_DEEP_MAX} levels deep");
                 return Err(Diagnostic::new(Code::QueryTooLarge, message));
             }
             self.resolve(&mut query)?;
@@ -270,7 +270,7 @@ impl Read<'_> {
             return Ok(derived(query, alias));
         }
         let def = self.session.catalog.tables().find(|table| table.name == name);
-        let def = def.ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("`{name}` can't be read")))?;
+        let def = def.ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("cannot read `{name}`")))?;
         let table = Table::new(def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(name, table);
         match as_declared(def, &key) {
@@ -378,11 +378,11 @@ fn definition(statement: &str) -> Result<TableDef> {
     let internal = |what: String| Diagnostic::new(Code::Internal, format!("{what}: {statement}"));
     let script = normalize::parse(statement, &Default::default()).map_err(|errors| internal(errors.to_string()))?;
     let Some(StatementKind::CreateTable(create)) = script.statements.first().map(|statement| &statement.kind) else {
-        return Err(internal("this is no table".to_owned()));
+        return Err(internal("expected CREATE TABLE".to_owned()));
     };
     let mut catalog = Catalog::default();
     let def = catalog.create_table(create)?;
-    def.cloned().ok_or_else(|| internal("this defines nothing".to_owned()))
+    def.cloned().ok_or_else(|| internal("the statement defines no table".to_owned()))
 }
 
 /// The query that derives all columns of `def` from the connector's columns, or `None` if they are the same.
@@ -435,7 +435,7 @@ fn with_near_name(error: Diagnostic, path: &str) -> Diagnostic {
             let near = folder.map_or_else(|| near.to_owned(), |folder| folder.join(near).display().to_string());
             error.hint(format!("did you mean {}?", literal(&near)))
         }
-        None => error.hint("a relative path starts at the folder where you are"),
+        None => error.hint("relative paths start at the current directory"),
     }
 }
 
@@ -459,7 +459,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
                 (Some(left.to_string().to_ascii_lowercase()), right.as_ref())
             }
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (None, value),
-            other => return Err(wrong(format!("{other} is no argument"))),
+            other => return Err(wrong(format!("invalid argument {other}"))),
         };
         if let (None, None, Expr::Array(list)) = (&key, &path, value) {
             path = list
@@ -469,8 +469,8 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
                 .collect::<Option<Vec<_>>>()
                 .filter(|paths| (1..=LISTED_MAX).contains(&paths.len()));
             if path.is_none() {
-                return Err(wrong(format!("a list holds 1 to {LISTED_MAX} paths in quotes"))
-                    .hint("a glob or a folder may have more files"));
+                return Err(wrong(format!("expected a list of 1 to {LISTED_MAX} quoted paths"))
+                    .hint("use a glob or a folder to read more files"));
             }
             continue;
         }
@@ -484,7 +484,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             }
             continue;
         }
-        let Some(text) = constant(value) else { return Err(wrong(format!("{value} is no constant"))) };
+        let Some(text) = constant(value) else { return Err(wrong(format!("{value} is not a constant"))) };
         given = match key.as_deref() {
             None if path.is_none() => {
                 path = Some(vec![text]);
@@ -505,16 +505,16 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             Some("auto_detect" | "union_by_name" | "hive_partitioning") if text == "true" => given,
             other => {
                 let what = other.map_or_else(|| text.clone(), |key| format!("{key} = {text}"));
-                return Err(wrong(format!("{what} can't be done")).hint(
-                    "there are: header, delim, quote, nullstr, skip, types, all_varchar, filename, encoding, compression, ignore_errors, \
-                     sample_size = -1. For all else declare the table: tiderace schema FILE prints a CREATE TABLE to change",
+                return Err(wrong(format!("{what} is not supported")).hint(
+                    "supported options: header, delim, quote, nullstr, skip, types, all_varchar, filename, encoding, compression, \
+                     ignore_errors, sample_size = -1. For others, edit the CREATE TABLE that `tiderace schema FILE` prints",
                 ));
             }
         };
     }
     match path {
         Some(path) => Ok(Some((path, given))),
-        None => Err(wrong("the file's name is missing".to_owned())),
+        None => Err(wrong("missing file name".to_owned())),
     }
 }
 

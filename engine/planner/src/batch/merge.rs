@@ -81,7 +81,7 @@ impl OrderedRows {
             std::thread::Builder::new()
                 .name("reading".to_owned())
                 .spawn(work)
-                .map_err(|error| Diagnostic::new(Code::Internal, format!("no thread can be had to read with: {error}")))?;
+                .map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a reader thread: {error}")))?;
         }
         Ok(Self { lanes, splits: BTreeMap::new(), has_begun: false, is_done: false, reading: reading.clone() })
     }

@@ -94,10 +94,9 @@ impl BatchSession {
     pub fn new(options: BatchOptions) -> Result<Self, Diagnostics> {
         let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
         let pool = Arc::new(FairSpillPool::new(options.memory_bytes));
-        let environment = RuntimeEnvBuilder::new()
-            .with_memory_pool(pool)
-            .build_arc()
-            .map_err(|error| Diagnostics::from(Diagnostic::new(Code::Internal, format!("questions can't be asked: {error}"))))?;
+        let environment = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc().map_err(|error| {
+            Diagnostics::from(Diagnostic::new(Code::Internal, format!("cannot start the query session: {error}")))
+        })?;
         Ok(Self {
             options,
             settings,
@@ -154,14 +153,14 @@ impl BatchSession {
 
     fn statement(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
         let job = |what: &str| {
-            Diagnostic::new(Code::Unsupported, format!("{what} is for a job"))
-                .hint("write it into a file, and start it with: tiderace run job.sql")
+            Diagnostic::new(Code::Unsupported, format!("{what} is only supported in jobs"))
+                .hint("save it to a file and run: tiderace run job.sql")
         };
         Ok(match &statement.kind {
             StatementKind::Query(query) => {
                 if query.emit != Emit::default() {
-                    return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT has no meaning here")
-                        .hint("the answer is what the files hold now: leave EMIT out"));
+                    return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT is not supported in a batch query")
+                        .hint("remove EMIT: a batch query reads the current contents of its files"));
                 }
                 Reply::Rows(Box::new(self.ask(&query.query, statement.span, reading)?))
             }
@@ -181,13 +180,16 @@ impl BatchSession {
             StatementKind::CreateView(create) if create.kind == ViewKind::View => {
                 let query = create.query.query.clone();
                 if !create.columns.is_empty() {
-                    return Err(Diagnostic::new(Code::Unsupported, "names of columns behind a view's name are for a job")
-                        .hint("name them in the query: SELECT a AS b"));
+                    return Err(Diagnostic::new(
+                        Code::Unsupported,
+                        "a column list after a view's name is only supported in jobs",
+                    )
+                    .hint("name them in the query: SELECT a AS b"));
                 }
                 if let Some(old) = self.catalog.key(&create.name)?
                     && relations::reads(&query, &old, &self.views)
                 {
-                    let message = format!("`{old}` can't be replaced: the new query reads it");
+                    let message = format!("cannot replace `{old}`: the new query reads it");
                     return Err(Diagnostic::new(Code::StillInUse, message).hint("give the new view another name"));
                 }
                 let schema = self.schema(&query, statement.span, reading)?;
@@ -201,12 +203,12 @@ impl BatchSession {
             StatementKind::CreateSink(_) => return Err(job("CREATE SINK")),
             StatementKind::Insert(_) | StatementKind::StatementSet(_) => {
                 return Err(job("INSERT INTO").hint(
-                    "a SELECT's answer is written to a file by: tiderace query -o FILE; jobs write tables: tiderace run job.sql",
+                    "to write a result to a file, use tiderace query -o FILE; to write to a table, use tiderace run job.sql",
                 ));
             }
             StatementKind::Explain(_) => {
                 return Err(
-                    Diagnostic::new(Code::Unsupported, "EXPLAIN shows the plan of a job").hint("tiderace explain job.sql")
+                    Diagnostic::new(Code::Unsupported, "EXPLAIN is only supported in jobs").hint("run: tiderace explain job.sql")
                 );
             }
             StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION")),
@@ -219,9 +221,9 @@ impl BatchSession {
                 Reply::Done
             }
             StatementKind::Reset(Some(set)) => {
-                return Err(Diagnostic::new(Code::Unsupported, "RESET of one key can't be done")
+                return Err(Diagnostic::new(Code::Unsupported, "RESET of a single setting is not supported")
                     .at(set.key_span)
-                    .hint("SET it to its default"));
+                    .hint("use SET with the default value"));
             }
             StatementKind::Drop(drop) => {
                 let mut drop = drop.clone();

@@ -39,7 +39,7 @@ impl ExprPlanner for Overloads {
                     let Some((_, field)) = field.filter(|(_, field)| !as_text || !field.data_type().is_nested()) else {
                         let error =
                             Diagnostic::new(Code::TypeMismatch, format!("the value before {} is a ROW, not JSON text", expr.op));
-                        return Err(external(error.hint("write column.field, or to_json(column) for its text")));
+                        return Err(external(error.hint("write column.field, or convert it with to_json(column)")));
                     };
                     let value = get_field(expr.left, field.name().as_str());
                     return Ok(PlannerResult::Planned(if as_text { cast(value, DataType::Utf8View) } else { value }));

@@ -10,7 +10,7 @@ const VALUES_MAX: usize = 32;
 pub(crate) fn template(format: &str, values: usize) -> Result<String> {
     let wrong = |what: String| Diagnostic::new(Code::InvalidArgument, format!("printf: {what}"));
     if values > VALUES_MAX {
-        return Err(wrong(format!("there are more than {VALUES_MAX} values")));
+        return Err(wrong(format!("more than {VALUES_MAX} values")));
     }
     let (mut parts, mut text, mut rest) = (Vec::new(), String::new(), format);
     while let Some((before, after)) = rest.split_once('%') {
@@ -22,13 +22,13 @@ pub(crate) fn template(format: &str, values: usize) -> Result<String> {
         }
         let (field, after) = after.split_at(after.find(|c: char| c.is_ascii_alphabetic()).map_or(after.len(), |at| at + 1));
         let value = conversion(field, parts.len() + 2).ok_or_else(|| {
-            wrong(format!("the field %{field} is not supported")).hint("there are %s, %d and %f, as in %-10s, %05d and %8.2f")
+            wrong(format!("format specifier %{field} is not supported")).hint("use %s, %d or %f, as in %-10s, %05d and %8.2f")
         })?;
         parts.push(format!("{} || {value} || ", literal(&std::mem::take(&mut text))));
         rest = after;
     }
     if parts.len() != values {
-        return Err(wrong(format!("the format has {} fields for {values} values", parts.len())));
+        return Err(wrong(format!("the format has {} specifiers for {values} values", parts.len())));
     }
     Ok(format!("({}{})", parts.concat(), literal(&(text + rest))))
 }

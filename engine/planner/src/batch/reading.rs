@@ -34,7 +34,7 @@ impl Reading {
 
     /// The error of a cancelled query.
     pub(crate) fn stopped() -> Diagnostic {
-        Diagnostic::new(Code::Internal, "the question was given up")
+        Diagnostic::new(Code::Internal, "the query was cancelled")
     }
 
     /// Rows that were read so far.
@@ -74,7 +74,8 @@ impl Reading {
     pub(crate) fn explained(&self, mut error: Diagnostic, notes: &[String]) -> Diagnostic {
         let item = self.full_scan.lock().unwrap_or_else(PoisonError::into_inner).take();
         let item = item.filter(|_| error.code == Code::UnknownColumn);
-        let full_scan = item.map(|item| format!("the columns were inferred from a sample; to find all: FROM {item}"));
+        let full_scan =
+            item.map(|item| format!("the columns were inferred from a sample; to scan the whole file, use FROM {item}"));
         let lines: Vec<String> = notes.iter().cloned().chain(error.hint.take()).chain(full_scan).collect();
         if lines.is_empty() { error } else { error.hint(lines.join("\n")) }
     }

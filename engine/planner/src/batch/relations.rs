@@ -141,6 +141,6 @@ pub(crate) fn query_of(text: &str) -> Result<Box<Query>> {
     let script = normalize::parse(text, &BTreeMap::new()).map_err(|errors| internal(errors.to_string()))?;
     match script.statements.into_iter().next().map(|statement| statement.kind) {
         Some(StatementKind::Query(query)) => Ok(query.query),
-        _ => Err(internal("this is no query".to_owned())),
+        _ => Err(internal("expected a query".to_owned())),
     }
 }

@@ -66,7 +66,7 @@ pub(crate) fn session_state(zone: Zone, environment: Option<Arc<RuntimeEnv>>) ->
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .build()
-        .map_err(|error| Diagnostic::new(Code::Internal, format!("no thread can be had for a query: {error}")))
+        .map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start the query runtime: {error}")))
 }
 
 /// The plan of a statement, with types and checks.

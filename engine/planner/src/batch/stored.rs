@@ -56,7 +56,8 @@ impl BatchSession {
             while let Some(batch) = answer.next_batch()? {
                 let sizes = batch.columns().iter().map(|column| new_bytes(&column.to_data(), &mut seen));
                 rows.memory.try_grow(sizes.sum()).map_err(|error| {
-                    to_diagnostic(&error, limit).hint("a table is kept in memory: use CREATE VIEW, or write a file with -o")
+                    to_diagnostic(&error, limit)
+                        .hint("CREATE TABLE … AS keeps its rows in memory; use CREATE VIEW, or write a file with -o")
                 })?;
                 rows.batches.push(batch);
             }

@@ -40,7 +40,8 @@ fn aggregate(name: &str, arguments: usize) -> Option<&'static str> {
 
 fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
     let text = |expr: &Expr| {
-        text_of(expr).ok_or_else(|| Diagnostic::new(Code::InvalidArgument, format!("{name} takes a text in quotes, not {expr}")))
+        text_of(expr)
+            .ok_or_else(|| Diagnostic::new(Code::InvalidArgument, format!("{name} expects a string literal, got {expr}")))
     };
     let fixed = match (name, arguments) {
         ("strftime", [_, format]) => return Ok(Some(format!("date_format($1, {})", pattern(&text(format)?)?))),
@@ -66,12 +67,12 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         ("isodow", [_]) => "((dayofweek($1) + 5) % 7 + 1)",
         ("strlen", [_]) => "octet_length($1)",
         ("age", _) => {
-            return Err(Diagnostic::new(Code::UnknownFunction, "there is no function `age`")
-                .hint("timestampdiff(YEAR, born, current_date) counts whole years; also MONTH, DAY"));
+            return Err(Diagnostic::new(Code::UnknownFunction, "function `age` does not exist")
+                .hint("timestampdiff(YEAR, born, current_date) counts whole years; MONTH and DAY work too"));
         }
         (time_join::MARKER, [kind, ..]) if text(kind)? == "broadcast" => "true",
         (time_join::MARKER, _) => {
-            return Err(Diagnostic::new(Code::Unsupported, "ASOF, temporal and lookup joins are for a job")
+            return Err(Diagnostic::new(Code::Unsupported, "ASOF, temporal and lookup joins are only supported in jobs")
                 .hint("write JOIN LATERAL (SELECT … FROM b WHERE b.ts <= a.ts ORDER BY b.ts DESC LIMIT 1) ON true"));
         }
         ("date", [_]) => "CAST($1 AS DATE)",
@@ -159,7 +160,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
     let mut ours = filled(template, &arguments, expr)?;
     if let Expr::Function(Function { args: FunctionArguments::List(own), filter, over, .. }) = &mut ours {
         if !own.clauses.is_empty() && (call.over.is_some() || !list.clauses.is_empty()) {
-            return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} takes neither OVER nor ORDER BY"))
+            return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} does not support OVER or ORDER BY"))
                 .hint("write first_value(x) OVER (ORDER BY y)"));
         }
         own.clauses.extend(list.clauses.iter().cloned());
@@ -173,7 +174,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
     }
     // Each row would hold a copy of its whole frame.
     if call.over.is_some() {
-        return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} doesn't take OVER"))
+        return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} does not support OVER"))
             .hint("compute it with GROUP BY, and join the result"));
     }
     let quantile = |fraction: &Expr| filled("__quantile($1, $2)", &[&ours, fraction], expr);
@@ -189,7 +190,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
 /// `template` with `arguments` for `$1`, `$2`, …, with the span of `call`.
 fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result<Expr> {
     if call.to_string().len() > CALL_BYTES_MAX {
-        return Err(Diagnostic::new(Code::QueryTooLarge, format!("written out, this call has more than {CALL_BYTES_MAX} bytes"))
+        return Err(Diagnostic::new(Code::QueryTooLarge, format!("this call expands to more than {CALL_BYTES_MAX} bytes"))
             .hint("compute its arguments in a subquery"));
     }
     let mut ours = normalize::expression_at(template, call.span())?;
@@ -225,8 +226,8 @@ fn pattern(format: &str) -> Result<String> {
         let Some((field, ours)) = FIELDS.iter().find(|(field, _)| after.starts_with(field)) else {
             let known: Vec<&str> = FIELDS.iter().map(|(field, _)| *field).collect();
             let field: String = after.chars().take(2).collect();
-            return Err(Diagnostic::new(Code::InvalidArgument, format!("the time format has the unknown field {field}"))
-                .hint(format!("the fields are {}", known.join(" "))));
+            return Err(Diagnostic::new(Code::InvalidArgument, format!("unknown specifier {field} in the time format"))
+                .hint(format!("supported specifiers: {}", known.join(" "))));
         };
         pattern += ours;
         rest = &after[field.len()..];

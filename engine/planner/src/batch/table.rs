@@ -29,15 +29,15 @@ use crate::settings::{LengthPolicy, OnError};
 pub(crate) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
     let connector = connector_of(def)?;
     if connector.source.is_none() {
-        let message = format!("`{}` can't be read: the connector '{}' is only a sink", def.name, connector.name);
+        let message = format!("cannot read `{}`: connector '{}' only supports writing", def.name, connector.name);
         return Err(Diagnostic::new(Code::InvalidArgument, message).at(def.span));
     }
     let has_length = def.columns.iter().find(|column| column.length.is_some() || column.has_length_inside);
     if let Some(column) = has_length.filter(|_| lengths != LengthPolicy::Ignore) {
-        let message = format!("column `{}` of `{}`: a length is kept by jobs alone", column.field.name(), def.name);
+        let message = format!("column `{}` of `{}`: length limits are only enforced in jobs", column.field.name(), def.name);
         return Err(Diagnostic::new(Code::Unsupported, message)
             .at(column.span)
-            .hint("write STRING or BYTES, or SET 'table.exec.sink.type-length-enforcer' = 'ignore' before"));
+            .hint("use STRING or BYTES, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
     }
     Ok(())
 }
@@ -81,8 +81,8 @@ impl Table {
             OnError::Fail => false,
             OnError::Skip => true,
             OnError::DeadLetter(_) => {
-                return Err(Diagnostic::new(Code::Unsupported, format!("`{}`: a dead letter is for a job", def.name))
-                    .hint("'on_error' = 'skip' counts bad records and leaves them out"));
+                return Err(Diagnostic::new(Code::Unsupported, format!("`{}`: dead_letter is only supported in jobs", def.name))
+                    .hint("'on_error' = 'skip' counts invalid records and skips them"));
             }
         };
         let is_physical = |at: &usize| matches!(def.columns[*at].source, ColumnSource::Physical);
@@ -121,7 +121,7 @@ impl Table {
     /// The source of these columns.
     fn source(&self, columns: &[usize]) -> Result<SourceRef> {
         let make = crate::connect::connector(self.connector).and_then(|connector| connector.source);
-        let make = make.ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is no source", self.name)))?;
+        let make = make.ok_or_else(|| Diagnostic::new(Code::Internal, format!("cannot query `{}`", self.name)))?;
         // A query for all columns must not silently omit a key that the sample lacked.
         let is_strict =
             !self.skips && columns.len() >= self.physical && self.found.as_ref().is_some_and(|found| found.rejects_new_keys);
@@ -138,12 +138,12 @@ impl Table {
             options: &options,
         })?;
         if !source.is_bounded() {
-            return Err(Diagnostic::new(Code::Unsupported, "its input never ends, and a question is asked of what there is")
-                .hint("give it an end ('number-of-rows', no 'source.monitor-interval'), or run a job: tiderace run"));
+            return Err(Diagnostic::new(Code::Unsupported, "its input is unbounded")
+                .hint("bound it (set 'number-of-rows', or remove 'source.monitor-interval'), or run a job with tiderace run"));
         }
         if !source.is_append_only() {
-            return Err(Diagnostic::new(Code::Unsupported, "its records are changes of rows, not rows")
-                .hint("a job makes rows of them: CREATE MATERIALIZED VIEW, and tiderace run job.sql --query"));
+            return Err(Diagnostic::new(Code::Unsupported, "it is a changelog, not a set of rows")
+                .hint("apply the changes in a job: use CREATE MATERIALIZED VIEW and tiderace run job.sql --query"));
         }
         Ok(source)
     }
@@ -244,15 +244,12 @@ fn split(batch: &RecordBatch, rows_max: usize) -> Vec<Result<RecordBatch, DataFu
 /// The error for a bad record. The user running the query may see the record.
 fn refused(bad: &crate::connect::Rejected, found: Option<&Found>, reading: &Reading) -> Diagnostic {
     let mut error = RefusedRecord::new(bad.clone()).told_with(ended_by(bad));
-    error.hint = error
-        .hint
-        .map(|_| "mend the record; or SET 'on_error' = 'skip', which leaves such records out and counts them".to_owned());
+    error.hint = error.hint.map(|_| "fix the record, or SET 'on_error' = 'skip' to skip and count such records".to_owned());
     let is_misjudged = matches!(bad.code, Code::FieldType | Code::FieldRange | Code::BadUtf8 | Code::ExtraField);
     if let Some(found) = found.filter(|_| is_misjudged) {
         reading.misjudge(&found.path);
         let again = &found.looks_at_all;
-        error.hint =
-            Some(format!("the columns were found by the start of the file; to have all of it looked at first: FROM {again}"));
+        error.hint = Some(format!("the columns were inferred from the start of the file; to scan all of it, use FROM {again}"));
     }
     error
 }

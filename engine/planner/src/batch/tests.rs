@@ -338,7 +338,7 @@ fn the_present_is_the_time_of_the_question() {
             "SET 'table.local-time-zone' = 'Asia/Tokyo'; SELECT hour(localtimestamp) = hour(now()), year(today()) > 2024",
             "true|true",
         ),
-        ("SELECT current_watermark(ts) FROM #", "only a job has a watermark"),
+        ("SELECT current_watermark(ts) FROM #", "watermarks are only available in jobs"),
     ]);
 }
 
@@ -352,8 +352,8 @@ fn short_forms_mean_their_long_ones() {
         ("SELECT count(*) FILTER (id > 1), FROM # ANTI JOIN '@/more.csv' USING (id)", "2"),
         ("SELECT id + 1 AS a, a * 2 AS b FROM # WHERE b > 6", "4|8"),
         ("SELECT id * 10 AS id FROM # WHERE id = 2", "20"),
-        ("SELECT a + 1 AS a FROM # WHERE a = 2", "there is no column `a`"),
-        ("SELECT random() AS a FROM # WHERE a < 0.5", "there is no column `a`"),
+        ("SELECT a + 1 AS a FROM # WHERE a = 2", "column `a` does not exist"),
+        ("SELECT random() AS a FROM # WHERE a < 0.5", "column `a` does not exist"),
         ("SELECT sum(id), count(ts) FROM read_csv([#, '@/more.csv'])", "15|3"),
         ("SELECT e.user.name FROM '@/e.json' e", "a"),
         ("DESCRIBE SELECT id, upper(city) FROM #", "id|BIGINT\nupper(city)|STRING"),
@@ -372,7 +372,7 @@ fn functions_go_by_the_names_that_duckdb_has() {
         ("SELECT strftime(ts, '%Y-%m'), count(*) FROM # GROUP BY ALL ORDER BY ALL", "2024-01|1\n2024-02|2"),
         ("SELECT strftime(strptime('03/02/2024', '%d/%m/%Y'), '%-d of %B')", "3 of February"),
         ("SELECT strftime(DATE '2024-02-03', '%b ''%y')", "Feb '24"),
-        ("SELECT strftime(ts, '%Q') FROM #", "the time format has the unknown field %Q"),
+        ("SELECT strftime(ts, '%Q') FROM #", "unknown specifier %Q in the time format"),
         ("SELECT date_diff('day', DATE '2024-01-31', ts), date_diff('months', DATE '2024-01-31', ts) FROM #", "0|0\n1|1\n29|1"),
         (
             "SELECT last_day(ts), dayname(ts), date(time_bucket(INTERVAL '7' DAY, ts)) FROM # WHERE id = 2",
@@ -418,8 +418,8 @@ fn everyday_duckdb_expressions_work() {
         ("SELECT quantile(id, 2) FROM #", "a quantile must be between 0 and 1"),
         ("SELECT printf('%-5s%03d %5.2f%%', city, -id, amount), weekday(ts), isodow(ts) FROM # LIMIT 1", "Oslo -01  2.50%|3|3"),
         ("WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 4) SELECT sum(n) FROM t", "10"),
-        ("FROM # a ASOF JOIN # b ON a.ts > b.ts", "ASOF, temporal and lookup joins are for a job"),
-        ("PIVOT # ON city", "PIVOT can't be run yet"),
+        ("FROM # a ASOF JOIN # b ON a.ts > b.ts", "ASOF, temporal and lookup joins are only supported in jobs"),
+        ("PIVOT # ON city", "PIVOT is not supported"),
     ]);
     let error = ask_in(&mut session(), r#"FROM (SELECT 'a' AS note) WHERE note = "north""#).unwrap_err();
     assert!(error.hint.unwrap().contains("single quotes: 'north'"));

@@ -79,7 +79,7 @@ impl ViewQuery {
     }
 
     fn context(&self, rows: impl Fn(&ViewHandle) -> Result<Vec<RecordBatch>>) -> Result<SessionContext> {
-        let internal = |error: DataFusionError| Diagnostic::new(Code::Internal, format!("a view can't be asked: {error}"));
+        let internal = |error: DataFusionError| Diagnostic::new(Code::Internal, format!("cannot query the view: {error}"));
         let state = session_state(self.zone, None).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
         for (name, view) in &self.views {
@@ -93,18 +93,18 @@ impl ViewQuery {
 /// Parses the single query in `sql` and rewrites it like a job's query.
 fn parse(sql: &str) -> Result<Box<Query>> {
     let script = normalize::parse(sql, &BTreeMap::new()).map_err(|errors| {
-        let first = errors.0.into_iter().next().unwrap_or_else(|| Diagnostic::new(Code::Syntax, "it can't be read"));
+        let first = errors.0.into_iter().next().unwrap_or_else(|| Diagnostic::new(Code::Syntax, "invalid syntax"));
         Diagnostic { span: None, message: format!("the query '{sql}': {}", first.message), ..first }
     })?;
     let no_query = || {
-        Diagnostic::new(Code::Unsupported, format!("'{sql}' is not one query"))
-            .hint("give one SELECT over materialized views; several queries are several options")
+        Diagnostic::new(Code::Unsupported, format!("'{sql}' is not a single query"))
+            .hint("pass one SELECT over materialized views; repeat the option for more queries")
     };
     let [statement] = <[_; 1]>::try_from(script.statements).map_err(|_| no_query())?;
     let StatementKind::Query(StreamQuery { mut query, emit, .. }) = statement.kind else { return Err(no_query()) };
     if emit != Emit::default() {
-        return Err(Diagnostic::new(Code::EmitMisplaced, format!("the query '{sql}': EMIT has no meaning here"))
-            .hint("the answer is what the views hold at one epoch: leave EMIT out"));
+        return Err(Diagnostic::new(Code::EmitMisplaced, format!("the query '{sql}': EMIT is not supported here"))
+            .hint("remove EMIT: the query reads the views as of one epoch"));
     }
     numbers::write_out_numbers_of(&mut query);
     name_fields(&mut query);
@@ -139,11 +139,11 @@ fn spell_views(statement: &mut Statement, views: &BTreeMap<String, ViewHandle>) 
 fn spell(name: &mut ObjectName, views: &BTreeMap<String, ViewHandle>, named_here: &[String]) -> Result<Option<String>> {
     let unknown = |name: &str| {
         let hint = if views.is_empty() {
-            "the job has none: CREATE MATERIALIZED VIEW keeps what a query says".to_owned()
+            "the job has none; add CREATE MATERIALIZED VIEW".to_owned()
         } else {
-            format!("there are: {}", views.keys().map(String::as_str).collect::<Vec<_>>().join(", "))
+            format!("available: {}", views.keys().map(String::as_str).collect::<Vec<_>>().join(", "))
         };
-        Diagnostic::new(Code::UnknownView, format!("there is no materialized view '{name}'")).hint(hint)
+        Diagnostic::new(Code::UnknownView, format!("materialized view '{name}' does not exist")).hint(hint)
     };
     let [ObjectNamePart::Identifier(ident)] = name.0.as_mut_slice() else { return Err(unknown(&name.to_string())) };
     if named_here.contains(&ident.value) {

@@ -170,7 +170,7 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
     let (code, message) = match texts.last() {
         // DataFusion's message renders the pattern over several lines.
         Some(pattern) if message.contains("Regular expression did not compile") => {
-            (Code::InvalidArgument, format!("'{pattern}' is no regular expression"))
+            (Code::InvalidArgument, format!("'{pattern}' is not a valid regular expression"))
         }
         _ => (code, message),
     };
@@ -178,7 +178,7 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
         Expr::ScalarFunction(call) => Some(call.func.name().to_owned()),
         _ => None,
     };
-    let error = Diagnostic::new(code, message).hint(hint.unwrap_or_else(|| "this constant is wrong for every row".to_owned()));
+    let error = Diagnostic::new(code, message).hint(hint.unwrap_or_else(|| "this constant would fail for every row".to_owned()));
     Err(Fault { error: Box::new(error), texts, function })
 }
 

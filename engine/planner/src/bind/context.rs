@@ -170,17 +170,17 @@ impl Session {
         match (near.next(), near.next()) {
             (Some((_, found)), None) => Ok(found),
             (Some((a, _)), Some((b, _))) => Err(external(
-                Diagnostic::new(Code::AmbiguousName, format!("`{wanted}` may be `{a}` or `{b}`"))
+                Diagnostic::new(Code::AmbiguousName, format!("`{wanted}` is ambiguous: it could be `{a}` or `{b}`"))
                     .hint("write it in double quotes"),
             )),
             _ => {
                 let mut names: Vec<&str> = self.relations.keys().map(String::as_str).collect();
                 names.sort_unstable();
-                let diagnostic = Diagnostic::new(Code::UnknownTable, format!("there is no table or view `{wanted}`"));
+                let diagnostic = Diagnostic::new(Code::UnknownTable, format!("table or view `{wanted}` does not exist"));
                 Err(external(if names.is_empty() {
                     diagnostic.hint("create it before this statement")
                 } else {
-                    diagnostic.hint(format!("there are: {}", names.join(", ")))
+                    diagnostic.hint(format!("available: {}", names.join(", ")))
                 }))
             }
         }

@@ -12,8 +12,8 @@ use crate::parse::time_join::MARKER;
 
 pub(crate) fn malformed() -> DataFusionError {
     external(invalid(
-        "the parts of this join don't fit together",
-        "connect the conditions of an ASOF join with AND; use one of ASOF, TEMPORAL PROBE, FOR SYSTEM_TIME and BROADCAST in a join",
+        "invalid combination of join clauses",
+        "combine the conditions of an ASOF join with AND, and use only one of ASOF, TEMPORAL PROBE, FOR SYSTEM_TIME and BROADCAST per join",
     ))
 }
 

@@ -100,7 +100,7 @@ fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
         Some(place) if may_be_string => {
             let error = schema(found).at(place);
             let hint = format!(
-                "a string takes single quotes: {}. For a column: {}",
+                "strings take single quotes: {}. If you meant a column: {}",
                 crate::infer::literal(&field.name),
                 error.hint.as_deref().unwrap_or_default()
             );
@@ -136,8 +136,10 @@ fn correction(error: &DataFusionError) -> Result<Option<(Vec<String>, Vec<String
         1 => Ok(found.into_iter().next().map(|right| (wrong, right))),
         _ => {
             let names: Vec<String> = found.iter().map(|n| format!("`{}`", n.join("."))).collect();
-            let message = format!("`{}` may be {}", wrong.join("."), names.join(" or "));
-            Err(external(Diagnostic::new(Code::AmbiguousName, message).hint("write it in double quotes, as it was defined")))
+            let message = format!("`{}` is ambiguous: it could be {}", wrong.join("."), names.join(" or "));
+            Err(external(
+                Diagnostic::new(Code::AmbiguousName, message).hint("write it in double quotes, spelled as it was defined"),
+            ))
         }
     }
 }
@@ -248,7 +250,7 @@ mod tests {
         let text = "SELECT FROB(Id) FROM t";
         let place = Span { start: 7, end: 15 };
         let told = |message: &str| as_written(Diagnostic::new(Code::UnknownFunction, message).at(place), text).message;
-        assert_eq!(told("there is no function `frob`"), "there is no function `FROB`");
+        assert_eq!(told("function `frob` does not exist"), "function `FROB` does not exist");
         assert_eq!(told("the id `id` of `t`"), "the id `Id` of `t`");
     }
 }

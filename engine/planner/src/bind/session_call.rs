@@ -49,7 +49,7 @@ impl SessionTvf {
             column @ Expr::Column(_) => Ok(column),
             _ => {
                 let refusal =
-                    Diagnostic::new(Code::InvalidWindow, format!("SESSION is partitioned by columns, and `{key}` is none"));
+                    Diagnostic::new(Code::InvalidWindow, format!("SESSION can only be partitioned by columns, not by `{key}`"));
                 Err(external(refusal.at(call.span).hint("compute it in a view or subquery")))
             }
         };

@@ -55,7 +55,7 @@ pub(crate) struct Alignment {
 impl Alignment {
     fn read(options: &Options) -> Result<Self> {
         let micros = |key| match options.duration(key)? {
-            Some(duration) if duration.is_zero() => Err(options.invalid(key, "must be longer than 0")),
+            Some(duration) if duration.is_zero() => Err(options.invalid(key, "must be greater than 0")),
             duration => Ok(duration.map(|d| i64::try_from(d.as_micros()).unwrap_or(i64::MAX))),
         };
         let group = options.text(table_options::ALIGNMENT_GROUP).map(str::to_owned);
@@ -65,7 +65,7 @@ impl Alignment {
                 let message = format!("option '{}' is missing", table_options::ALIGNMENT_DRIFT);
                 return Err(Diagnostic::new(Code::MissingOption, message)
                     .at(options.span(table_options::ALIGNMENT_GROUP))
-                    .hint("it says how far a split may run ahead of the slowest one of the group, such as '5 min'"));
+                    .hint("it limits how far a split may run ahead of the slowest one in its group, for example '5 min'"));
             }
             (None, None) => None,
         };
@@ -127,24 +127,25 @@ impl PlannedTable {
                 let time = schema.field(mark.column);
                 if !matches!(time.data_type(), DataType::Timestamp(TimeUnit::Microsecond, _)) {
                     let message = format!(
-                        "the watermark's column `{}` is {}, not a TIMESTAMP",
+                        "watermark column `{}` must be a TIMESTAMP, not {}",
                         time.name(),
                         data_type_name(time.data_type())
                     );
                     return Err(Diagnostic::new(Code::TypeMismatch, message)
                         .at(mark.span)
-                        .hint("make a TIMESTAMP column of it: ts AS TO_TIMESTAMP_LTZ(millis, 3)"));
+                        .hint("add a computed TIMESTAMP column: ts AS TO_TIMESTAMP_LTZ(millis, 3)"));
                 }
                 if let Some(reason) = not_of_the_row(&expr) {
-                    let message = format!("the watermark of `{}` is made of {reason}, not of the row's time", time.name());
+                    let message =
+                        format!("the watermark of `{}` must be computed from the row's time, not from {reason}", time.name());
                     return Err(Diagnostic::new(Code::InvalidArgument, message).at(mark.span).hint(format!(
-                        "write WATERMARK FOR {0} AS {0} - INTERVAL '5' SECOND; for the machine's clock use a column AS PROCTIME()",
+                        "write WATERMARK FOR {0} AS {0} - INTERVAL '5' SECOND; for processing time, use a column AS PROCTIME()",
                         time.name()
                     )));
                 }
                 let kind = expr.get_type(all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
                 if !matches!(kind, DataType::Timestamp(_, _)) {
-                    let message = format!("a watermark is a TIMESTAMP, not {}", data_type_name(&kind));
+                    let message = format!("a watermark must be a TIMESTAMP, not {}", data_type_name(&kind));
                     return Err(Diagnostic::new(Code::TypeMismatch, message).at(mark.span));
                 }
                 let same = Arc::new(Field::new("", time.data_type().clone(), true));
@@ -266,18 +267,18 @@ fn substitute(expr: Expr, computed: &HashMap<String, Expr>) -> Result<Expr, Data
 pub(crate) fn connector_of(def: &TableDef) -> Result<&'static crate::connect::ConnectorSpec> {
     let Some(name) = def.options.text("connector") else {
         let error =
-            Diagnostic::new(Code::MissingOption, format!("the table `{}` has no option 'connector'", def.name)).at(def.span);
+            Diagnostic::new(Code::MissingOption, format!("table `{}` is missing the option 'connector'", def.name)).at(def.span);
         return Err(match def.options.text("connector.type") {
             Some(old) => error.hint(format!(
-                "'connector.type' is the form of Flink before 1.11: write 'connector' = '{old}', 'format' for 'format.type', 'path' for 'connector.path'"
+                "'connector.type' is the syntax of Flink before 1.11; write 'connector' = '{old}', 'format' instead of 'format.type', and 'path' instead of 'connector.path'"
             )),
-            None => error.hint(format!("write WITH ('connector' = '…'); there are: {}", connector_names(def))),
+            None => error.hint(format!("write WITH ('connector' = '…'); available: {}", connector_names(def))),
         });
     };
     def.options.connectors().connector(name).map(Connector::spec).ok_or_else(|| {
-        Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{name}'"))
+        Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{name}'"))
             .at(def.options.span("connector").unwrap_or(def.span))
-            .hint(format!("there are: {}", connector_names(def)))
+            .hint(format!("available: {}", connector_names(def)))
     })
 }
 

@@ -22,29 +22,29 @@ pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &Co
             continue;
         }
         let message = format!(
-            "column `{}` of `{}`: the connector '{}' has no metadata '{key}'",
+            "column `{}` of `{}`: connector '{}' has no metadata key '{key}'",
             column.field.name(),
             def.name,
             connector.name
         );
         let hint = match closest_name(key, keys.iter().copied()) {
             Some(near) => format!("did you mean '{near}'?"),
-            None if keys.is_empty() => "it has none at all: make the column a physical one, or leave it out".to_owned(),
-            None => format!("there are: {}", keys.join(", ")),
+            None if keys.is_empty() => "this connector has no metadata; make the column physical, or remove it".to_owned(),
+            None => format!("available: {}", keys.join(", ")),
         };
         return Err(Diagnostic::new(Code::UnsupportedSchema, message).at(column.span).hint(hint));
     }
     for (at, ident) in def.partitioned_by.iter().zip(&create.partitioned_by) {
         let refused = |message| Diagnostic::new(Code::UnsupportedSchema, message).at(span_of(ident.span));
         if !connector.takes_partitions {
-            let message = format!("`{}` can't be PARTITIONED BY: the connector '{}' has no partitions", def.name, connector.name);
-            return Err(
-                refused(message).hint("leave PARTITIONED BY out; the connector 'filesystem' writes a folder for each value")
-            );
+            let message =
+                format!("cannot partition `{}`: connector '{}' does not support PARTITIONED BY", def.name, connector.name);
+            return Err(refused(message)
+                .hint("remove PARTITIONED BY, or use the 'filesystem' connector, which writes one folder per value"));
         }
         if !matches!(def.columns[*at].source, ColumnSource::Physical) {
             let message = format!("`{}` is PARTITIONED BY `{}`, which is not a physical column", def.name, ident.value);
-            return Err(refused(message).hint("a partition's value stands in the path of its files: name a column with a type"));
+            return Err(refused(message).hint("partition values are stored in file paths, so name a physical column"));
         }
     }
     Ok(())
@@ -64,9 +64,9 @@ pub(crate) fn of_one_row(expr: &Expr, what: &str) -> Result<(), DataFusionError>
             Expr::GroupingSet(_) => (Code::NotGrouped, "GROUPING SETS".to_owned()),
             _ => return Ok(TreeNodeRecursion::Continue),
         };
-        let message = format!("{found} in {what}, which is made of one row alone");
+        let message = format!("{found} is not allowed in {what}, which is computed from a single row");
         Err(external(
-            Diagnostic::new(code, message).hint("write it in a query over the table: a VIEW, or the SELECT of the INSERT"),
+            Diagnostic::new(code, message).hint("move it to a query over the table, such as a view or the SELECT of an INSERT"),
         ))
     })?;
     Ok(())

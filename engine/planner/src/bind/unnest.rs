@@ -30,7 +30,7 @@ impl RelationPlanner for UnnestPlanner {
         }
         let call = |name: &str, args: Vec<Expr>| match context.context_provider().get_function_meta(name) {
             Some(function) => Ok(function.call(args)),
-            None => Err(DataFusionError::Internal(format!("there is no function {name}"))),
+            None => Err(DataFusionError::Internal(format!("function {name} does not exist"))),
         };
         let (mut lists, element) = match &kind {
             DataType::Map(..) => {
@@ -41,7 +41,7 @@ impl RelationPlanner for UnnestPlanner {
                 (vec![value.alias(alias.as_ref().map_or("unnest", |alias| &alias.name.value))], Some(element.data_type()))
             }
             other => {
-                let what = format!("UNNEST takes an ARRAY or a MAP, not {}", data_type_name(other));
+                let what = format!("UNNEST requires an ARRAY or a MAP, not {}", data_type_name(other));
                 return Err(external(Diagnostic::new(Code::TypeMismatch, what).at(span_of_node(argument))));
             }
         };

@@ -143,8 +143,8 @@ fn expand(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<
 }
 
 fn too_large() -> datafusion::common::DataFusionError {
-    let message = format!("the query has more than {STEPS_MAX} steps, with those of the views that it reads");
+    let message = format!("the query has more than {STEPS_MAX} steps, including those of its views and WITH queries");
     external(Diagnostic::new(Code::QueryTooLarge, message).hint(
-        "a view that is read twice is there twice: make a view that others read a CREATE STREAM, which runs once; or write several statements",
+        "each reference to a view or WITH query counts separately; use CREATE STREAM, which runs once, or split the query into several statements",
     ))
 }

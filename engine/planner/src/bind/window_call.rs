@@ -39,7 +39,7 @@ pub(crate) struct WindowTvf {
 impl WindowTvf {
     fn new(input: LogicalPlan, time: Expr, time_name: String, spec: WindowSpec, span: Option<Span>) -> Result<Self> {
         let Expr::Column(column) = &time else {
-            return Err(DataFusionError::Internal("the time of a window is no column".into()));
+            return Err(DataFusionError::Internal("the time of a window is not a column".into()));
         };
         let kind = input.schema().field_from_column(column)?.data_type().clone();
         let mut fields: Vec<_> = input.schema().iter().map(|(q, f)| (q.cloned(), f.clone())).collect();
@@ -183,9 +183,12 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
             schema.iter().filter(|(_, f)| matches!(f.data_type(), arrow::datatypes::DataType::Timestamp(..))).map(Column::from);
         return match (times.next(), times.next()) {
             (Some(only), None) => Ok(only),
-            _ => Err(Diagnostic::new(Code::NoTimeAttribute, "the window names no time column, and its input has not just one")
-                .at(call.span)
-                .hint("name it: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE)")),
+            _ => Err(Diagnostic::new(
+                Code::NoTimeAttribute,
+                "cannot infer the window's time column: its input must have exactly one TIMESTAMP column",
+            )
+            .at(call.span)
+            .hint("name it: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE)")),
         };
     };
     let (wanted, exact) = (ident.value.as_str(), ident.quote_style.is_some());
@@ -204,7 +207,7 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
             );
         }
         _ => {
-            let message = format!("the window's input has several columns `{wanted}`");
+            let message = format!("the window's input has several columns named `{wanted}`");
             return Err(Diagnostic::new(Code::AmbiguousName, message).at(call.span));
         }
     };
@@ -212,10 +215,10 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
     if !matches!(kind, arrow::datatypes::DataType::Timestamp(_, _)) {
         return Err(Diagnostic::new(
             Code::NoTimeAttribute,
-            format!("the column `{wanted}` is {}, not a TIMESTAMP", types::data_type_name(&kind)),
+            format!("column `{wanted}` must be a TIMESTAMP, not {}", types::data_type_name(&kind)),
         )
         .at(call.span)
-        .hint("windows are over a column with a watermark, or over PROCTIME()"));
+        .hint("use a column with a watermark, or PROCTIME()"));
     }
     Ok(column)
 }
@@ -241,7 +244,7 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
         CallKind::Tumble { size } => WindowKind::Tumble { size: interval(size) },
         CallKind::Hop { slide, size } => WindowKind::Hop { slide: interval(slide), size: interval(size) },
         CallKind::Cumulate { step, size } => WindowKind::Cumulate { step: interval(step), size: interval(size) },
-        CallKind::Session { .. } => return Err(Diagnostic::new(Code::Internal, "sessions lie on no grid")),
+        CallKind::Session { .. } => return Err(Diagnostic::new(Code::Internal, "session windows have no fixed bounds")),
     };
     let mut offset = interval(call.offset);
     let clock = match zone {
@@ -255,9 +258,9 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
                 CallKind::Session { .. } => 0,
             };
             let Some(ahead_us) = zone.steady_ahead_us(period_us.max(1)) else {
-                let message = format!("windows of this length begin at changing times of the day in {zone}");
+                let message = format!("windows of this length would not start at fixed local times in {zone}");
                 return Err(Diagnostic::new(Code::InvalidWindow, message).at(call.span).hint(
-                    "choose a length that divides an hour or is whole days; or window a TIMESTAMP column, as ts AS at AT TIME ZONE '…'",
+                    "use a length that divides an hour or is a whole number of days, or use a TIMESTAMP column such as ts AS at AT TIME ZONE '…'",
                 ));
             };
             offset.micros = offset.micros.saturating_sub(ahead_us);

@@ -46,7 +46,7 @@ impl WindowUDFImpl for PlannedFunction {
             ("lag" | "lead" | "nth_value", [value, count]) if count.is_integer() => vec![value.clone(), DataType::Int64],
             ("lag" | "lead", [value, count, _]) if count.is_integer() => vec![value.clone(), DataType::Int64, value.clone()],
             (name, _) => {
-                return Err(external(Diagnostic::new(Code::UnknownFunction, format!("`{name}` doesn't take these arguments"))));
+                return Err(external(Diagnostic::new(Code::UnknownFunction, format!("invalid arguments for function `{name}`"))));
             }
         })
     }

@@ -63,7 +63,7 @@ impl PhysicalExpr for ConcatLimit {
         if longest > VALUE_BYTES_MAX {
             return Err(external(Diagnostic::new(
                 Code::RowExpression,
-                format!("||: the text would be {longest} bytes long, and may have {VALUE_BYTES_MAX}"),
+                format!("||: the result would be {longest} bytes long, but the limit is {VALUE_BYTES_MAX}"),
             )));
         }
         Ok(value)

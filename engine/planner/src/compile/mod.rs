@@ -53,8 +53,8 @@ pub(crate) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn Physica
         if let Some(negative) = part.downcast_ref::<NegativeExpr>() {
             if matches!(part.data_type(schema.as_arrow())?, DataType::Timestamp(..)) {
                 return Err(external(
-                    Diagnostic::new(Code::TypeMismatch, "a time has no negative")
-                        .hint("subtract it from another time, or take its number: EXTRACT(EPOCH FROM …)"),
+                    Diagnostic::new(Code::TypeMismatch, "cannot negate a timestamp")
+                        .hint("subtract it from another timestamp, or convert it to a number with EXTRACT(EPOCH FROM …)"),
                 ));
             }
             return Ok(Transformed::yes(CheckedNegative::instead_of(negative)));

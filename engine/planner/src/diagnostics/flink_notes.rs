@@ -53,7 +53,8 @@ impl FlinkNotes {
             .map(|(at, place)| {
                 let one = &FLINK_DIFFERENCES[at];
                 let message = format!("{} {}; in Flink it {}", one.call, one.here, one.flink);
-                let note = Diagnostic::new(Code::OtherInFlink, message).hint(format!("for Flink's write {}", one.instead));
+                let note =
+                    Diagnostic::new(Code::OtherInFlink, message).hint(format!("to get Flink's result, write {}", one.instead));
                 match place {
                     Some(place) => note.at(place),
                     None => note,

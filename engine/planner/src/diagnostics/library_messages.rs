@@ -1,7 +1,7 @@
 //! Translates DataFusion's messages into the user's terms. They are matched by their text. A message that we don't translate yet
 //! is passed through as TR-9001, with internal layer and type names removed.
 
-use crate::error::library_messages::{about_a_value, closing, in_sql_types, without_layers};
+use crate::error::library_messages::{about_a_value, in_sql_types, without_layers};
 use crate::error::{Code, Diagnostic};
 use crate::parse::keyword;
 
@@ -44,11 +44,11 @@ pub(crate) fn not_done(text: &str) -> Diagnostic {
     let shown = if has_tree { line[..cut].trim_end_matches([' ', ':', '(']) } else { line.as_str() };
     let lower = shown.to_lowercase();
     let message = if lower.contains("ast node") || lower.contains("sqltorel") || shown.is_empty() {
-        "this part of the statement can't be run".to_owned()
+        "this part of the statement is not supported".to_owned()
     } else {
         shown.to_owned()
     };
-    Diagnostic::new(Code::Unsupported, message).hint("docs/guide/sql.md says what a query may be made of")
+    Diagnostic::new(Code::Unsupported, message).hint("see docs/guide/sql.md for the supported SQL")
 }
 
 /// Messages about constants and casts.
@@ -60,10 +60,10 @@ fn value(text: &str) -> Option<Diagnostic> {
 
 /// Messages about functions and their arguments.
 fn function(text: &str, line: &str) -> Option<Diagnostic> {
-    const LIST: &str = "`tiderace functions` lists them all with their arguments";
+    const LIST: &str = "run `tiderace functions` to list the functions and their arguments";
     let wrong = |message: String| Diagnostic::new(Code::UnknownFunction, message).hint(LIST);
     if let Some(name) = between(line, "Invalid function '", "'") {
-        let error = Diagnostic::new(Code::UnknownFunction, format!("there is no function `{name}`"));
+        let error = Diagnostic::new(Code::UnknownFunction, format!("function `{name}` does not exist"));
         // Function names from other systems, for which the closest name here would be a misleading suggestion.
         let known_as = match name {
             "strftime" => Some("date_format"),
@@ -82,19 +82,19 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     if let Some(name) =
         between(line, "Window Function ", " not found").or_else(|| between(line, "no window function named ", "\n"))
     {
-        return Some(Diagnostic::new(Code::UnsupportedOver, format!("there is no window function `{name}`")));
+        return Some(Diagnostic::new(Code::UnsupportedOver, format!("window function `{name}` does not exist")));
     }
     if let Some(name) = line.strip_prefix("Function ").and_then(|rest| rest.strip_suffix(" not found")) {
-        return Some(wrong(format!("there is no function `{}`", name.trim_matches('\''))));
+        return Some(wrong(format!("function `{}` does not exist", name.trim_matches('\''))));
     }
     if line.contains("Table Functions are not supported") || line.contains("table function") {
         return Some(
-            Diagnostic::new(Code::UnknownFunction, "there is no such table function")
-                .hint("there are TUMBLE, HOP, CUMULATE and UNNEST"),
+            Diagnostic::new(Code::UnknownFunction, "unknown table function")
+                .hint("available: TUMBLE, HOP, CUMULATE, SESSION, UNNEST"),
         );
     }
     if line.starts_with("Substring without") {
-        return Some(wrong("substring needs to know where it begins: substring(text, start, length)".to_owned()));
+        return Some(wrong("substring requires a start position: substring(text, start, length)".to_owned()));
     }
     // Our functions' own messages are embedded in the planner's.
     if let Some(own) = crate::functions::take_overload_error().filter(|own| line.contains(&own.message)) {
@@ -104,16 +104,16 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
         return Some(translated(inner.split(",Error during planning: ").next().unwrap_or(inner)));
     }
     if let Some(call) = between(line, "given name and argument types '", "'") {
-        return Some(wrong(format!("no function is called in this way: {call}")));
+        return Some(wrong(format!("no function matches the call {call}")));
     }
     if let (Some(name), Some((_, from))) = (between(line, "call to '", "'"), line.split_once("coercion from ")) {
         let types = from.split_once(" to the signature").map_or(from, |(types, _)| types);
-        return Some(wrong(format!("the function `{name}` can't take {}", types.trim_matches(['[', ']', ' ']))));
+        return Some(wrong(format!("function `{name}` does not accept {}", types.trim_matches(['[', ']', ' ']))));
     }
     if let Some((name, kind)) = line.split_once(" does not support type ")
         && !name.contains(' ')
     {
-        return Some(wrong(format!("the function `{name}` can't take {kind}")));
+        return Some(wrong(format!("function `{name}` does not accept {kind}")));
     }
     let name = ["function '", "Function '", "function \"", "The function "]
         .iter()
@@ -122,12 +122,12 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
         .filter(|name| !name.is_empty())?;
     if let Some((_, inner)) = line.split_once("user-defined coercion failed with: ") {
         let inner = translated(inner).message;
-        return Some(wrong(format!("the function `{name}` can't take these arguments: {inner}")));
+        return Some(wrong(format!("invalid arguments for function `{name}`: {inner}")));
     }
     if let Some((_, wanted)) = line.split_once(" requires ") {
         let (wanted, given) = wanted.split_once(", but received ").unwrap_or((wanted, "something else"));
         let given = given.split(" (DataType").next().unwrap_or(given);
-        return Some(wrong(format!("the function `{name}` takes {wanted}, not {given}")));
+        return Some(wrong(format!("function `{name}` expects {wanted}, not {given}")));
     }
     let expects = ["expects ", "expected "].iter().find_map(|word| line.split_once(word)).map(|(_, rest)| rest);
     if let Some(rest) = expects {
@@ -135,24 +135,24 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
         let wanted = wanted.trim_end_matches([',', ' ']);
         let given = given.trim_end_matches(" were provided").trim_end_matches('.');
         let given = if given.is_empty() { String::new() } else { format!(", not {given}") };
-        return Some(wrong(format!("the function `{name}` takes {wanted}{given}")));
+        return Some(wrong(format!("function `{name}` expects {wanted}{given}")));
     }
     if line.contains("does not support zero arguments") || line.contains("does not accept") {
-        return Some(wrong(format!("the function `{name}` can't be called without arguments")));
+        return Some(wrong(format!("function `{name}` requires arguments")));
     }
     if line.contains("failed to match any signature")
         || line.contains("does not support type")
         || line.contains("does not support")
     {
-        return Some(wrong(format!("the function `{name}` can't take these arguments")));
+        return Some(wrong(format!("invalid arguments for function `{name}`")));
     }
     None
 }
 
 /// Messages about operators, conversions and conditions.
 fn operator(line: &str) -> Option<Diagnostic> {
-    const CAST: &str = "CAST one side to the other's type";
-    let meaningless = |what: &str| Diagnostic::new(Code::TypeMismatch, format!("{what} has no meaning")).hint(CAST);
+    const CAST: &str = "cast one operand to the type of the other";
+    let meaningless = |what: &str| Diagnostic::new(Code::TypeMismatch, format!("operator does not exist: {what}")).hint(CAST);
     if let Some(what) = between(line, "Cannot coerce arithmetic expression ", " to valid types") {
         return Some(meaningless(what));
     }
@@ -164,12 +164,12 @@ fn operator(line: &str) -> Option<Diagnostic> {
     }
     if let Some((_, of)) = line.split_once("There isn't a common type to coerce ") {
         let of = of.trim_end_matches(" expression");
-        return Some(Diagnostic::new(Code::TypeMismatch, format!("these types don't go together: {of}")).hint(CAST));
+        return Some(Diagnostic::new(Code::TypeMismatch, format!("incompatible types: {of}")).hint(CAST));
     }
     if let Some((_, kind)) = line.rsplit_once(" returning ").filter(|_| line.contains("non-boolean")) {
         return Some(
             Diagnostic::new(Code::TypeMismatch, format!("a condition must be BOOLEAN, not {kind}"))
-                .hint("compare it with something: column = value"),
+                .hint("write a comparison, such as column = value"),
         );
     }
     if let Some((_, types)) = line.split_once("Incompatible inputs for Union: Previous inputs were of type ")
@@ -177,7 +177,7 @@ fn operator(line: &str) -> Option<Diagnostic> {
         && let Some((second, column)) = rest.rsplit_once(" on column ")
     {
         let message =
-            format!("the queries that are put together give {first} and {second} for the column {}", backquoted(column));
+            format!("the combined queries have incompatible types {first} and {second} for column {}", backquoted(column));
         return Some(Diagnostic::new(Code::TypeMismatch, message).hint(CAST));
     }
     if let Some((_, kind)) = line.split_once(": type ").filter(|_| line.starts_with("Cannot access field")) {
@@ -187,9 +187,9 @@ fn operator(line: &str) -> Option<Diagnostic> {
         return Some(no_fields("this", rest.split(" with ").next().unwrap_or(rest)));
     }
     for (start, between, verb) in [
-        ("Can not find compatible types to compare ", " with [", "can't be compared with"),
-        ("Cannot find compatible types to compare ", " with [", "can't be compared with"),
-        ("Cannot automatically convert ", " to ", "can't be taken for"),
+        ("Can not find compatible types to compare ", " with [", "cannot be compared with"),
+        ("Cannot find compatible types to compare ", " with [", "cannot be compared with"),
+        ("Cannot automatically convert ", " to ", "cannot be converted to"),
     ] {
         if let Some((left, right)) = line.strip_prefix(start).and_then(|rest| rest.split_once(between)) {
             let right = right.trim_end_matches(']');
@@ -199,18 +199,18 @@ fn operator(line: &str) -> Option<Diagnostic> {
     if let Some((_, kind)) = line.split_once(" must be boolean type, but got ") {
         return Some(
             Diagnostic::new(Code::TypeMismatch, format!("a condition must be BOOLEAN, not {kind}"))
-                .hint("compare it with something: column = value"),
+                .hint("write a comparison, such as column = value"),
         );
     }
     if let Some((_, kind)) = line.split_once("requires a boolean expression, got ") {
         return Some(
-            Diagnostic::new(Code::TypeMismatch, format!("NOT stands before a condition, not before {kind}"))
-                .hint("compare it with something: NOT column = value"),
+            Diagnostic::new(Code::TypeMismatch, format!("the argument of NOT must be BOOLEAN, not {kind}"))
+                .hint("write a comparison, such as NOT column = value"),
         );
     }
     if line.starts_with("Negation only supports") || (line.starts_with("Unary operator ") && line.contains(" only supports ")) {
-        let message = "+ and - alone stand only before a number, an INTERVAL or a TIMESTAMP";
-        return Some(Diagnostic::new(Code::TypeMismatch, message).hint("CAST the value to such a type"));
+        let message = "unary + and - require a number, an INTERVAL or a TIMESTAMP";
+        return Some(Diagnostic::new(Code::TypeMismatch, message).hint("cast the value to one of these types"));
     }
     if let Some(op) = line.split_once("unary operator ").map(|(_, op)| op) {
         let hint = match op {
@@ -218,20 +218,22 @@ fn operator(line: &str) -> Option<Diagnostic> {
             "PGSquareRoot" => "write sqrt(value)",
             "PGCubeRoot" => "write cbrt(value)",
             "PGPrefixFactorial" | "PGPostfixFactorial" => "write factorial(value)",
-            _ => "write a function for it",
+            _ => "use a function instead",
         };
-        return Some(Diagnostic::new(Code::Unsupported, "this operator can't be run").hint(hint));
+        return Some(Diagnostic::new(Code::Unsupported, "this operator is not supported").hint(hint));
     }
     if line.starts_with("Invalid escape character") {
         let what = if line.contains("SIMILAR TO") { "SIMILAR TO" } else { "LIKE" };
         return Some(
-            Diagnostic::new(Code::InvalidArgument, format!("the ESCAPE of {what} is one character")).hint("write ESCAPE '\\'"),
+            Diagnostic::new(Code::InvalidArgument, format!("the ESCAPE string of {what} must be one character"))
+                .hint("write ESCAPE '\\'"),
         );
     }
     let lower = line.to_lowercase();
     if lower.contains("unnest() can only be applied") || lower.contains("unnest on non-list") {
         return Some(
-            Diagnostic::new(Code::TypeMismatch, "UNNEST takes an ARRAY").hint("what is no list has no elements to give rows for"),
+            Diagnostic::new(Code::TypeMismatch, "UNNEST requires an ARRAY")
+                .hint("UNNEST returns one row for each element of an array"),
         );
     }
     let is_type = [
@@ -256,7 +258,7 @@ fn operator(line: &str) -> Option<Diagnostic> {
         return Some(Diagnostic::new(Code::TypeMismatch, line.to_owned()));
     }
     if lower.starts_with("unsupported") && lower.contains("operator") {
-        return Some(Diagnostic::new(Code::Unsupported, "this operator can't be run".to_owned()));
+        return Some(Diagnostic::new(Code::Unsupported, "this operator is not supported".to_owned()));
     }
     None
 }
@@ -268,37 +270,37 @@ fn group(line: &str) -> Option<Diagnostic> {
         let column = between(line, "column \"", "\"").or_else(|| between(line, "Expression ", " could not"));
         let name = column.map(|column| column.rsplit('.').next().unwrap_or(column).trim_matches('"'));
         let message = match name {
-            Some(name) => format!("the column `{name}` is neither grouped nor aggregated"),
-            None => "a column is neither grouped nor aggregated".to_owned(),
+            Some(name) => format!("column `{name}` must appear in GROUP BY or be used in an aggregate function"),
+            None => "a column must appear in GROUP BY or be used in an aggregate function".to_owned(),
         };
         return Some(
-            Diagnostic::new(Code::NotGrouped, message).hint("add it to GROUP BY, or say which value: max(…), arg_max(…, ts)"),
+            Diagnostic::new(Code::NotGrouped, message)
+                .hint("add it to GROUP BY, or aggregate it, for example with max(…) or arg_max(…, ts)"),
         );
     }
     if lower.contains("aggregate functions are not allowed") {
-        return Some(Diagnostic::new(Code::NotGrouped, "an aggregate function can't stand in WHERE").hint("write HAVING"));
+        return Some(Diagnostic::new(Code::NotGrouped, "aggregate functions are not allowed in WHERE").hint("write HAVING"));
     }
     if lower.contains("having clause references") {
         return Some(
-            Diagnostic::new(Code::NotGrouped, "HAVING uses a column that is neither grouped nor aggregated")
-                .hint("add it to GROUP BY, or say which value: max(…), arg_max(…, ts)"),
+            Diagnostic::new(Code::NotGrouped, "a column in HAVING must appear in GROUP BY or be used in an aggregate function")
+                .hint("add it to GROUP BY, or aggregate it, for example with max(…) or arg_max(…, ts)"),
         );
     }
     if lower.contains("with position") {
         let range = line.split_once("Valid columns: ").map_or("", |(_, range)| range);
         return Some(
-            Diagnostic::new(Code::NotGrouped, "a number in GROUP BY or ORDER BY is none of the columns")
-                .hint(format!("the columns are {range}").trim_end().to_owned()),
+            Diagnostic::new(Code::NotGrouped, "a position in GROUP BY or ORDER BY is not in the select list")
+                .hint(format!("valid positions: {range}").trim_end().to_owned()),
         );
     }
     if lower.contains("cannot be nested") {
         return Some(
-            Diagnostic::new(Code::NotGrouped, "an aggregate function can't stand inside another")
-                .hint("aggregate in a subquery first"),
+            Diagnostic::new(Code::NotGrouped, "aggregate function calls cannot be nested").hint("aggregate in a subquery first"),
         );
     }
     if lower.contains("within group") {
-        return Some(Diagnostic::new(Code::NotGrouped, "WITHIN GROUP does not go with this function".to_owned()));
+        return Some(Diagnostic::new(Code::NotGrouped, "this function does not support WITHIN GROUP".to_owned()));
     }
     if lower.contains("distinct on expressions must match") {
         return Some(
@@ -307,13 +309,10 @@ fn group(line: &str) -> Option<Diagnostic> {
         );
     }
     if lower.contains("qualify clause requires") {
-        return Some(
-            Diagnostic::new(Code::UnsupportedOver, "QUALIFY chooses rows by an OVER window, and there is none")
-                .hint("use WHERE or HAVING"),
-        );
+        return Some(Diagnostic::new(Code::UnsupportedOver, "QUALIFY requires a window function").hint("use WHERE or HAVING"));
     }
     if lower.contains("window frame") || lower.starts_with("the window ") || lower.contains("requires exactly one order by") {
-        return Some(Diagnostic::new(Code::UnsupportedOver, "the window behind OVER isn't defined, or its frame isn't valid").hint("name a window by WINDOW w AS (…); a frame's offsets are constants, and RANGE with an offset needs one ORDER BY column"));
+        return Some(Diagnostic::new(Code::UnsupportedOver, "the window in OVER is undefined or has an invalid frame").hint("define a named window with WINDOW w AS (…); frame offsets must be constants, and RANGE with an offset needs exactly one ORDER BY column"));
     }
     None
 }
@@ -332,19 +331,19 @@ fn shape(line: &str) -> Option<Diagnostic> {
         let is_column = name.chars().all(|ch| ch.is_alphanumeric() || matches!(ch, '_' | '.'));
         let name = if is_column { name.rsplit('.').next().unwrap_or(name) } else { name };
         return Some(
-            Diagnostic::new(Code::DuplicateName, format!("two columns are called `{name}`")).hint("rename one of them with AS"),
+            Diagnostic::new(Code::DuplicateName, format!("two columns are named `{name}`")).hint("rename one of them with AS"),
         );
     }
     if let Some(name) = between(line, "WITH query name \"", "\"") {
-        return Some(Diagnostic::new(Code::DuplicateName, format!("WITH gives the name `{name}` twice")));
+        return Some(Diagnostic::new(Code::DuplicateName, format!("WITH query name `{name}` is specified more than once")));
     }
     if lower.contains("duplicate") || lower.contains("specified more than once") || lower.contains("specified multiple times") {
         return Some(Diagnostic::new(Code::DuplicateName, line.to_owned()));
     }
     if lower.contains("compound identifier") {
         return Some(
-            Diagnostic::new(Code::UnknownColumn, "a name of several parts leads to no column")
-                .hint("table.column, column.field or table.column.field"),
+            Diagnostic::new(Code::UnknownColumn, "the qualified name does not refer to a column")
+                .hint("write table.column, column.field or table.column.field"),
         );
     }
     if lower.contains("field") && lower.contains("not found in struct") {
@@ -353,20 +352,20 @@ fn shape(line: &str) -> Option<Diagnostic> {
     }
     if lower.contains("subquery should only return one column") {
         return Some(
-            Diagnostic::new(Code::UnsupportedJoin, "a subquery in this place must have one column")
+            Diagnostic::new(Code::UnsupportedJoin, "this subquery must return one column")
                 .hint("compare several columns with EXISTS or NOT EXISTS"),
         );
     }
     if lower.contains("scalarsubquery") || lower.contains("scalar subquery") {
         return Some(
-            Diagnostic::new(Code::UnsupportedJoin, "a scalar subquery can't be run in this place")
-                .hint("compute it as a column first, in FROM"),
+            Diagnostic::new(Code::UnsupportedJoin, "a scalar subquery is not supported here")
+                .hint("compute it as a column in FROM first"),
         );
     }
     if lower.contains("subquery") {
         return Some(
-            Diagnostic::new(Code::UnsupportedJoin, "a subquery in this place can't be run yet")
-                .hint("compute it as a column first, in FROM"),
+            Diagnostic::new(Code::UnsupportedJoin, "a subquery is not supported here")
+                .hint("compute it as a column in FROM first"),
         );
     }
     if lower.contains("inconsistent data length across values") {
@@ -383,23 +382,24 @@ fn shape(line: &str) -> Option<Diagnostic> {
     if is_count.iter().any(|sign| lower.contains(sign)) {
         let both =
             lower.contains("queries") || lower.contains("union") || lower.contains("intersect") || lower.contains("except");
-        let message =
-            if both { "the queries that are put together have different numbers of columns".to_owned() } else { line.to_owned() };
+        let message = if both { "the combined queries have different numbers of columns".to_owned() } else { line.to_owned() };
         return Some(Diagnostic::new(Code::ColumnCount, message));
     }
     if lower.contains("no tables specified") {
-        return Some(Diagnostic::new(Code::InvalidArgument, "SELECT * needs a FROM".to_owned()));
+        return Some(Diagnostic::new(Code::InvalidArgument, "SELECT * requires a FROM clause".to_owned()));
     }
     if lower.contains("limit must be") || lower.contains("offset must be") || lower.contains("to be an integer or null") {
-        return Some(Diagnostic::new(Code::InvalidArgument, "LIMIT and OFFSET take a whole number from 0".to_owned()));
+        return Some(Diagnostic::new(Code::InvalidArgument, "LIMIT and OFFSET must be non-negative integers".to_owned()));
     }
     if lower.contains("placeholder") {
-        return Some(Diagnostic::new(Code::Unsupported, "parameters ($1, ?) can't be run").hint("use ${name} and -D name=value"));
+        return Some(
+            Diagnostic::new(Code::Unsupported, "parameters ($1, ?) are not supported").hint("use ${name} and -D name=value"),
+        );
     }
     if lower.contains("unnest") {
         return Some(Diagnostic::new(
             Code::InvalidArgument,
-            "UNNEST takes an ARRAY, and stands in FROM or alone in SELECT".to_owned(),
+            "UNNEST requires an ARRAY, and must be in FROM or a whole item of the select list".to_owned(),
         ));
     }
     None
@@ -407,18 +407,18 @@ fn shape(line: &str) -> Option<Diagnostic> {
 
 /// A qualifier that is not a relation of the query.
 pub(crate) fn no_relation(name: &str) -> Diagnostic {
-    Diagnostic::new(Code::UnknownTable, format!("there is no table or alias `{name}` in this query"))
-        .hint("a table is called by its alias where it has one, and only inside the SELECT whose FROM names it")
+    Diagnostic::new(Code::UnknownTable, format!("table or alias `{name}` does not exist in this query"))
+        .hint("refer to a table by its alias if it has one, and only within the SELECT whose FROM lists it")
 }
 
 /// The error for a field access on a non-ROW value; `what` begins the sentence.
 pub(crate) fn no_fields(what: &str, kind: &str) -> Diagnostic {
     if kind.starts_with("ARRAY") {
-        return Diagnostic::new(Code::TypeMismatch, format!("{what} is {kind}: its elements are asked for by their number"))
-            .hint("write list[1] for the first");
+        return Diagnostic::new(Code::TypeMismatch, format!("{what} is {kind}: access its elements by index"))
+            .hint("list[1] is the first element");
     }
     Diagnostic::new(Code::TypeMismatch, format!("{what} is {kind}, which has no fields"))
-        .hint("only a ROW has fields, and a MAP keys")
+        .hint("only ROW values have fields, and MAP values have keys")
 }
 
 fn backquoted(name: &str) -> String {
@@ -441,21 +441,21 @@ mod tests {
     #[test]
     fn known_sentences_are_told_in_the_users_words() {
         for (sentence, code, message) in [
-            ("Invalid function 'frob'.\nDid you mean 'floor'?", Code::UnknownFunction, "there is no function `frob`"),
+            ("Invalid function 'frob'.\nDid you mean 'floor'?", Code::UnknownFunction, "function `frob` does not exist"),
             (
                 "Error during planning: Failed to coerce arguments to satisfy a call to 'abs' function: coercion from Utf8View to the signature Numeric(1) failed",
                 Code::UnknownFunction,
-                "the function `abs` can't take STRING",
+                "function `abs` does not accept STRING",
             ),
             (
                 "Error during planning: No function matches the given name and argument types 'substr(Int64)'. You might need to add explicit type casts.\n\tCandidate functions:",
                 Code::UnknownFunction,
-                "no function is called in this way: substr(BIGINT)",
+                "no function matches the call substr(BIGINT)",
             ),
             (
                 "type_coercion\ncaused by\nError during planning: Cannot coerce arithmetic expression Int64 + Utf8View to valid types",
                 Code::TypeMismatch,
-                "BIGINT + STRING has no meaning",
+                "BIGINT + operator does not exist: STRING",
             ),
             (
                 "Cannot create filter with non-boolean predicate 't.id' returning Int64",
@@ -465,13 +465,13 @@ mod tests {
             (
                 "Column in SELECT must be in GROUP BY or an aggregate function: While expanding wildcard, column \"t.id\" must appear in the GROUP BY clause",
                 Code::NotGrouped,
-                "the column `id` is neither grouped nor aggregated",
+                "column `id` must appear in GROUP BY or be used in an aggregate function",
             ),
-            ("Invalid qualifier z", Code::UnknownTable, "there is no table or alias `z` in this query"),
+            ("Invalid qualifier z", Code::UnknownTable, "table or alias `z` does not exist in this query"),
             (
                 "Function 'power' expects 2 arguments but received 1",
                 Code::UnknownFunction,
-                "the function `power` takes 2 arguments, not 1",
+                "function `power` expects 2 arguments, not 1",
             ),
         ] {
             let known = translated(sentence);

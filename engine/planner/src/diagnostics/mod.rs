@@ -48,7 +48,7 @@ fn users(told: Diagnostic) -> Diagnostic {
     if told.code != Code::Datafusion {
         return told;
     }
-    Diagnostic { code: Code::InvalidArgument, message: format!("this can't be planned: {}", told.message), ..told }
+    Diagnostic { code: Code::InvalidArgument, message: format!("cannot plan the query: {}", told.message), ..told }
 }
 
 /// Wraps a [`Diagnostic`] in a DataFusion error, for [`diagnose`] to unwrap.
@@ -87,7 +87,7 @@ pub(crate) fn schema(error: &SchemaError) -> Diagnostic {
                 let message = format!("the ROW `{}` has no field `{}`", row.table(), field.name);
                 let hint = match nearest(&field.name, &names) {
                     Some(near) => format!("did you mean `{near}`?"),
-                    None => format!("its fields are: {}", listed(&names)),
+                    None => format!("available fields: {}", listed(&names)),
                 };
                 return Diagnostic::new(Code::UnknownColumn, message).hint(hint);
             }
@@ -96,29 +96,29 @@ pub(crate) fn schema(error: &SchemaError) -> Diagnostic {
             {
                 return match valid_fields.iter().find(|c| c.name == relation.table()) {
                     Some(row) => {
-                        let message = format!("the column `{}` has no field `{}`", row.name, field.name);
+                        let message = format!("column `{}` has no field `{}`", row.name, field.name);
                         Diagnostic::new(Code::UnknownColumn, message)
                     }
                     None => no_relation(relation.table()),
                 };
             }
             let message = match &field.relation {
-                Some(relation) => format!("there is no column `{}` in `{}`", field.name, relation.table()),
-                None => format!("there is no column `{}`", field.name),
+                Some(relation) => format!("column `{}` does not exist in `{}`", field.name, relation.table()),
+                None => format!("column `{}` does not exist", field.name),
             };
             let diagnostic = Diagnostic::new(Code::UnknownColumn, message);
             match nearest(&field.name, &names) {
                 Some(near) => diagnostic.hint(format!("did you mean `{near}`?")),
-                None if names.is_empty() => diagnostic.hint("the query has no FROM"),
-                None => diagnostic.hint(format!("the columns are: {}", listed(&names))),
+                None if names.is_empty() => diagnostic.hint("the query has no FROM clause"),
+                None => diagnostic.hint(format!("available columns: {}", listed(&names))),
             }
         }
         SchemaError::AmbiguousReference { field } => {
-            Diagnostic::new(Code::AmbiguousName, format!("the column `{}` may be one of several", field.name))
-                .hint("write the table's name or alias before it: t.column")
+            Diagnostic::new(Code::AmbiguousName, format!("column reference `{}` is ambiguous", field.name))
+                .hint("qualify it with a table name or alias: t.column")
         }
         SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
-            Diagnostic::new(Code::DuplicateName, format!("two columns are called `{name}`")).hint("rename one of them with AS")
+            Diagnostic::new(Code::DuplicateName, format!("two columns are named `{name}`")).hint("rename one of them with AS")
         }
     }
 }
@@ -160,11 +160,11 @@ mod tests {
         assert_eq!((refused.code, refused.span), (Code::InvalidArgument, Some(statement)));
         let known = diagnose(&DataFusionError::Plan("Invalid function 'frob'.\nDid you mean 'floor'?".into()), statement);
         assert_eq!(known.code, Code::UnknownFunction);
-        assert_eq!(known.message, "there is no function `frob`");
+        assert_eq!(known.message, "function `frob` does not exist");
         let types = diagnose(
             &DataFusionError::Plan("Cannot coerce arithmetic expression Int64 + Utf8View to valid types".into()),
             statement,
         );
-        assert_eq!((types.code, types.message.as_str()), (Code::TypeMismatch, "BIGINT + STRING has no meaning"));
+        assert_eq!((types.code, types.message.as_str()), (Code::TypeMismatch, "BIGINT + operator does not exist: STRING"));
     }
 }

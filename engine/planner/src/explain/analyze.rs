@@ -49,7 +49,7 @@ impl Analysis {
     }
 
     fn without_sinks(&self) -> Result<Graph> {
-        let make = blackhole::SPEC.sink.ok_or_else(|| Diagnostic::new(Code::Internal, "'blackhole' is no sink"))?;
+        let make = blackhole::SPEC.sink.ok_or_else(|| Diagnostic::new(Code::Internal, "connector 'blackhole' has no sink"))?;
         let mut graph = self.graph.clone();
         for node in &mut graph.nodes {
             if let Role::Sink(spec) = &mut node.role {

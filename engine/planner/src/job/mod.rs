@@ -134,7 +134,7 @@ fn on_a_deep_stack(work: impl FnOnce() -> Result<JobPlan, Diagnostics> + Send) -
             std::thread::Builder::new().name("planning".into()).stack_size(PLANNING_STACK_BYTES).spawn_scoped(scope, work);
         match planning {
             Err(error) => {
-                let what = format!("a thread to plan on can't be started: {error}");
+                let what = format!("cannot start the planner thread: {error}");
                 Err(Diagnostics(vec![Diagnostic::new(Code::Internal, what)]))
             }
             Ok(planning) => planning.join().unwrap_or_else(|panic| Err(Diagnostics(vec![panicked(&*panic)]))),

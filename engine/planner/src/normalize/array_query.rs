@@ -20,12 +20,12 @@ pub(crate) fn rewrite(whole: &mut Expr) -> Result<()> {
     };
     let mut query = query.clone();
     if matches!(&*query.body, SetExpr::Query(_)) || query.body.as_select().is_some_and(|select| select.projection.len() != 1) {
-        return Err(refuse("ARRAY(…) takes a query of one column, without further parentheses"));
+        return Err(refuse("ARRAY(…) requires a single-column query without extra parentheses"));
     }
     let order = if query.limit_clause.is_some() { query.order_by.clone() } else { query.order_by.take() };
     let mut order = match order.map(|order| order.kind) {
         Some(OrderByKind::Expressions(keys)) => keys,
-        Some(OrderByKind::All(_)) => return Err(refuse("ARRAY(…) can't have ORDER BY ALL")),
+        Some(OrderByKind::All(_)) => return Err(refuse("ARRAY(…) does not support ORDER BY ALL")),
         None => Vec::new(),
     };
     let mut width = 1;
@@ -40,7 +40,7 @@ pub(crate) fn rewrite(whole: &mut Expr) -> Result<()> {
                 width += 1;
                 width - 1
             }
-            _ => return Err(refuse("this query in ARRAY(…) can only have ORDER BY 1")),
+            _ => return Err(refuse("this query in ARRAY(…) only supports ORDER BY 1")),
         };
         key.expr = numbered_column(at);
     }

@@ -18,7 +18,7 @@ pub(crate) fn rewrite(select: &mut Select) -> Result<()> {
             _ => None,
         });
         let Some(column) = position.parse::<usize>().ok().and_then(|position| columns.nth(position.checked_sub(1)?)) else {
-            let error = Diagnostic::new(Code::Unsupported, format!("DISTINCT ON ({position}) is no column that SELECT lists"));
+            let error = Diagnostic::new(Code::Unsupported, format!("DISTINCT ON position {position} is not in the select list"));
             return Err(error.at(span_of(*span)).hint("write the column's name"));
         };
         *key = column.clone();

@@ -18,11 +18,11 @@ pub(crate) fn rewrite(query: &mut Query) -> Result<()> {
     let count = fetch.quantity.unwrap_or_else(|| Expr::value(Value::Number("1".to_owned(), false)));
     let refuse = |what: &str, hint: &str| Diagnostic::new(Code::UnsupportedOrder, what).at(place).hint(hint);
     if fetch.percent {
-        return Err(refuse("FETCH with PERCENT can't be run", "write QUALIFY cume_dist() OVER (ORDER BY …) <= 0.1"));
+        return Err(refuse("FETCH with PERCENT is not supported", "write QUALIFY cume_dist() OVER (ORDER BY …) <= 0.1"));
     }
     if fetch.with_ties {
         return with_ties(query, count).ok_or_else(|| {
-            let what = "WITH TIES needs one SELECT with ORDER BY, and without DISTINCT, QUALIFY and OFFSET";
+            let what = "WITH TIES requires a single SELECT with ORDER BY and without DISTINCT, QUALIFY or OFFSET";
             refuse(what, "write SELECT * FROM (…) ORDER BY column FETCH FIRST n ROWS WITH TIES")
         });
     }
@@ -31,7 +31,7 @@ pub(crate) fn rewrite(query: &mut Query) -> Result<()> {
             *limit = Some(count);
             Ok(())
         }
-        _ => Err(Diagnostic::new(Code::Syntax, "the query has both LIMIT and FETCH").at(place).hint("leave one of them out")),
+        _ => Err(Diagnostic::new(Code::Syntax, "the query has both LIMIT and FETCH").at(place).hint("remove one of them")),
     }
 }
 

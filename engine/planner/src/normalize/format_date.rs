@@ -13,7 +13,8 @@ pub(crate) fn rewrite(pattern: &Expr, day: &Expr, span: Span) -> Result<Expr> {
         _ => None,
     };
     let Some(translated) = translated else {
-        let message = "FORMAT_DATE takes a constant pattern of text and %Y, %y, %m, %d, %F, %j, %b, %B, %a, %A, %u, %V, %Q or %%";
+        let message =
+            "FORMAT_DATE requires a constant pattern with only %Y, %y, %m, %d, %F, %j, %b, %B, %a, %A, %u, %V, %Q or %%";
         return Err(Diagnostic::new(Code::InvalidArgument, message)
             .at(span_of(span))
             .hint("write date_format(time, 'yyyy-MM-dd HH:mm')"));

@@ -148,9 +148,9 @@ fn json(function: &Function) -> Result<Option<Expr>> {
             FunctionArgumentClause::JsonNullClause(JsonNullClause::NullOnNull) if lower != "json_value" => absent = Some(false),
             FunctionArgumentClause::JsonReturningClause(clause) => returning = Some(clause.data_type.clone()),
             other => {
-                return Err(Diagnostic::new(Code::Unsupported, format!("{}: `{other}` can't be run", name.value))
+                return Err(Diagnostic::new(Code::Unsupported, format!("{}: `{other}` is not supported", name.value))
                     .at(span_of(name.span))
-                    .hint("leave it out"));
+                    .hint("remove DISTINCT"));
             }
         }
     }
@@ -259,7 +259,7 @@ fn function_as_expr(name: &Ident, args: &[FunctionArg]) -> Result<Option<Expr>> 
                 "WEEK" => "7 days".to_owned(),
                 "QUARTER" => "3 months".to_owned(),
                 _ => {
-                    return Err(Diagnostic::new(Code::InvalidArgument, format!("TIMESTAMPADD: {} is no unit", unit.value))
+                    return Err(Diagnostic::new(Code::InvalidArgument, format!("TIMESTAMPADD: unknown unit {}", unit.value))
                         .at(span_of(unit.span))
                         .hint("the units are SECOND, MINUTE, HOUR, DAY, WEEK, MONTH, QUARTER and YEAR"));
                 }
@@ -301,7 +301,7 @@ fn timestamp_add(count: &Expr, one: &str, time: &Expr) -> Result<Expr> {
     let (unit_count, unit) = one.split_once(' ').unwrap_or(("1", one));
     let total = unit_count.parse::<i64>().unwrap_or(1).checked_mul(number * sign);
     let Some(total) = total else {
-        return Err(Diagnostic::new(Code::InvalidArgument, format!("TIMESTAMPADD: {number} is too many")));
+        return Err(Diagnostic::new(Code::InvalidArgument, format!("TIMESTAMPADD: {number} is out of range")));
     };
     Ok(moved(interval(&format!("{total} {unit}"))))
 }

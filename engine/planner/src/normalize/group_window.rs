@@ -231,7 +231,7 @@ fn keys(exprs: Vec<Expr>, projection: &[SelectItem], found: &mut Option<GroupWin
             let message = format!("GROUP BY has two windows, {} and {}", other.ident.value, call.ident.value);
             return Err(Diagnostic::new(Code::InvalidWindow, message)
                 .at(span_of(call.ident.span))
-                .hint("a query groups by one window; put one of them in a subquery"));
+                .hint("a query can group by only one window; move the other to a subquery"));
         }
         out.extend(call.keys());
         *found = Some(call);
@@ -262,10 +262,9 @@ impl Replacer<'_> {
             (None, None) => return Ok(()),
         };
         let Some(window) = self.window.filter(|window| window.is_same(&found)) else {
-            let error =
-                Diagnostic::new(Code::InvalidWindow, format!("{} has no window of its own in GROUP BY", found.ident.value));
+            let error = Diagnostic::new(Code::InvalidWindow, format!("{} has no matching window in GROUP BY", found.ident.value));
             return Err(error.at(span_of(found.ident.span)).hint(match self.window {
-                Some(window) => format!("its arguments must be those of GROUP BY {}({})", window.name, join(&window.args)),
+                Some(window) => format!("its arguments must match GROUP BY {}({})", window.name, join(&window.args)),
                 None => format!("write GROUP BY {}({}), or read FROM {}(…)", found.name, join(&found.args), found.name),
             }));
         };
@@ -311,10 +310,10 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
         other => {
             return Err(Diagnostic::new(
                 Code::InvalidWindow,
-                format!("{} can't group the rows of `{other}`", window.ident.value),
+                format!("{} cannot group the rows of `{other}`", window.ident.value),
             )
             .at(place)
-            .hint("give that relation a name with CREATE VIEW or WITH, and group the rows of it"));
+            .hint("name that relation with CREATE VIEW or WITH, then group it"));
         }
     };
     let is_implied = window.args.first().is_some_and(is_interval);
@@ -327,7 +326,7 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
         _ => (Vec::new(), window.args.as_slice()),
     };
     if let Some(time) = time.first().filter(|time| !matches!(time, Expr::Identifier(_) | Expr::CompoundIdentifier(_))) {
-        return Err(Diagnostic::new(Code::InvalidWindow, format!("{}: `{time}` is no time column", window.ident.value))
+        return Err(Diagnostic::new(Code::InvalidWindow, format!("{}: `{time}` is not a time column", window.ident.value))
             .at(span_of_node(time).or(place))
             .hint("compute the time as a column of the table (name AS expression) and declare WATERMARK FOR it"));
     }

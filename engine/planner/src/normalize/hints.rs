@@ -10,16 +10,16 @@ use crate::parse::tokens::span_of_node;
 
 /// Hints of this language and of Flink, and why they don't apply.
 const KNOWN: &[(&str, &str)] = &[
-    ("BROADCAST", "it names no table"),
-    ("LOOKUP", "it names no table"),
+    ("BROADCAST", "it does not name a table"),
+    ("LOOKUP", "it does not name a table"),
     ("MULTI_JOIN", "tables are joined two at a time"),
-    ("NEST_LOOP", "streams are always joined by the hash of their keys"),
-    ("SHUFFLE_HASH", "streams are always joined by the hash of their keys"),
-    ("SHUFFLE_MERGE", "streams are always joined by the hash of their keys"),
-    ("STATE_TTL", "it names no table"),
-    ("OPTIONS", "options of a table belong into its WITH (…)"),
-    ("PARALLELISM", "the whole job runs on as many cores as --cores or the manifest says"),
-    ("UID", "state is kept by what an operator does"),
+    ("NEST_LOOP", "streams always use a hash join"),
+    ("SHUFFLE_HASH", "streams always use a hash join"),
+    ("SHUFFLE_MERGE", "streams always use a hash join"),
+    ("STATE_TTL", "it does not name a table"),
+    ("OPTIONS", "table options belong in the table's WITH clause"),
+    ("PARALLELISM", "parallelism is set for the whole job, by --cores or the manifest"),
+    ("UID", "each operator determines the state that it keeps"),
 ];
 
 /// Checks the hints of `query`, excluding its subqueries.
@@ -68,13 +68,13 @@ fn names(hint: &OptimizerHint) -> Vec<String> {
 fn refuse(name: &str) -> Diagnostic {
     match KNOWN.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
         Some((known, why)) => {
-            Diagnostic::new(Code::Unsupported, format!("the hint {known} has no effect here: {why}")).hint("leave the hint out")
+            Diagnostic::new(Code::Unsupported, format!("hint {known} is not supported: {why}")).hint("remove the hint")
         }
         None => {
-            let error = Diagnostic::new(Code::UnknownHint, format!("there is no hint {name}"));
+            let error = Diagnostic::new(Code::UnknownHint, format!("unknown hint {name}"));
             match closest(name, KNOWN.iter().map(|(known, _)| *known)) {
                 Some(near) => error.hint(format!("did you mean {near}?")),
-                None => error.hint("leave the hint out"),
+                None => error.hint("remove the hint"),
             }
         }
     }

@@ -55,9 +55,9 @@ fn write_out(node: &mut impl VisitMut, windows: &[NamedWindowDefinition]) -> Res
 fn find(name: &Ident, windows: &[NamedWindowDefinition]) -> Result<WindowSpec> {
     match names::resolve(name, windows.iter().map(|window| window.0.value.as_str()))?.map(|at| &windows[at].1) {
         Some(NamedWindowExpr::WindowSpec(spec)) => Ok(spec.clone()),
-        _ => Err(Diagnostic::new(Code::UnsupportedOver, format!("there is no window `{}`", name.value))
+        _ => Err(Diagnostic::new(Code::UnsupportedOver, format!("window `{}` does not exist", name.value))
             .at(span_of(name.span))
-            .hint(format!("define it in this SELECT, before windows that use it: WINDOW {name} AS (…)"))),
+            .hint(format!("define it in this SELECT, before any window that uses it: WINDOW {name} AS (…)"))),
     }
 }
 
@@ -67,8 +67,10 @@ fn extended(spec: &WindowSpec, windows: &[NamedWindowDefinition]) -> Result<Wind
     let mut whole = find(name, windows)?;
     let has_two_orders = !whole.order_by.is_empty() && !spec.order_by.is_empty();
     if !spec.partition_by.is_empty() || has_two_orders || (whole.window_frame.is_some() && spec.window_frame.is_some()) {
-        let message = format!("a window can only add an order or a frame that `{}` lacks", name.value);
-        return Err(Diagnostic::new(Code::UnsupportedOver, message).at(span_of(name.span)).hint("write the window out"));
+        let message = format!("cannot override the partitioning, order or frame of window `{}`", name.value);
+        return Err(Diagnostic::new(Code::UnsupportedOver, message)
+            .at(span_of(name.span))
+            .hint("write the full window definition"));
     }
     whole.order_by.extend(spec.order_by.iter().cloned());
     whole.window_frame = whole.window_frame.or_else(|| spec.window_frame.clone());

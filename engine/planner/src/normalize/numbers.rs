@@ -32,7 +32,7 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
     }
     // Underflow gives 0.
     if !text.parse::<f64>().is_ok_and(f64::is_finite) {
-        return Err(Diagnostic::new(Code::InvalidArgument, format!("{written} is out of the range of DOUBLE"))
+        return Err(Diagnostic::new(Code::InvalidArgument, format!("{written} is out of range for DOUBLE"))
             .at(span_of(value.span))
             .hint("the largest DOUBLE is 1.7976931348623157e308"));
     }

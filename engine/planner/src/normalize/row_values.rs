@@ -128,7 +128,7 @@ fn check_size(repeated: &Expr, times: usize) -> Result<()> {
     if repeated.to_string().len().saturating_mul(times) <= REPEATED_BYTES_MAX {
         return Ok(());
     }
-    let error = Diagnostic::new(Code::QueryTooLarge, "this comparison of rows is too large");
+    let error = Diagnostic::new(Code::QueryTooLarge, "this row comparison is too large");
     Err(error.at(span_of_node(repeated)).hint("put its parts into views or tables, and join them"))
 }
 
@@ -176,7 +176,8 @@ fn check_not_aggregated(row: &Expr) -> Result<()> {
     if found.is_continue() {
         return Ok(());
     }
-    let error = Diagnostic::new(Code::UnsupportedJoin, "a row before IN (SELECT …) can't contain an aggregate function");
+    let error =
+        Diagnostic::new(Code::UnsupportedJoin, "the row on the left of IN (SELECT …) cannot contain an aggregate function");
     Err(error
         .at(span_of_node(row))
         .hint("aggregate in a subquery: FROM (SELECT k, count(*) AS n … GROUP BY k) WHERE (k, n) IN (…)"))

@@ -52,7 +52,7 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
     let mut given = Vec::new();
     for hint in select.optimizer_hints.iter().filter(|hint| hint.text.to_ascii_uppercase().contains(NAME)) {
         given.extend(arguments(&hint.text).ok_or_else(|| {
-            Diagnostic::new(Code::InvalidArgument, "the hint STATE_TTL takes tables with durations")
+            Diagnostic::new(Code::InvalidArgument, "the STATE_TTL hint expects table names with durations")
                 .hint("write STATE_TTL('orders' = '1 d', 'customers' = '12 h')")
         })?);
     }
@@ -75,13 +75,14 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
         let Some((relation, name, is_kept)) = found else {
             return Err(Diagnostic::new(
                 Code::UnknownHint,
-                format!("the hint STATE_TTL names `{table}`, which is not in this FROM"),
+                format!("the STATE_TTL hint names `{table}`, which is not in this FROM clause"),
             )
-            .hint("name a table by its alias, if it has one"));
+            .hint("use the table's alias if it has one"));
         };
         if !is_kept && !is_alone {
-            let what = format!("the hint STATE_TTL has no effect here: `{table}` is no input of a regular join");
-            return Err(Diagnostic::new(Code::Unsupported, what).hint("for a GROUP BY, make the join a subquery and name that"));
+            let what = format!("the STATE_TTL hint has no effect here: `{table}` is not an input of a regular join");
+            return Err(Diagnostic::new(Code::Unsupported, what)
+                .hint("for a GROUP BY, put the join in a subquery and name that subquery in the hint"));
         }
         let alias = if is_alone { format!("{ALIAS_OF_KEYS}{ttl_us} {place}") } else { format!("{ALIAS}{ttl_us}") };
         **relation = aliased(aliased(relation.clone(), Ident::with_quote('"', alias)), name);

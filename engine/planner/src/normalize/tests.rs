@@ -252,13 +252,13 @@ fn old_group_windows_become_table_functions() {
 fn windows_that_do_not_fit_are_refused() {
     for (text, part) in [
         ("SELECT 1 FROM HOP(t, ts, INTERVAL '10' SECOND, INTERVAL '2' SECOND)", "the slide comes before the size"),
-        ("SELECT 1 FROM CUMULATE(t, ts, INTERVAL '3' SECOND, INTERVAL '10' SECOND)", "no multiple"),
-        ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '0' SECOND)", "not longer than nothing"),
+        ("SELECT 1 FROM CUMULATE(t, ts, INTERVAL '3' SECOND, INTERVAL '10' SECOND)", "not a multiple"),
+        ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '0' SECOND)", "must be positive"),
         ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '1' MONTH)", "months"),
-        ("SELECT 1 FROM TUMBLE(t, ts, x)", "no constant interval"),
+        ("SELECT 1 FROM TUMBLE(t, ts, x)", "not a constant interval"),
         ("SELECT 1 FROM TUMBLE(t, ts)", "no size"),
         ("SELECT 1 FROM TUMBLE(t, ts, INTERVAL '1' SECOND, INTERVAL '1' SECOND, 3)", "too many"),
-        ("SELECT 1 FROM TUMBLE(t, SLIDE => INTERVAL '1' SECOND)", "no argument SLIDE"),
+        ("SELECT 1 FROM TUMBLE(t, SLIDE => INTERVAL '1' SECOND)", "no argument named SLIDE"),
         ("SELECT 1 FROM t GROUP BY TUMBLE(ts, INTERVAL '1' SECOND), TUMBLE(ts, INTERVAL '2' SECOND)", "two windows"),
     ] {
         let error = window_of(text).unwrap_err();
@@ -270,7 +270,7 @@ fn windows_that_do_not_fit_are_refused() {
         [(
             Code::InvalidWindow,
             "TUMBLE_START",
-            "TR-1511: TUMBLE_START has no window of its own in GROUP BY (its arguments must be those of GROUP BY TUMBLE(ts, INTERVAL '10 seconds'))".to_owned()
+            "TR-1511: TUMBLE_START has no matching window in GROUP BY (its arguments must match GROUP BY TUMBLE(ts, INTERVAL '10 seconds'))".to_owned()
         )]
     );
 }

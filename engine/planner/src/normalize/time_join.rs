@@ -14,7 +14,8 @@ use crate::parse::tokens::{span_of, span_of_node};
 
 /// Replaces `temporal`, and is followed by the text of a LOOKUP hint.
 pub(crate) const LOOKUP: &str = "lookup ";
-pub(crate) const MISPLACED_VERSION: &str = "a table has versions only by FOR SYSTEM_TIME AS OF, on the right side of a JOIN";
+pub(crate) const MISPLACED_VERSION: &str =
+    "only FOR SYSTEM_TIME AS OF is supported as a table version, and only on the right side of a JOIN";
 pub(crate) const TEMPORAL_FORM: &str = "write FROM a JOIN b FOR SYSTEM_TIME AS OF a.ts ON a.k = b.k";
 /// Marks the temporal joins and broadcast joins of `query`, not those of its subqueries, and removes their clauses and hints.
 pub(crate) fn rewrite(query: &mut Query) -> Result<()> {
@@ -95,7 +96,7 @@ fn lookups(select: &mut Select) -> Result<()> {
         if !is_found {
             return Err(Diagnostic::new(
                 Code::UnknownHint,
-                format!("the hint LOOKUP names `{table}`, which is not looked up here"),
+                format!("the LOOKUP hint names `{table}`, which is not a lookup table in this query"),
             )
             .at(span_of_node(select))
             .hint("write one hint for each table in JOIN … FOR SYSTEM_TIME AS OF PROCTIME()"));
@@ -115,7 +116,7 @@ fn broadcast(select: &mut Select) -> Result<()> {
         let Some((join, kind)) = found else {
             return Err(Diagnostic::new(
                 Code::UnknownHint,
-                format!("the hint BROADCAST names `{name}`, which is no side of a JOIN here"),
+                format!("the BROADCAST hint names `{name}`, which is not a side of a JOIN in this query"),
             )
             .at(span_of_node(select))
             .hint("write SELECT /*+ BROADCAST(b) */ … FROM a JOIN b ON …"));
@@ -141,7 +142,7 @@ fn mark(join: &mut Join, kind: &str, time: Option<Expr>) -> Result<()> {
     let Some(JoinConstraint::On(condition)) = constraint else {
         return Err(Diagnostic::new(
             Code::InvalidTimeJoin,
-            "FOR SYSTEM_TIME AS OF and BROADCAST don't go with this kind of join",
+            "FOR SYSTEM_TIME AS OF and BROADCAST are not supported for this kind of join",
         )
         .at(span_of(span))
         .hint("write JOIN … ON … or LEFT JOIN … ON …"));

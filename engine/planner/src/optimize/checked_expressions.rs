@@ -196,7 +196,7 @@ impl ScalarUDFImpl for CompiledExpression {
         if value.data_type() != *self.field.data_type() {
             return Err(external(Diagnostic::new(
                 Code::Internal,
-                format!("{} was planned as {} and gave {}", self.expr, self.field.data_type(), value.data_type()),
+                format!("{} was planned as {} but returned {}", self.expr, self.field.data_type(), value.data_type()),
             )));
         }
         match value {

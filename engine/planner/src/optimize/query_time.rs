@@ -31,7 +31,7 @@ impl AnalyzerRule for Present {
             Expr::ScalarFunction(call) if call.args.is_empty() => {
                 Ok(Transformed::yes(Expr::Literal(now.cast_to(&expr.get_type(&DFSchema::empty())?)?, None)))
             }
-            _ => Err(external(Diagnostic::new(Code::Unsupported, "only a job has a watermark").hint("use max(time)"))),
+            _ => Err(external(Diagnostic::new(Code::Unsupported, "watermarks are only available in jobs").hint("use max(time)"))),
         };
         plan.transform_up_with_subqueries(|plan| {
             let names = NamePreserver::new(&plan);

@@ -186,7 +186,7 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
     let (left, right, outer) =
         if is_swapped { (&join.right, &join.left, JoinType::Right) } else { (&join.left, &join.right, JoinType::Left) };
     if ![JoinType::Inner, outer].contains(&join.join_type) {
-        let what = "the side that is looked up can't be the outer side of this join";
+        let what = "the lookup side cannot be the outer side of this join";
         return Err(external(invalid(what, "write JOIN or LEFT JOIN, with the stream on the left")));
     }
     let node = TimeJoin {

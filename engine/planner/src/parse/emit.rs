@@ -32,7 +32,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>) -> Parsed<Emit> {
 fn put<T>(slot: &mut Option<Spanned<T>>, value: T, span: Option<Span>, clause: &str) -> Parsed<()> {
     let span = span.unwrap_or(Span { start: 0, end: 0 });
     if slot.is_some() {
-        return Err(Diagnostic::new(Code::Syntax, format!("{clause} occurs twice")).at(span).into());
+        return Err(Diagnostic::new(Code::Syntax, format!("{clause} is specified more than once")).at(span).into());
     }
     *slot = Some(Spanned { value, span });
     Ok(())
@@ -57,10 +57,10 @@ fn mode(parser: &mut Parser<'_>) -> Parsed<EmitMode> {
     let first = parser.peek_token();
     let error = Diagnostic::new(
         Code::Syntax,
-        format!("`{}` says no way to emit", format!("EMIT {first}").trim_end_matches("EOF").trim_end()),
+        format!("unknown EMIT mode `{}`", format!("EMIT {first}").trim_end_matches("EOF").trim_end()),
     )
     .at(next_span(parser));
-    let hint = "the ways are EMIT ON WINDOW CLOSE, EMIT ON UPDATE, EMIT AFTER WATERMARK, EMIT CHANGES and EMIT EVERY interval";
+    let hint = "expected EMIT ON WINDOW CLOSE, EMIT ON UPDATE, EMIT AFTER WATERMARK, EMIT CHANGES or EMIT EVERY interval";
     Err(match closest(&first.to_string(), ["CHANGES", "AFTER", "EVERY"]) {
         Some(near) => error.hint(format!("did you mean EMIT {near}? {hint}")),
         None => error.hint(hint),
@@ -74,12 +74,9 @@ fn length(parser: &mut Parser<'_>) -> Parsed<Interval> {
     let expr = parser.parse_expr()?;
     let length = interval::constant(&expr).map_err(|error| error.at(span_since(parser, span)))?;
     if !length.is_positive() || length.months != 0 {
-        return Err(Diagnostic::new(
-            Code::InvalidArgument,
-            format!("`{expr}` must be longer than nothing, and counted in days or less"),
-        )
-        .at(span_since(parser, span))
-        .into());
+        return Err(Diagnostic::new(Code::InvalidArgument, format!("`{expr}` must be a positive interval without months"))
+            .at(span_since(parser, span))
+            .into());
     }
     Ok(length)
 }

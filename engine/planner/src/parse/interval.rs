@@ -60,7 +60,7 @@ pub fn constant(expr: &Expr) -> Result<Interval> {
             return Ok(Interval { months: -inner.months, micros: -inner.micros });
         }
         _ => {
-            return Err(Diagnostic::new(Code::InvalidArgument, format!("`{expr}` is no constant interval"))
+            return Err(Diagnostic::new(Code::InvalidArgument, format!("`{expr}` is not a constant interval"))
                 .at(span_of_node(expr))
                 .hint("write a literal, such as INTERVAL '10' SECOND"));
         }
@@ -74,7 +74,7 @@ pub fn constant(expr: &Expr) -> Result<Interval> {
 }
 
 fn out_of_range(node: &impl fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::InvalidArgument, format!("`{node}` is longer than an interval can be"))
+    Diagnostic::new(Code::InvalidArgument, format!("interval `{node}` is out of range"))
 }
 
 /// Normalizes a literal to the form that DataFusion plans: a string with units and no trailing qualifier.
@@ -121,7 +121,7 @@ fn unit(name: &str) -> Option<Parts> {
 
 fn parts(interval: &SqlInterval) -> Result<Parts> {
     let bad = |why: &str| {
-        Diagnostic::new(Code::InvalidArgument, format!("`{interval}` is no interval: {why}"))
+        Diagnostic::new(Code::InvalidArgument, format!("invalid interval `{interval}`: {why}"))
             .at(span_of_node(interval.value.as_ref()))
             .hint("write INTERVAL '10' SECOND, INTERVAL '1 hour 30 minutes' or INTERVAL '1:30' MINUTE TO SECOND")
     };
@@ -140,10 +140,10 @@ fn parts(interval: &SqlInterval) -> Result<Parts> {
             false => free(text),
         },
         // PostgreSQL assumes seconds; so `INTERVAL '5' MINUTS` would be 5 seconds, aliased as MINUTS.
-        (None, _) if text.parse::<f64>().is_ok_and(|number| number != 0.0) => return Err(bad("a number alone has no unit")),
+        (None, _) if text.parse::<f64>().is_ok_and(|number| number != 0.0) => return Err(bad("the unit is missing")),
         (None, _) => free(text),
     };
-    found.ok_or_else(|| bad("the text between the quotes does not fit"))
+    found.ok_or_else(|| bad("cannot parse the quoted text"))
 }
 
 /// `number` times a unit; µs beyond six digits are refused rather than rounded.

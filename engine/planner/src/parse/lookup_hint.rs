@@ -29,28 +29,28 @@ pub(crate) struct LookupHint {
 impl LookupHint {
     /// Parses the text between the hint's parentheses.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let wrong = |what: &str| Diagnostic::new(Code::InvalidArgument, format!("the hint LOOKUP {what}")).hint(FORM);
-        let mut options = options(text).ok_or_else(|| wrong("takes options with values, each once"))?;
-        let table = options.remove("table").ok_or_else(|| wrong("names no 'table'"))?;
+        let wrong = |what: &str| Diagnostic::new(Code::InvalidArgument, format!("the LOOKUP hint {what}")).hint(FORM);
+        let mut options = options(text).ok_or_else(|| wrong("expects key-value options without duplicates"))?;
+        let table = options.remove("table").ok_or_else(|| wrong("is missing the option 'table'"))?;
         if let Some(missing) = RETRY.iter().find(|key| !options.contains_key(**key))
             && RETRY.iter().any(|key| options.contains_key(*key))
         {
-            return Err(wrong(&format!("needs '{missing}' to ask again")));
+            return Err(wrong(&format!("requires '{missing}' for retries")));
         }
         let (mut deferral, mut shuffles, mut defers) = (Deferral::default(), false, false);
         for (key, value) in &options {
-            let invalid = |how: &str| wrong(&format!("can't have '{key}' = '{value}'{how}"));
+            let invalid = |how: &str| wrong(&format!("does not support '{key}' = '{value}'{how}"));
             let duration = || {
                 parse_duration(value)
                     .filter(|time| *time >= Duration::from_millis(1))
-                    .ok_or_else(|| invalid(": it is at least 1 ms"))
+                    .ok_or_else(|| invalid(": it must be at least 1 ms"))
             };
             let count = || {
                 value
                     .parse::<u64>()
                     .ok()
                     .filter(|count| (1..=COUNT_MAX).contains(count))
-                    .ok_or_else(|| invalid(&format!(": it is from 1 to {COUNT_MAX}")))
+                    .ok_or_else(|| invalid(&format!(": it must be from 1 to {COUNT_MAX}")))
             };
             match (key.as_str(), value.to_ascii_lowercase().as_str()) {
                 ("async", word @ ("true" | "false")) => deferral.is_async = word == "true",

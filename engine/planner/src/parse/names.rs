@@ -52,11 +52,12 @@ pub fn resolve<'n>(ident: &Ident, names: impl IntoIterator<Item = &'n str>) -> R
         }
     }
     match (near, other) {
-        (Some((_, first)), Some(second)) => {
-            Err(Diagnostic::new(Code::AmbiguousName, format!("`{}` may mean `{first}` or `{second}`", ident.value))
-                .at(span_of(ident.span))
-                .hint("write it as it was created, in double quotes"))
-        }
+        (Some((_, first)), Some(second)) => Err(Diagnostic::new(
+            Code::AmbiguousName,
+            format!("`{}` is ambiguous: it could be `{first}` or `{second}`", ident.value),
+        )
+        .at(span_of(ident.span))
+        .hint("write it in double quotes, spelled as it was created")),
         (near, _) => Ok(near.map(|(index, _)| index)),
     }
 }

@@ -29,7 +29,9 @@ pub(crate) fn parse(parser: &mut Parser<'_>) -> Parsed<Options> {
             }
             let value = value(parser)?;
             if !seen.insert(name.clone()) {
-                return Err(Diagnostic::new(Code::DuplicateName, format!("option '{name}' is given twice")).at(start).into());
+                return Err(Diagnostic::new(Code::DuplicateName, format!("option '{name}' is specified more than once"))
+                    .at(start)
+                    .into());
             }
             if secret {
                 secrets.push((name, value, span_since(parser, start)));
@@ -54,7 +56,7 @@ pub(crate) fn key(parser: &mut Parser<'_>) -> Result<String, ParserError> {
             Token::SingleQuotedString(part) | Token::DoubleQuotedString(part) => text.push_str(&part),
             Token::Word(word) => text.push_str(&word.value),
             Token::Number(part, _) if !text.is_empty() => text.push_str(&part),
-            _ => return parser.expected("an option's name", token),
+            _ => return parser.expected("an option name", token),
         }
         match parser.peek_token_ref().token {
             Token::Period => text.push('.'),
@@ -76,7 +78,7 @@ fn value(parser: &mut Parser<'_>) -> Result<String, ParserError> {
             token if matches!(token.token, Token::Number(..)) => Ok(format!("-{token}")),
             token => parser.expected("a number", token),
         },
-        _ => parser.expected("a value: a text in single quotes, a number, true or false", token),
+        _ => parser.expected("a value (a single-quoted string, a number, true or false)", token),
     }
 }
 

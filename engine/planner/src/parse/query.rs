@@ -36,9 +36,9 @@ pub(crate) fn parse_without_emit(parser: &mut Parser<'_>, what: &str) -> Parsed<
     let query = parse(parser)?;
     let clause = query.emit.mode.as_ref().map(|m| m.span).or(query.emit.lateness.map(|l| l.span));
     if let Some(span) = clause.or(query.emit.late_data_to.as_ref().map(|l| l.span)) {
-        return Err(Diagnostic::new(Code::EmitMisplaced, format!("{what} can't say how it is emitted"))
+        return Err(Diagnostic::new(Code::EmitMisplaced, format!("{what} cannot have an EMIT clause"))
             .at(span)
-            .hint("write EMIT at the INSERT, SINK, STREAM or MATERIALIZED VIEW that reads it")
+            .hint("move EMIT to the INSERT, SINK, STREAM or MATERIALIZED VIEW that reads it")
             .into());
     }
     Ok(query)

@@ -77,7 +77,7 @@ pub(crate) fn parse_up_to(
 ) -> Partial {
     let (substituted, mut errors) = variables::substitute(source, variables);
     if substituted.text.len() > SCRIPT_BYTES_MAX {
-        let message = format!("the job's text is {} bytes long, more than {SCRIPT_BYTES_MAX}", substituted.text.len());
+        let message = format!("the job's SQL is {} bytes long, but the limit is {SCRIPT_BYTES_MAX}", substituted.text.len());
         let errors = vec![Diagnostic::new(Code::Syntax, message)];
         return Partial { script: Script { statements: Vec::new() }, errors, broken: Vec::new(), is_whole: false };
     }
@@ -165,9 +165,9 @@ impl Loop {
                 match (&mut self.set, parsed.kind) {
                     (Some(set), StatementKind::Insert(insert)) => set.inserts.push(insert),
                     (Some(_), _) => self.errors.push(
-                        Diagnostic::new(Code::Syntax, "a statement set holds nothing but INSERT statements")
+                        Diagnostic::new(Code::Syntax, "a statement set can only contain INSERT statements")
                             .at(parsed_span)
-                            .hint("write it before EXECUTE STATEMENT SET"),
+                            .hint("move it before EXECUTE STATEMENT SET"),
                     ),
                     (None, kind) => self.statements.push(Statement { kind, span: parsed_span }),
                 }
@@ -190,7 +190,7 @@ impl Loop {
                 ("COPY", "write a file with: tiderace query \"SELECT …\" -o FILE"),
             ] {
                 if take_word(parser, word) {
-                    return Err(Diagnostic::new(Code::Unsupported, format!("{word} can't be run yet")).hint(hint).into());
+                    return Err(Diagnostic::new(Code::Unsupported, format!("{word} is not supported")).hint(hint).into());
                 }
             }
         }
@@ -215,7 +215,7 @@ impl Loop {
 
     fn open_set(&mut self, begin: Span, explain: Option<statement::ExplainOptions>) -> Result<()> {
         if self.set.is_some() {
-            return Err(Diagnostic::new(Code::Syntax, "a statement set begins inside another")
+            return Err(Diagnostic::new(Code::Syntax, "statement sets cannot be nested")
                 .at(begin)
                 .hint("end the first with END;"));
         }
@@ -242,9 +242,7 @@ impl Loop {
     fn finish(mut self, is_whole: bool) -> Partial {
         if let Some(set) = &self.set {
             self.errors.push(
-                Diagnostic::new(Code::Syntax, "a statement set is never ended")
-                    .at(set.begin)
-                    .hint("write END; behind its last INSERT"),
+                Diagnostic::new(Code::Syntax, "unterminated statement set").at(set.begin).hint("add END; after its last INSERT"),
             );
         }
         self.errors.sort_by_key(|error| error.span.map_or(usize::MAX, |span| span.start));

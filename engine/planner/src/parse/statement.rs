@@ -21,20 +21,20 @@ const JAVA_CLASSES: &[(&str, &str)] = &[("com.github.nexmark.flink.udf.CountChar
 
 /// Keywords of statements from other systems that we reject, each with an alternative.
 const REFUSED: &[(&str, &str)] = &[
-    ("ALTER", "write the CREATE statement as it shall be"),
-    ("UPDATE", "the rows of a stream change by what its source says; write a query that gives the new rows"),
+    ("ALTER", "edit the CREATE statement instead"),
+    ("UPDATE", "rows change only through their source; write a query that computes the new rows"),
     ("DELETE", "filter with WHERE in a query"),
-    ("MERGE", "write a query that gives the new rows"),
-    ("TRUNCATE", "remove the sink's data by its own means"),
+    ("MERGE", "write a query that computes the new rows"),
+    ("TRUNCATE", "delete the data directly in the sink's storage"),
     ("COPY", "use the filesystem connector, or tiderace query -o FILE"),
-    ("USE", "there is one catalog; leave USE out"),
-    ("ADD", "JARs can't be loaded; leave ADD JAR out"),
-    ("GRANT", "rights are not kept here"),
-    ("ANALYZE", "statistics are not kept here"),
-    ("CALL", "there are no procedures"),
-    ("LOAD", "modules can't be loaded"),
-    ("BEGIN", "there are no transactions; several INSERTs: EXECUTE STATEMENT SET BEGIN … END"),
-    ("COMMIT", "there are no transactions"),
+    ("USE", "there is only one catalog; remove USE"),
+    ("ADD", "JARs cannot be loaded; remove ADD JAR"),
+    ("GRANT", "Tiderace does not manage privileges"),
+    ("ANALYZE", "Tiderace does not keep table statistics"),
+    ("CALL", "Tiderace has no stored procedures"),
+    ("LOAD", "modules cannot be loaded"),
+    ("BEGIN", "transactions are not supported; to group INSERTs, use EXECUTE STATEMENT SET BEGIN … END"),
+    ("COMMIT", "transactions are not supported"),
 ];
 
 /// Parses the statement at `span`, without checking for trailing tokens.
@@ -76,7 +76,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
             StatementKind::Query(_) | StatementKind::Insert(_) | StatementKind::CreateView(_) | StatementKind::CreateSink(_)
         );
         if !explainable {
-            return Err(Diagnostic::new(Code::Unsupported, "only queries and what runs them can be explained")
+            return Err(Diagnostic::new(Code::Unsupported, "only queries and statements that contain a query can be explained")
                 .at(statement.span)
                 .hint("EXPLAIN takes SELECT, INSERT, a statement set, CREATE VIEW, CREATE MATERIALIZED VIEW or CREATE SINK … AS")
                 .into());
@@ -86,12 +86,12 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
     let token = parser.peek_token();
     let word = token.to_string();
     if let Some((name, hint)) = REFUSED.iter().find(|(name, _)| is_word(&token.token, name)) {
-        return Err(Diagnostic::new(Code::Unsupported, format!("{name} can't be run")).at(first).hint(*hint).into());
+        return Err(Diagnostic::new(Code::Unsupported, format!("{name} is not supported")).at(first).hint(*hint).into());
     }
-    let error = Diagnostic::new(Code::Syntax, format!("no statement begins with `{word}`")).at(first);
+    let error = Diagnostic::new(Code::Syntax, format!("unknown statement `{word}`")).at(first);
     Err(match closest(&word, STATEMENT_WORDS.iter().copied()) {
         Some(near) => error.hint(format!("did you mean {near}?")),
-        None => error.hint(format!("statements begin with {}", STATEMENT_WORDS.join(", "))),
+        None => error.hint(format!("expected one of: {}", STATEMENT_WORDS.join(", "))),
     }
     .into())
 }
@@ -199,9 +199,9 @@ fn explain_option(parser: &mut Parser<'_>, options: &mut ExplainOptions, in_pare
         }
         "ANALYZE" => options.analyze = true,
         "ESTIMATED_COST" | "PLAN_ADVICE" => {
-            return Err(Diagnostic::new(Code::Unsupported, format!("EXPLAIN {word} has no meaning here"))
+            return Err(Diagnostic::new(Code::Unsupported, format!("EXPLAIN {word} is not supported"))
                 .at(span)
-                .hint("leave it out")
+                .hint("remove DISTINCT")
                 .into());
         }
         _ => parser.expected(
@@ -253,15 +253,15 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
         .iter()
         .any(|word| is_word(&token.token, word))
     {
-        return Err(Diagnostic::new(Code::Unsupported, format!("CREATE {token} can't be run yet"))
+        return Err(Diagnostic::new(Code::Unsupported, format!("CREATE {token} is not supported"))
             .at(place)
-            .hint(format!("there are CREATE {}", KINDS.join(", ")))
+            .hint(format!("supported: CREATE {}", KINDS.join(", ")))
             .into());
     }
-    let error = Diagnostic::new(Code::Syntax, format!("CREATE {token} is not known")).at(place);
+    let error = Diagnostic::new(Code::Syntax, format!("unknown statement CREATE {token}")).at(place);
     Err(match closest(&token.to_string(), KINDS) {
         Some(near) => error.hint(format!("did you mean CREATE {near}?")),
-        None => error.hint(format!("there are CREATE {}", KINDS.join(", "))),
+        None => error.hint(format!("supported: CREATE {}", KINDS.join(", "))),
     }
     .into())
 }
@@ -272,9 +272,9 @@ fn view(parser: &mut Parser<'_>, kind: ViewKind, or_replace: bool, span: Span) -
     let columns: Vec<Ident> = parser.parse_parenthesized_column_list(IsOptional::Optional, false)?;
     let comment = if take_word(parser, "COMMENT") { Some(parser.parse_literal_string()?) } else { None };
     if is_word(&parser.peek_token_ref().token, "WITH") || is_word(&parser.peek_token_ref().token, "PRIMARY") {
-        return Err(Diagnostic::new(Code::Unsupported, format!("{name} has properties, which a view can't have"))
+        return Err(Diagnostic::new(Code::Unsupported, format!("view {name} cannot have options"))
             .at(next_span(parser))
-            .hint("write AS and the query; options belong to tables and sinks")
+            .hint("only tables and sinks have options; continue with AS and the query")
             .into());
     }
     expect_word(parser, "AS")?;
@@ -316,24 +316,21 @@ fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<Sta
         Some((_, builtin)) => {
             Ok(StatementKind::CreateFunction(CreateFunction { name, if_not_exists, or_replace, builtin, span }))
         }
-        None => Err(Diagnostic::new(
-            Code::UnsupportedJavaClass,
-            format!("function {name} is the Java class {class}, which can't run here"),
-        )
-        .at(place)
-        .hint("use a built-in function (tiderace functions lists them); functions of your own will be LANGUAGE wasm")
-        .into()),
+        None => Err(Diagnostic::new(Code::UnsupportedJavaClass, format!("function {name}: cannot load Java class {class}"))
+            .at(place)
+            .hint("use a built-in function; run `tiderace functions` to list them")
+            .into()),
     }
 }
 
 fn no_own_functions(name: &ObjectName) -> Diagnostic {
-    Diagnostic::new(Code::Unsupported, format!("function {name}: functions of your own can't be run yet"))
-        .hint("use a built-in function; tiderace functions lists them")
+    Diagnostic::new(Code::Unsupported, format!("function {name}: user-defined functions are not supported"))
+        .hint("use a built-in function; run `tiderace functions` to list them")
 }
 
 fn insert(parser: &mut Parser<'_>, span: Span) -> Parsed<Insert> {
     if is_word(&parser.peek_token_ref().token, "OVERWRITE") {
-        return Err(Diagnostic::new(Code::Unsupported, "INSERT OVERWRITE can't be run on a stream")
+        return Err(Diagnostic::new(Code::Unsupported, "INSERT OVERWRITE is not supported")
             .at(next_span(parser))
             .hint("write INSERT INTO")
             .into());
@@ -342,9 +339,9 @@ fn insert(parser: &mut Parser<'_>, span: Span) -> Parsed<Insert> {
     take_word(parser, "TABLE");
     let table = parser.parse_object_name(false)?;
     if is_word(&parser.peek_token_ref().token, "PARTITION") {
-        return Err(Diagnostic::new(Code::Unsupported, "INSERT INTO … PARTITION (…) can't be run yet")
+        return Err(Diagnostic::new(Code::Unsupported, "INSERT INTO … PARTITION (…) is not supported")
             .at(next_span(parser))
-            .hint("give the partition's columns in the query")
+            .hint("select the partition columns in the query")
             .into());
     }
     let is_list = parser.peek_token_ref().token == Token::LParen && !is_query_behind_parenthesis(parser);
@@ -355,7 +352,7 @@ fn insert(parser: &mut Parser<'_>, span: Span) -> Parsed<Insert> {
     }
     let query = query::parse(parser)?;
     if matches!(query.query.body.as_ref(), SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_)) {
-        return Err(Diagnostic::new(Code::Syntax, "a query should stand here").at(start).into());
+        return Err(Diagnostic::new(Code::Syntax, "expected a query").at(start).into());
     }
     Ok(Insert { table, columns, query, span })
 }
@@ -439,7 +436,7 @@ fn show(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
         .any(|word| is_word(&parser.peek_token_ref().token, word))
     {
         let word = parser.peek_token();
-        return Err(Diagnostic::new(Code::Unsupported, format!("SHOW {word} can't be run yet")).at(start).into());
+        return Err(Diagnostic::new(Code::Unsupported, format!("SHOW {word} is not supported")).at(start).into());
     } else {
         parser.expected_ref("TABLES, VIEWS, FUNCTIONS, CREATE TABLE or COLUMNS FROM", parser.peek_token_ref())?
     };

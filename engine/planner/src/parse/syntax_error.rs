@@ -65,7 +65,7 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
         ParserError::RecursionLimitExceeded => {
             return Diagnostic::new(Code::Syntax, "the statement is nested too deeply")
                 .at(span)
-                .hint("give inner parts a name with WITH or CREATE VIEW");
+                .hint("move inner parts to WITH or CREATE VIEW");
         }
         ParserError::TokenizerError(message) | ParserError::ParserError(message) => message,
     };
@@ -87,16 +87,16 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
         .or_else(|| message.strip_prefix("Expected "))
         .and_then(|rest| rest.rsplit_once(", found: "));
     let sentence = match expected {
-        Some((expected, "EOF")) => format!("the statement ends where {} should follow", expected_words(expected)),
-        Some((expected, found)) => format!("{} should stand here, not {}", expected_words(expected), quoted(found)),
-        None => format!("this can't be parsed: {}", lower_first(message)),
+        Some((expected, "EOF")) => format!("expected {}, found the end of the statement", expected_words(expected)),
+        Some((expected, found)) => format!("expected {}, found {}", expected_words(expected), quoted(found)),
+        None => format!("syntax error: {}", lower_first(message)),
     };
     let diagnostic = Diagnostic::new(Code::Syntax, sentence).at(place);
     match found.and_then(|index| misspelled(tokens, index)) {
         Some((word, near, place)) => diagnostic.hint(format!("did you mean {near} instead of {word}?")).at(place),
         None => match expected {
             Some((_, found)) if found == "user" || found == "order" || found == "group" => {
-                diagnostic.hint(format!("a name that is an SQL word is written in quotes: \"{found}\""))
+                diagnostic.hint(format!("quote a keyword to use it as a name: \"{found}\""))
             }
             _ => diagnostic,
         },
@@ -109,11 +109,11 @@ fn unsupported_frame(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
     let (first, second) = (code.next()?, code.next()?);
     let (what, hint) = if is_word(first, "EXCLUDE") && ["CURRENT", "GROUP", "TIES", "NO"].iter().any(|word| is_word(second, word))
     {
-        ("EXCLUDE in a frame of OVER is not supported", "to leave out the current row, write ROWS BETWEEN … AND 1 PRECEDING")
+        ("EXCLUDE in a window frame is not supported", "to exclude the current row, write ROWS BETWEEN … AND 1 PRECEDING")
     } else if is_word(first, "SESSION") && is_word(second, "WITH") {
         (
-            "SESSION WITH GAP as a frame of OVER is not supported",
-            "read FROM SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), gap), which gives each row the bounds of its session",
+            "SESSION WITH GAP is not supported as a window frame",
+            "use FROM SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), gap), which adds the session bounds to each row",
         )
     } else {
         return None;
@@ -135,9 +135,9 @@ fn misplaced_emit(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
             && ["ON", "AFTER", "CHANGES", "EVERY"].iter().any(|word| is_word(&pair[1].token, word));
         if depth > 0 && clause {
             return Some(
-                Diagnostic::new(Code::EmitMisplaced, "EMIT stands inside a subquery")
+                Diagnostic::new(Code::EmitMisplaced, "EMIT is not allowed in a subquery")
                     .at(span_of(pair[0].span))
-                    .hint("EMIT says how the whole statement's result comes out: write it at the end of the outermost query"),
+                    .hint("EMIT applies to the whole statement; move it to the end of the outermost query"),
             );
         }
     }
@@ -183,7 +183,7 @@ fn expected_words(expected: &str) -> String {
         "an SQL statement" => "a statement".to_owned(),
         "an expression" => "an expression".to_owned(),
         "identifier" => "a name".to_owned(),
-        "end of statement" => "the statement's end".to_owned(),
+        "end of statement" => "the end of the statement".to_owned(),
         "SELECT, VALUES, or a subquery in the query body" => "a query (SELECT, VALUES or WITH)".to_owned(),
         "a data type name" => "a type".to_owned(),
         other if other.len() <= 2 && !other.chars().any(char::is_alphanumeric) => format!("`{other}`"),

@@ -62,17 +62,17 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
             from = Some(query::parse(parser)?);
             break;
         } else if take_word(parser, "AS") {
-            return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} AS SELECT can't be run yet"))
+            return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} AS SELECT is not supported in jobs"))
                 .at(start)
                 .hint("to name a query, write CREATE VIEW; to store its rows, CREATE SINK … AS SELECT or INSERT INTO")
                 .into());
         } else if take_word(parser, "LIKE") {
-            return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} LIKE can't be run yet"))
+            return Err(Diagnostic::new(Code::Unsupported, format!("CREATE TABLE {name} LIKE is not supported"))
                 .at(start)
-                .hint("write the columns out")
+                .hint("list the columns")
                 .into());
         } else if take_word(parser, "DISTRIBUTED") {
-            return Err(Diagnostic::new(Code::Unsupported, "DISTRIBUTED BY can't be run yet").at(start).into());
+            return Err(Diagnostic::new(Code::Unsupported, "DISTRIBUTED BY is not supported").at(start).into());
         } else {
             break;
         }
@@ -81,13 +81,13 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     let span = head.span;
     if let Some(query) = from {
         if let Some(column) = body.columns.first() {
-            return Err(Diagnostic::new(Code::Syntax, format!("the sink {name} has both columns and a query"))
+            return Err(Diagnostic::new(Code::Syntax, format!("sink {name} cannot have both a column list and a query"))
                 .at(column.span)
-                .hint("leave the columns out: the query has them; rename them with AS in its SELECT list")
+                .hint("remove the column list; rename columns with AS in the query")
                 .into());
         }
         if let Some(watermark) = body.watermark {
-            return Err(Diagnostic::new(Code::Syntax, "a sink has no watermark").at(watermark.span).into());
+            return Err(Diagnostic::new(Code::Syntax, "a sink cannot have a watermark").at(watermark.span).into());
         }
         let Head { or_replace, .. } = *head;
         return Ok(StatementKind::CreateSink(CreateSink {
@@ -103,8 +103,8 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     }
     if !has_body || body.columns.is_empty() {
         let hint = match head.role {
-            TableRole::Sink => "write its columns in parentheses, or FROM name, or AS SELECT …",
-            _ => "write its columns in parentheses: name type, …",
+            TableRole::Sink => "add a column list, FROM name, or AS SELECT …",
+            _ => "list its columns in parentheses: (name type, …)",
         };
         return Err(Diagnostic::new(Code::Syntax, format!("{name} has no columns")).at(next_span(parser)).hint(hint).into());
     }
@@ -149,7 +149,7 @@ fn elements(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Par
             let column = column(parser, body, table)?;
             body.columns.push(column);
             if body.columns.len() > COLUMNS_MAX {
-                return Err(Diagnostic::new(Code::Syntax, format!("the table {table} has more than {COLUMNS_MAX} columns"))
+                return Err(Diagnostic::new(Code::Syntax, format!("table {table} has more than {COLUMNS_MAX} columns"))
                     .at(start)
                     .into());
             }
@@ -169,9 +169,9 @@ fn elements(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Par
 
 fn constraint(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName, start: Option<Span>) -> Parsed<()> {
     if !take_words(parser, &["PRIMARY", "KEY"]) {
-        return Err(Diagnostic::new(Code::Unsupported, format!("the table {table} has a constraint other than PRIMARY KEY"))
+        return Err(Diagnostic::new(Code::Unsupported, format!("table {table} has an unsupported constraint"))
             .at(next_span(parser))
-            .hint("only PRIMARY KEY (…) NOT ENFORCED is known")
+            .hint("only PRIMARY KEY (…) NOT ENFORCED is supported")
             .into());
     }
     let key = parser.parse_parenthesized_column_list(sqlparser::parser::IsOptional::Mandatory, false)?;
@@ -186,7 +186,7 @@ fn enforcement(parser: &mut Parser<'_>) -> Parsed<()> {
         return Ok(());
     }
     if take_word(parser, "ENFORCED") {
-        return Err(Diagnostic::new(Code::Unsupported, "a primary key can't be ENFORCED on a stream")
+        return Err(Diagnostic::new(Code::Unsupported, "ENFORCED primary keys are not supported")
             .at(start)
             .hint("write NOT ENFORCED")
             .into());
@@ -196,9 +196,9 @@ fn enforcement(parser: &mut Parser<'_>) -> Parsed<()> {
 
 fn set_watermark(body: &mut Body, watermark: Watermark, table: &ObjectName) -> Parsed<()> {
     if body.watermark.is_some() {
-        return Err(Diagnostic::new(Code::Syntax, format!("the table {table} has two watermarks"))
+        return Err(Diagnostic::new(Code::Syntax, format!("table {table} has more than one watermark"))
             .at(watermark.span)
-            .hint("a table has one time column; compute it from several with LEAST(…)")
+            .hint("a table has one time column; combine several with LEAST(…)")
             .into());
     }
     body.watermark = Some(watermark);
@@ -207,9 +207,9 @@ fn set_watermark(body: &mut Body, watermark: Watermark, table: &ObjectName) -> P
 
 fn set_key(body: &mut Body, key: Vec<Ident>, table: &ObjectName, span: Option<Span>) -> Parsed<()> {
     if !body.primary_key.is_empty() {
-        return Err(Diagnostic::new(Code::Syntax, format!("the table {table} has two primary keys"))
+        return Err(Diagnostic::new(Code::Syntax, format!("table {table} has more than one primary key"))
             .at(span)
-            .hint("a key of several columns is written PRIMARY KEY (a, b) NOT ENFORCED")
+            .hint("for a composite key, write PRIMARY KEY (a, b) NOT ENFORCED")
             .into());
     }
     body.primary_key = key;
@@ -270,22 +270,22 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
                 .any(|word| is_word(&parser.peek_token_ref().token, word))
             {
                 let word = parser.peek_token();
-                return Err(Diagnostic::new(
-                    Code::Unsupported,
-                    format!("column {name} of {table} has {word}, which is not known here"),
-                )
-                .at(at)
-                .hint("known are NOT NULL, PRIMARY KEY NOT ENFORCED, METADATA FROM '…', COMMENT '…', and name AS expression")
-                .into());
+                return Err(Diagnostic::new(Code::Unsupported, format!("column {name} of {table}: {word} is not supported"))
+                    .at(at)
+                    .hint("supported: NOT NULL, PRIMARY KEY NOT ENFORCED, METADATA FROM '…', COMMENT '…', and name AS expression")
+                    .into());
             } else {
-                parser.expected_ref::<()>("a column's next property, `,` or `)`", parser.peek_token_ref())?;
+                parser.expected_ref::<()>("a column option, `,` or `)`", parser.peek_token_ref())?;
             }
         }
         match (computed, metadata) {
             (Some(_), Some(_)) => {
-                return Err(Diagnostic::new(Code::Syntax, format!("column {name} of {table} is both computed and metadata"))
-                    .at(start)
-                    .into());
+                return Err(Diagnostic::new(
+                    Code::Syntax,
+                    format!("column {name} of {table} cannot be both computed and metadata"),
+                )
+                .at(start)
+                .into());
             }
             (Some(expr), None) => ColumnKind::Computed(expr),
             (None, Some((key, is_virtual))) => ColumnKind::Metadata { data_type, not_null, key, is_virtual },

@@ -61,9 +61,7 @@ pub(crate) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>
         joins += 1;
         if joins > JOINS_MAX {
             let message = format!("the statement has more than {JOINS_MAX} ASOF joins and probes");
-            return Err(Diagnostic::new(Code::QueryTooLarge, message)
-                .at(span_of(clause.first.span))
-                .hint("divide it into views"));
+            return Err(Diagnostic::new(Code::QueryTooLarge, message).at(span_of(clause.first.span)).hint("split it into views"));
         }
         if is_asof { clause.as_of() } else { clause.probe() }?;
         let (end, out) = (tokens.len() - clause.rest.len(), clause.out);
@@ -162,7 +160,7 @@ impl<'t> Clause<'t> {
             return Err(self.wrong("expected ON after a MATCH_CONDITION without parentheses"));
         }
         if is(self.peek(), "USING") {
-            return Err(self.wrong("an ASOF join takes ON, not USING"));
+            return Err(self.wrong("an ASOF join requires ON, not USING"));
         }
         if self.takes("ON") { self.write("AND", &[]) } else { Ok(()) }
     }
@@ -216,12 +214,12 @@ impl<'t> Clause<'t> {
             let mut behind = |word| self.expect(word).and_then(|()| self.offset_ms());
             let (from, to, step) = (behind("FROM")?, behind("TO")?, behind("STEP")?);
             if step <= 0 || to < from {
-                return Err(self.wrong("a RANGE goes up, by a STEP above 0"));
+                return Err(self.wrong("RANGE must be ascending, with a positive STEP"));
             }
             offsets.extend((from..=to).step_by(step as usize).take(OFFSETS_MAX + 1));
         }
         if offsets.len() > OFFSETS_MAX {
-            return Err(self.wrong(format!("a probe has at most {OFFSETS_MAX} offsets")));
+            return Err(self.wrong(format!("a probe can have at most {OFFSETS_MAX} offsets")));
         }
         Ok(offsets)
     }

@@ -99,13 +99,13 @@ pub(crate) fn split(source: &Substituted) -> (Vec<StatementTokens>, Vec<Diagnost
 fn open_quote(message: &str) -> Diagnostic {
     let message = message.to_ascii_lowercase();
     let (what, hint) = if message.contains("comment") {
-        ("a comment is never closed", "write */ at its end")
+        ("unterminated comment", "close it with */")
     } else if message.contains("identifier") || message.contains("delimiter") {
-        ("a quoted name is never closed", "write the closing quote; a quote inside a name is written twice")
+        ("unterminated quoted identifier", "add the closing quote; double a quote to include it in a name")
     } else if message.contains("string") {
-        ("a text in quotes is never closed", "write the closing ' ; a ' inside a text is written twice")
+        ("unterminated string literal", "add the closing quote; write '' for a quote inside a string")
     } else {
-        return Diagnostic::new(Code::Syntax, format!("this can't be read as SQL: {message}"));
+        return Diagnostic::new(Code::Syntax, format!("invalid SQL: {message}"));
     };
     Diagnostic::new(Code::Syntax, what).hint(hint)
 }
@@ -129,11 +129,11 @@ fn check_hints(tokens: &[TokenWithSpan], errors: &mut Vec<Diagnostic>) {
         match &token.token {
             Token::Whitespace(Whitespace::MultiLineComment(comment)) if comment.starts_with('+') => {
                 if !after_select && comment[1..].trim_start().to_ascii_uppercase().starts_with("OPTIONS") {
-                    let error = Diagnostic::new(Code::UnknownHint, "the hint OPTIONS is not supported");
-                    errors.push(error.at(span_of(token.span)).hint("put the options into the WITH (…) of CREATE TABLE"));
+                    let error = Diagnostic::new(Code::UnknownHint, "the OPTIONS hint is not supported");
+                    errors.push(error.at(span_of(token.span)).hint("put the options in the WITH clause of CREATE TABLE"));
                 } else if !after_select {
                     errors.push(
-                        Diagnostic::new(Code::UnknownHint, "a hint has its place right behind SELECT")
+                        Diagnostic::new(Code::UnknownHint, "a hint must come directly after SELECT")
                             .at(span_of(token.span))
                             .hint("write SELECT /*+ … */ …"),
                     );

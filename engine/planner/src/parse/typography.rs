@@ -8,17 +8,17 @@ use crate::error::{Code, Diagnostic};
 /// A character's name and its SQL equivalent.
 fn instead(c: char) -> Option<(&'static str, &'static str)> {
     Some(match c {
-        '‘' | '’' | '‚' | '‛' | '´' | '′' => ("a typographic quote", "write ' around texts"),
-        '“' | '”' | '„' | '‟' | '″' | '«' | '»' => ("a typographic quote", "write ' around texts, \" around names"),
-        '–' | '—' | '−' | '‒' | '―' => ("a typographic dash", "write - for minus, -- before a comment"),
-        '，' | '、' => ("a wide comma", "write ,"),
-        '；' => ("a wide semicolon", "write ;"),
-        '（' | '）' => ("a wide parenthesis", "write ( and )"),
-        '＝' => ("a wide equals sign", "write ="),
-        '≤' | '≥' | '≠' => ("a sign that SQL has not", "write <=, >= or <>"),
-        '×' => ("a sign that SQL has not", "write *"),
+        '‘' | '’' | '‚' | '‛' | '´' | '′' => ("a typographic quote", "use ' for strings"),
+        '“' | '”' | '„' | '‟' | '″' | '«' | '»' => ("a typographic quote", "use ' for strings and \" for names"),
+        '–' | '—' | '−' | '‒' | '―' => ("a typographic dash", "use - for minus and -- for comments"),
+        '，' | '、' => ("a full-width comma", "write ,"),
+        '；' => ("a full-width semicolon", "write ;"),
+        '（' | '）' => ("a full-width parenthesis", "write ( and )"),
+        '＝' => ("a full-width equals sign", "write ="),
+        '≤' | '≥' | '≠' => ("a mathematical symbol", "write <=, >= or <>"),
+        '×' => ("a mathematical symbol", "write *"),
         '\u{200B}'..='\u{200F}' | '\u{2060}' | '\u{FEFF}' | '\u{AD}' => {
-            ("an invisible character", "delete it, or type the line anew")
+            ("an invisible character", "delete it, or retype the line")
         }
         _ => return None,
     })
@@ -30,7 +30,7 @@ pub(crate) fn find(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
         let Token::Char(c) = token.token else { return None };
         let (what, hint) = instead(c)?;
         let shown = if what.contains("invisible") { String::new() } else { format!("{c} is ") };
-        let message = format!("{shown}{what} (U+{:04X}), which means nothing in SQL", u32::from(c));
+        let message = format!("{shown}{what} (U+{:04X}), which is not valid in SQL", u32::from(c));
         Some(Diagnostic::new(Code::Syntax, message).at(span_of(token.span)).hint(hint))
     })
 }
@@ -45,9 +45,9 @@ mod tests {
     #[test]
     fn what_editors_make_of_quotes_and_dashes_is_named_with_its_place() {
         for (text, at, hint) in [
-            ("SELECT * FROM t WHERE a = ‘x’", "‘", "write ' around texts"),
+            ("SELECT * FROM t WHERE a = ‘x’", "‘", "use ' for strings"),
             ("SELECT “Order ID” FROM t", "“", "\" around names"),
-            ("SELECT a – b FROM t", "–", "write - for minus"),
+            ("SELECT a – b FROM t", "–", "use - for minus"),
             ("SELECT a，b FROM t", "，", "write ,"),
             ("SELECT\u{FEFF} a FROM t", "\u{FEFF}", "delete it"),
         ] {

@@ -124,10 +124,10 @@ fn variable_name(rest: &str) -> Option<&str> {
 }
 
 fn unbound(name: &str, variables: &BTreeMap<String, String>) -> Diagnostic {
-    let error = Diagnostic::new(Code::UnboundVariable, format!("the variable ${{{name}}} has no value"));
+    let error = Diagnostic::new(Code::UnboundVariable, format!("variable ${{{name}}} is not set"));
     match closest(name, variables.keys().map(String::as_str)) {
         Some(near) => error.hint(format!("did you mean ${{{near}}}?")),
-        None => error.hint(format!("give it one with -D {name}=VALUE")),
+        None => error.hint(format!("set it with -D {name}=VALUE")),
     }
 }
 

@@ -135,7 +135,7 @@ impl<'a> Arguments<'a> {
                     ((*name).to_owned(), arg)
                 }
             };
-            let FunctionArgExpr::Expr(value) = value else { return Err(wrong("can't take *".to_owned())) };
+            let FunctionArgExpr::Expr(value) = value else { return Err(wrong("does not accept *".to_owned())) };
             let slot = match name.as_str() {
                 "DATA" => &mut found.data,
                 "TIMECOL" => &mut found.time,
@@ -146,14 +146,12 @@ impl<'a> Arguments<'a> {
                 "STEP" if window == "CUMULATE" => &mut found.step,
                 "OFFSET" if window != "SESSION" => &mut found.offset,
                 "PARTITION_KEYS" => {
-                    return Err(wrong(
-                        "takes no PARTITION BY: every row falls into the same windows; GROUP BY the keys".to_owned(),
-                    ));
+                    return Err(wrong("does not support PARTITION BY; put the keys in GROUP BY instead".to_owned()));
                 }
-                _ => return Err(wrong(format!("has no argument {name}"))),
+                _ => return Err(wrong(format!("has no argument named {name}"))),
             };
             if slot.replace(value).is_some() {
-                return Err(wrong(format!("has {name} twice")));
+                return Err(wrong(format!("has more than one argument {name}")));
             }
         }
         Ok(found)
@@ -161,11 +159,11 @@ impl<'a> Arguments<'a> {
 
     fn call(&self, alias: Option<TableAlias>) -> Result<WindowCall> {
         let missing = |what: &str| {
-            Diagnostic::new(Code::InvalidWindow, format!("{} has no {what}", self.window))
+            Diagnostic::new(Code::InvalidWindow, format!("{} is missing its {what}", self.window))
                 .at(self.span)
                 .hint(format!("write {}", signature(self.window)))
         };
-        let input = input(self.data.ok_or_else(|| missing("table to read"))?)?;
+        let input = input(self.data.ok_or_else(|| missing("input table"))?)?;
         let time_column = self.time.map(time_column).transpose()?.flatten();
         let size = self.length(self.size.ok_or_else(|| missing(if self.window == "SESSION" { "gap" } else { "size" }))?)?;
         let kind = match self.window {
@@ -174,7 +172,7 @@ impl<'a> Arguments<'a> {
             "HOP" => {
                 let slide = self.length(self.step.ok_or_else(|| missing("slide"))?)?;
                 if slide.micros > size.micros {
-                    return Err(Diagnostic::new(Code::InvalidWindow, format!("HOP slides by {slide}, further than its size of {size}: rows between would be in no window"))
+                    return Err(Diagnostic::new(Code::InvalidWindow, format!("HOP's slide of {slide} exceeds its size of {size}, so some rows would be in no window"))
                         .at(self.span)
                         .hint("the slide comes before the size: HOP(TABLE t, DESCRIPTOR(time), slide, size); or name them: SLIDE => …, SIZE => …"));
                 }
@@ -185,7 +183,7 @@ impl<'a> Arguments<'a> {
                 if step.micros > size.micros || size.micros % step.micros != 0 {
                     return Err(Diagnostic::new(
                         Code::InvalidWindow,
-                        format!("CUMULATE's size of {size} is no multiple of its step of {step}"),
+                        format!("CUMULATE's size of {size} is not a multiple of its step of {step}"),
                     )
                     .at(self.span)
                     .hint("the step comes before the size: CUMULATE(TABLE t, DESCRIPTOR(time), step, size)"));
@@ -214,10 +212,10 @@ impl<'a> Arguments<'a> {
         if length.months != 0 {
             return Err(Diagnostic::new(
                 Code::InvalidWindow,
-                format!("{}: a window can't be counted in months, which differ in length", self.window),
+                format!("{}: window lengths in months are not supported", self.window),
             )
             .at(span)
-            .hint("count in days or less"));
+            .hint("use days or a smaller unit"));
         }
         Ok(length)
     }
@@ -225,7 +223,7 @@ impl<'a> Arguments<'a> {
     fn length(&self, expr: &Expr) -> Result<Interval> {
         let length = self.constant(expr)?;
         if !length.is_positive() {
-            return Err(Diagnostic::new(Code::InvalidWindow, format!("{}: {length} is not longer than nothing", self.window))
+            return Err(Diagnostic::new(Code::InvalidWindow, format!("{}: {length} must be positive", self.window))
                 .at(span_of_node(expr).or(self.span)));
         }
         Ok(length)
@@ -242,9 +240,9 @@ fn input(expr: &Expr) -> Result<TableFactor> {
             None => TableFactor::Derived { lateral: false, subquery: query.clone(), alias: None, sample: None },
         }),
         Expr::Nested(inner) => input(inner),
-        _ => Err(Diagnostic::new(Code::InvalidWindow, format!("`{expr}` is no table"))
+        _ => Err(Diagnostic::new(Code::InvalidWindow, format!("`{expr}` is not a table"))
             .at(span_of_node(expr))
-            .hint("a window function reads TABLE name, or a query in parentheses")),
+            .hint("pass TABLE name, or a query in parentheses")),
     }
 }
 
@@ -275,7 +273,7 @@ fn nested(join: TableWithJoins) -> TableFactor {
 /// The time column: `DESCRIPTOR(ts)` or `ts`. `DESCRIPTOR()` leaves it unspecified.
 fn time_column(expr: &Expr) -> Result<Option<Ident>> {
     let wrong = || {
-        Diagnostic::new(Code::InvalidWindow, format!("`{expr}` is no time column"))
+        Diagnostic::new(Code::InvalidWindow, format!("`{expr}` is not a time column"))
             .at(span_of_node(expr))
             .hint("write DESCRIPTOR(column)")
     };

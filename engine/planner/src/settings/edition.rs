@@ -45,7 +45,7 @@ impl ExtensionOptions for Edition {
     }
 
     fn set(&mut self, key: &str, _value: &str) -> Result<()> {
-        Err(DataFusionError::Configuration(format!("there is no setting {key}")))
+        Err(DataFusionError::Configuration(format!("unknown setting {key}")))
     }
 
     fn entries(&self) -> Vec<ConfigEntry> {

@@ -44,7 +44,7 @@ impl JoinSettings {
             // As in Flink, a bare number is milliseconds.
             "table.exec.state.ttl" => self.state_ttl_us = ttl_us(&format!("{value} ms")).or_else(|_| ttl_us(value))?,
             "table.exec.state.ttl.retract" => self.retracts_state = switch()?,
-            _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a number above 0")?,
+            _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a positive integer")?,
         }
         Ok(())
     }

@@ -22,168 +22,168 @@ pub const SETTINGS: &[OptionSpec] = &[
         kind: OptionType::Text,
         default: Some("fail"),
         required: false,
-        doc: "What becomes of rows that can't be decoded or computed: fail, skip, or dead_letter(sink). A table's own 'on_error' wins.",
+        doc: "How to handle rows that cannot be decoded or computed: fail, skip, or dead_letter(sink). A table's 'on_error' option takes precedence.",
     },
     OptionSpec {
         key: "consistency",
         kind: OptionType::Choice(&["strict", "lenient"]),
         default: Some("strict"),
         required: false,
-        doc: "What becomes of the delete of a row that was never there. strict: the job fails; lenient: it is counted and has no effect.",
+        doc: "How to handle the delete of a row that was never inserted. strict: fail the job; lenient: count and ignore it.",
     },
     OptionSpec {
         key: "engine.mode",
         kind: OptionType::Choice(&["throughput", "latency"]),
         default: Some("throughput"),
         required: false,
-        doc: "throughput: ticks of 100 ms; latency: ticks of 5 ms.",
+        doc: "Preset for engine.tick. throughput: 100 ms; latency: 5 ms.",
     },
     OptionSpec {
         key: "engine.tick",
         kind: OptionType::Duration,
         default: None,
         required: false,
-        doc: "The time between epochs: how often updates come out and windows may close. 1 ms to 10 s.",
+        doc: "Time between epochs: how often updates are emitted and windows can close. 1 ms to 10 s.",
     },
     OptionSpec {
         key: "engine.memory",
         kind: OptionType::Bytes,
         default: None,
         required: false,
-        doc: "The bound on state in memory, over all cores. A job whose state is larger fails, unless there is a state.directory.",
+        doc: "Limit on in-memory state across all cores. A job that exceeds it fails unless state.directory is set.",
     },
     OptionSpec {
         key: "engine.aggregate-phases",
         kind: OptionType::Choice(&["auto", "one", "two"]),
         default: Some("auto"),
         required: false,
-        doc: "Whether rows of a GROUP BY are summed up on the core where they arrive first: auto does so on several cores where it pays.",
+        doc: "Whether GROUP BY pre-aggregates rows on each core before the exchange. auto: on several cores, when it is likely to help.",
     },
     OptionSpec {
         key: "engine.share-views",
         kind: OptionType::Choice(&["auto", "always", "never"]),
         default: Some("auto"),
         required: false,
-        doc: "Whether a view that aggregates or joins runs once for all its readers, not fitted to each one's columns and filters. auto: in jobs with a join, an OVER window or a Top-N.",
+        doc: "Whether a view that aggregates or joins runs once for all its readers instead of being optimized for each one. auto: in jobs with a join, an OVER window or a Top-N.",
     },
     OptionSpec {
         key: "explain.duration",
         kind: OptionType::Duration,
         default: Some("10 s"),
         required: false,
-        doc: "How long EXPLAIN ANALYZE reads input that doesn't end before.",
+        doc: "How long EXPLAIN ANALYZE runs if the input does not end first.",
     },
     OptionSpec {
         key: "join.cross.max-rows",
         kind: OptionType::Integer,
         default: Some("10000"),
         required: false,
-        doc: "A join without an equality compares each row with each. The job fails when both of its sides have more rows than this.",
+        doc: "Row limit for joins without an equality condition, which compare every pair of rows. The job fails when both sides exceed it.",
     },
     OptionSpec {
         key: "join.state-ttl",
         kind: OptionType::Duration,
         default: None,
         required: false,
-        doc: "For how long a regular join keeps a row, in the job's time. The hint STATE_TTL wins. Left out: table.exec.state.ttl; 0: until the row is deleted.",
+        doc: "How long a regular join keeps a row, in the job's time. A STATE_TTL hint takes precedence. Default: table.exec.state.ttl; 0: until the row is deleted.",
     },
     OptionSpec {
         key: "join.state-ttl.retract",
         kind: OptionType::Bool,
         default: Some("true"),
         required: false,
-        doc: "Whether a join retracts the results of a row that expires. false: they stay, as in Flink.",
+        doc: "Whether a join retracts the results of an expired row. false: keep them, as Flink does.",
     },
     OptionSpec {
         key: "source.project",
         kind: OptionType::Bool,
         default: Some("true"),
         required: false,
-        doc: "Sources build only the columns and rows that the job reads. false: all of them, to measure what that saves.",
+        doc: "Whether sources decode only the columns and rows that the job reads. Set to false to measure the saving.",
     },
     OptionSpec {
         key: "state.directory",
         kind: OptionType::Text,
         default: None,
         required: false,
-        doc: "A directory for state that doesn't fit in memory: pages of it are written there and read back when their keys come. Scratch of the running job, emptied at its start and end. In a cluster it is below the pod's volume unless it begins with a slash.",
+        doc: "Directory for state that does not fit in memory. It is scratch space, emptied when the job starts and ends. In a cluster, a relative path is on the pod's volume.",
     },
     OptionSpec {
         key: "state.io_uring",
         kind: OptionType::Bool,
         default: Some("true"),
         required: false,
-        doc: "Whether io_uring is tried for state.directory; false, and where the system refuses it: threads read and write.",
+        doc: "Whether to use io_uring for state.directory. If false or unavailable, threads do the I/O.",
     },
     OptionSpec {
         key: "checkpoint.directory",
         kind: OptionType::Text,
         default: None,
         required: false,
-        doc: "A directory for checkpoints: after a crash, or when it is started again, the job goes on from the last one. In a cluster it is below the pod's volume unless it begins with a slash. Left out: the job begins anew at each start.",
+        doc: "Directory for checkpoints. After a crash or restart, the job resumes from the latest one. In a cluster, a relative path is on the pod's volume. If unset, the job starts from scratch each time.",
     },
     OptionSpec {
         key: "checkpoint.interval",
         kind: OptionType::Duration,
         default: Some("10 s"),
         required: false,
-        doc: "How long from one checkpoint to the next, which is how much is computed again after a crash at most. 10 ms to 1 d. Sinks that show rows once show them at checkpoints.",
+        doc: "Time between checkpoints, which bounds the work repeated after a crash. 10 ms to 1 d. Exactly-once sinks publish their rows at checkpoints.",
     },
     OptionSpec {
         key: "state.require_bound",
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Refuse a plan with a node whose state nothing bounds.",
+        doc: "Reject a plan in which any node has unbounded state.",
     },
     OptionSpec {
         key: "table.exec.sink.type-length-enforcer",
         kind: OptionType::Choice(&["error", "trim_pad", "ignore"]),
         default: Some("error"),
         required: false,
-        doc: "What becomes of a value that is longer than its column's VARCHAR(n), CHAR(n), VARBINARY(n) or BINARY(n). error: it is a bad row, of sources as of sinks; trim_pad: sinks cut it, and fill CHAR and BINARY up; ignore: it stays as it is, Flink's default.",
+        doc: "How to handle a value longer than its VARCHAR(n), CHAR(n), VARBINARY(n) or BINARY(n) column. error: treat the row as invalid, in sources and sinks; trim_pad: sinks truncate it, and pad CHAR and BINARY; ignore: keep it unchanged (Flink's default).",
     },
     OptionSpec {
         key: "table.local-time-zone",
         kind: OptionType::Text,
         default: Some("UTC"),
         required: false,
-        doc: "The zone on whose clock a TIMESTAMP_LTZ is read and written: by HOUR, EXTRACT, DATE_FORMAT, FLOOR … TO, casts, windows over it. A name as 'Europe/Berlin', or a difference as '+02:00'.",
+        doc: "Time zone in which TIMESTAMP_LTZ values are interpreted by HOUR, EXTRACT, DATE_FORMAT, FLOOR … TO, casts and windows. A name such as 'Europe/Berlin', or an offset such as '+02:00'.",
     },
     OptionSpec {
         key: "table.exec.source.cdc-events-duplicate",
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Whether topics in a format of changes may repeat them, as Debezium does after a crash. The job then keeps the last row of each PRIMARY KEY.",
+        doc: "Whether changelog topics may contain duplicate events, as after a Debezium crash. The job then keeps the last row of each PRIMARY KEY.",
     },
     OptionSpec {
         key: "table.exec.source.idle-timeout",
         kind: OptionType::Duration,
         default: Some("0"),
         required: false,
-        doc: "`scan.watermark.idle-timeout` of all tables that don't set it; 0: never.",
+        doc: "Default `scan.watermark.idle-timeout` for all tables. 0: never.",
     },
     OptionSpec {
         key: "table.exec.state.ttl",
         kind: OptionType::Duration,
         default: Some("0"),
         required: false,
-        doc: "For how long GROUP BY, Top-N, deduplication and OVER keep an idle key, and a regular join a row, in the job's time. The hint STATE_TTL and join.state-ttl win. 0: for ever.",
+        doc: "How long GROUP BY, Top-N, deduplication and OVER keep an idle key, and a regular join keeps a row, in the job's time. STATE_TTL hints and join.state-ttl take precedence. 0: forever.",
     },
     OptionSpec {
         key: "table.exec.state.ttl.retract",
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Whether the results of a key that expires are retracted. false: they stay, as in Flink. With table.exec.state.ttl it is also the default of join.state-ttl.retract.",
+        doc: "Whether the results of an expired key are retracted. false: keep them, as Flink does. If table.exec.state.ttl is set, this is also the default of join.state-ttl.retract.",
     },
     OptionSpec {
         key: "time.max_future",
         kind: OptionType::Duration,
         default: None,
         required: false,
-        doc: "Refuse rows whose event time is further ahead of the present than this: one wrong row could close all windows.",
+        doc: "Reject rows whose event time is further than this in the future, so that one wrong timestamp cannot close all windows.",
     },
 ];
 
@@ -342,12 +342,12 @@ impl Settings {
         let code = if span.is_some() { Code::UnsupportedSetting } else { Code::UnknownConfig };
         let Some(spec) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(key)) else {
             let keys: Vec<&str> = SETTINGS.iter().map(|s| s.key).collect();
-            return Err(Diagnostic::new(code, format!("there is no setting '{key}'"))
+            return Err(Diagnostic::new(code, format!("unknown setting '{key}'"))
                 .at(span)
-                .hint(format!("there are: {}", keys.join(", "))));
+                .hint(format!("available: {}", keys.join(", "))));
         };
         let wrong = |expected: &str| {
-            Diagnostic::new(Code::InvalidConfig, format!("the setting '{}' must be {expected}, not '{value}'", spec.key)).at(span)
+            Diagnostic::new(Code::InvalidConfig, format!("setting '{}' must be {expected}, not '{value}'", spec.key)).at(span)
         };
         match spec.key {
             "on_error" => self.on_error = OnError::parse(value).ok_or_else(|| wrong("fail, skip or dead_letter(sink)"))?,

@@ -176,7 +176,7 @@ impl<'t> Builder<'t> {
                 let leaf = scan
                     .source
                     .downcast_ref::<Leaf>()
-                    .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is no table of the job", scan.table_name)))?
+                    .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not a table of this job", scan.table_name)))?
                     .clone();
                 let stream = match leaf.kind {
                     LeafKind::Table => self.source(&leaf.name)?,
@@ -235,15 +235,15 @@ impl<'t> Builder<'t> {
             LogicalPlan::Sort(sort) => sort::sort(self, sort, emission),
             LogicalPlan::Limit(limit) => top_n::limit(self, limit, emission),
             LogicalPlan::RecursiveQuery(_) => {
-                Err(self.unsupported(Code::Unsupported, "WITH RECURSIVE can't be run", "there is no other way yet"))
+                Err(self.unsupported(Code::Unsupported, "WITH RECURSIVE is not supported", "jobs cannot run recursive queries"))
             }
             LogicalPlan::Subquery(_) => {
-                Err(self.unsupported(Code::UnsupportedJoin, "LATERAL can't be run here", "write a join with ON"))
+                Err(self.unsupported(Code::UnsupportedJoin, "LATERAL is not supported here", "write a join with ON"))
             }
             _ => Err(self.unsupported(
                 Code::Unsupported,
-                "a part of this statement can't be run",
-                "docs/guide/sql.md says what a query may be made of",
+                "this statement uses an unsupported construct",
+                "see docs/guide/sql.md for the supported SQL",
             )),
         }
     }
@@ -251,7 +251,7 @@ impl<'t> Builder<'t> {
     pub(crate) fn over(&self) -> Diagnostic {
         self.unsupported(
             Code::UnsupportedOver,
-            "an OVER window can only stand in SELECT, QUALIFY and ORDER BY",
+            "window functions are only allowed in SELECT, QUALIFY and ORDER BY",
             "compute it in a subquery",
         )
     }
@@ -271,8 +271,8 @@ impl<'t> Builder<'t> {
             if volatile {
                 return Err(self.unsupported(
                     Code::NonDeterministic,
-                    "a function that is not deterministic (now(), random(), uuid()) is computed over rows that may be retracted",
-                    "compute it before the aggregation, over the rows as they arrive",
+                    "cannot apply a non-deterministic function (now(), random(), uuid()) to rows that may be retracted",
+                    "call it on the input rows, before the aggregation",
                 ));
             }
         }

@@ -79,8 +79,8 @@ fn fixed(interval: interval::Interval, span: Span, clause: &str) -> crate::error
     }
     Err(crate::error::Diagnostic::new(
         crate::error::Code::InvalidArgument,
-        format!("{clause} takes a span above 0, without months, not {interval}"),
+        format!("{clause} requires a positive interval without months, got {interval}"),
     )
     .at(span)
-    .hint("write for example INTERVAL '30' SECOND"))
+    .hint("for example, INTERVAL '30' SECOND"))
 }

@@ -102,8 +102,8 @@ pub(crate) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Res
     }
     Err(builder.unsupported(
         Code::Unsupported,
-        "'table.exec.state.ttl' would give this subquery wrong values: it keeps groups that must not expire",
-        "write it as a join with GROUP BY, or use the hint STATE_TTL where state may expire",
+        "'table.exec.state.ttl' would make this subquery return wrong values, because its groups must not expire",
+        "rewrite it as a join with GROUP BY, or use STATE_TTL hints on the state that may expire",
     ))
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn check_hints(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<(
     }
     Err(builder.unsupported(
         Code::Unsupported,
-        "the hint STATE_TTL has no effect here: what reads its table has no keys that can expire",
-        "put it into a SELECT with a join, GROUP BY or PARTITION BY; windows forget their rows without it",
+        "the STATE_TTL hint has no effect here: no operator that reads its table keeps keyed state",
+        "move it to a SELECT with a join, GROUP BY or PARTITION BY; windows release their state without it",
     ))
 }

@@ -86,10 +86,10 @@ pub(crate) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, spa
     builder.late.steps.extend(own.iter().cloned());
     let steps = steps_before(builder, last);
     let Some(first) = own.first().map(|(node, _)| node).or(steps.first()) else {
-        return Err(Diagnostic::new(Code::EmitNotPossible, "LATE DATA TO has no effect: no row is late for this query")
+        return Err(Diagnostic::new(Code::EmitNotPossible, "LATE DATA TO has no effect: this query has no late rows")
             .at(span)
             .hint(
-                "rows are late for windows, joins by time and orders by event time; a stream needs the clause in its own query",
+                "only windows, time joins and sorts by event time have late rows; a stream needs the clause in its own query",
             ));
     };
     let can_fill = |field: &Field| steps.iter().any(|step| has_column(&builder.late.steps[step], field));

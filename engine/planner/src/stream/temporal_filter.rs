@@ -62,8 +62,8 @@ pub(crate) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
         else {
             return Err(builder.unsupported(
                 Code::Unsupported,
-                &format!("nothing tells when `{}` becomes true or false for a row", spell(condition, stream.names())),
-                "put the row's time on one side and the present on the other, as in ts > now() - INTERVAL '1' HOUR; of conditions joined by OR, only one may read the clock or be random",
+                &format!("cannot determine when `{}` becomes true or false for a row", spell(condition, stream.names())),
+                "compare the row's time with the current time, as in ts > now() - INTERVAL '1' HOUR; only one branch of an OR may read the clock or be random",
             ));
         };
         all.extend(found);

@@ -21,7 +21,7 @@ impl Builder<'_> {
         let input = self.build(&node.input, &Emission::default())?;
         let mut input = if input.window.is_some() { self.materialize(input)? } else { input };
         let Some(time) = plain_column(&node.time).and_then(|c| input.schema.maybe_index_of_column(c)) else {
-            return Err(Diagnostic::new(Code::Internal, "a window's time column is gone").at(node.span));
+            return Err(Diagnostic::new(Code::Internal, "the window's time column is missing").at(node.span));
         };
         let role = input.roles[time];
         let is_processing = match role {
@@ -33,7 +33,7 @@ impl Builder<'_> {
                 let is_joined =
                     self.upstream(input.node, |_| true).iter().any(|at| matches!(self.infos[*at].kind, "Join" | "CrossJoin"));
                 let hint = if role == TimeRole::None && is_joined {
-                    "no column is event time behind a regular join: use an interval, window, temporal or lookup join".into()
+                    "a regular join does not preserve event time; use an interval, window, temporal or lookup join".into()
                 } else if role == TimeRole::None {
                     format!("declare WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND in its CREATE TABLE, or use PROCTIME()")
                 } else {
@@ -41,7 +41,7 @@ impl Builder<'_> {
                 };
                 return Err(Diagnostic::new(
                     Code::NoTimeAttribute,
-                    format!("`{name}` is no time column: nothing says when a window is complete"),
+                    format!("`{name}` is not a time attribute, so its windows would never close"),
                 )
                 .at(node.span)
                 .hint(hint));

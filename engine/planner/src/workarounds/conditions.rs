@@ -18,8 +18,8 @@ pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
             for key in &aggregate.group_expr {
                 if key.exists(|part| Ok(matches!(part, Expr::AggregateFunction(_))))? {
                     return Err(external(
-                        Diagnostic::new(Code::NotGrouped, "an aggregate function can't stand in GROUP BY")
-                            .hint("aggregate in a subquery first, and group what it gives"),
+                        Diagnostic::new(Code::NotGrouped, "aggregate functions are not allowed in GROUP BY")
+                            .hint("aggregate in a subquery, then group its result"),
                     ));
                 }
             }
@@ -40,9 +40,9 @@ pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
                         return Err(external(
                             Diagnostic::new(
                                 Code::UnsupportedJoin,
-                                "an aggregate in a subquery reads only columns of the outer query",
+                                "an aggregate in a subquery cannot refer only to columns of the outer query",
                             )
-                            .hint("compute it as a column of the outer query first, in FROM"),
+                            .hint("compute it in the outer query's FROM clause"),
                         ));
                     }
                     Expr::AggregateFunction(call) => {
@@ -65,7 +65,7 @@ fn condition(expr: &Expr, schema: &DFSchema) -> Result<()> {
         Ok(DataType::Boolean | DataType::Null) | Err(_) => Ok(()),
         Ok(kind) => {
             let message = format!("a condition must be BOOLEAN, not {}", data_type_name(&kind));
-            Err(external(Diagnostic::new(Code::TypeMismatch, message).hint("compare it with something: column = value")))
+            Err(external(Diagnostic::new(Code::TypeMismatch, message).hint("write a comparison, such as column = value")))
         }
     }
 }

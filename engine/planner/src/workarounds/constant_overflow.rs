@@ -95,8 +95,8 @@ fn constant(expr: &Expr) -> Result<Option<(i128, DataType)>> {
 }
 
 fn overflow(what: String, kind: &DataType) -> DataFusionError {
-    let what = format!("{what} is out of the range of {}", data_type_name(kind));
-    external(Diagnostic::new(Code::Overflow, what).hint("cast one side to a wider type, such as DECIMAL(38, 0)"))
+    let what = format!("{what} is out of range for {}", data_type_name(kind));
+    external(Diagnostic::new(Code::Overflow, what).hint("cast one operand to a wider type, such as DECIMAL(38, 0)"))
 }
 
 fn fits(value: i128, kind: &DataType) -> bool {

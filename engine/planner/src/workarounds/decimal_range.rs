@@ -40,8 +40,8 @@ fn fits(value: i128) -> bool {
 
 fn too_long() -> datafusion::common::DataFusionError {
     external(
-        Diagnostic::new(Code::Overflow, format!("a DECIMAL has more than {DIGITS_MAX} digits"))
-            .hint("cast to a DECIMAL with fewer digits before, or to DOUBLE"),
+        Diagnostic::new(Code::Overflow, format!("DECIMAL result exceeds {DIGITS_MAX} digits"))
+            .hint("first cast the operands to a DECIMAL with fewer digits, or to DOUBLE"),
     )
 }
 

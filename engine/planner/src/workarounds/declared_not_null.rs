@@ -54,7 +54,7 @@ pub(crate) fn answer(plan: LogicalPlan) -> Result<LogicalPlan> {
         Ok(match expr {
             Expr::ScalarFunction(call) if call.func.inner().as_ref().is::<Asked>() => match call.args.into_iter().next() {
                 Some(inner) => Transformed::yes(inner),
-                None => return Err(DataFusionError::Internal("a question without an operand".into())),
+                None => return Err(DataFusionError::Internal("missing argument".into())),
             },
             other => Transformed::no(other),
         })

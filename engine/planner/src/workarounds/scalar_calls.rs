@@ -17,11 +17,11 @@ pub(crate) fn check(syntax: &impl Visit, is_scalar: impl Fn(&str) -> bool) -> Re
             && is_scalar(&names::last(&call.name).to_ascii_lowercase())
         {
             let code = if call.over.is_some() { Code::UnsupportedOver } else { Code::InvalidArgument };
-            let what = format!("`{}` takes no {clause}: it is no aggregate or window function", call.name);
+            let what = format!("`{}` does not support {clause}: it is not an aggregate or window function", call.name);
             return ControlFlow::Break(
                 Diagnostic::new(code, what)
                     .at(names::span(&call.name))
-                    .hint("write the clause at the aggregate that it belongs to"),
+                    .hint("move the clause to the aggregate function that it belongs to"),
             );
         }
         ControlFlow::Continue(())

@@ -108,7 +108,7 @@ fn versions_may_be_compared_with_the_clock_except_in_an_or() {
     }
     for (from, time) in [("u", "a.ts"), ("u", "PROCTIME()"), ("c", "a.ts"), (latest, "a.ts")] {
         let result = super::plan(&sql(from, "id <> 2 OR ts > now()", time), &super::PlanOptions::default());
-        assert!(result.is_err_and(|error| error.to_string().contains("filtered by the present time")), "{from}, {time}");
+        assert!(result.is_err_and(|error| error.to_string().contains("filtered by the current time")), "{from}, {time}");
     }
 }
 

@@ -234,10 +234,10 @@ impl Cutter<'_> {
         let input = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: schema.clone() });
         let plan = LogicalPlan::Projection(Projection::try_new(vec![expr.alias("value")], Arc::new(input))?);
         let LogicalPlan::Projection(done) = bind::resolve_types(plan, self.config, self.zone)? else {
-            return Err(DataFusionError::Internal("a projection was analyzed and is none".into()));
+            return Err(DataFusionError::Internal("expected a projection after analysis".into()));
         };
         let field = done.schema.field(0).clone();
-        let expr = done.expr.into_iter().next().ok_or_else(|| DataFusionError::Internal("a step is gone".into()))?;
+        let expr = done.expr.into_iter().next().ok_or_else(|| DataFusionError::Internal("missing step".into()))?;
         Ok((expr.unalias(), field))
     }
 

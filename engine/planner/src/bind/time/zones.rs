@@ -45,10 +45,10 @@ fn refuse_zone_pattern(function: &str, pattern: Option<&Expr>) -> Result<()> {
     if !pattern_says_zone(text) {
         return Ok(());
     }
-    let message = format!("{function}: the pattern '{text}' writes a time zone, which can only be UTC");
+    let message = format!("{function}: the pattern '{text}' prints a time zone, which is only supported in UTC");
     Err(external(
         Diagnostic::new(Code::Unsupported, message)
-            .hint("leave the zone out of the pattern, or SET 'table.local-time-zone' = 'UTC'"),
+            .hint("remove the zone from the pattern, or SET 'table.local-time-zone' = 'UTC'"),
     ))
 }
 

@@ -131,7 +131,7 @@ impl Planner<'_> {
                 if let StateBound::Keys(how) = &info.bound {
                     refused.extend(info.statement);
                     errors.push(
-                        Diagnostic::new(Code::UnboundedState, format!("the state of {} has no bound: {how}", info.name))
+                        Diagnostic::new(Code::UnboundedState, format!("the state of {} is unbounded: {how}", info.name))
                             .at(info.statement.unwrap_or(whole))
                             .hint(format!("{}, or SET 'state.require_bound' = 'false'", how_to_bound(info.kind))),
                     );
@@ -187,10 +187,10 @@ fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::co
 fn how_to_bound(operator: &str) -> &'static str {
     match operator {
         "Join" | "CrossJoin" => {
-            "join on the window_end of both sides or on b.ts BETWEEN a.ts AND a.ts + INTERVAL …, give it a time to live"
+            "join on the window_end of both sides or on b.ts BETWEEN a.ts AND a.ts + INTERVAL …, set a state TTL"
         }
-        "GroupAggregate" | "Distinct" | "DistinctCount" => "add a window's window_end to GROUP BY, give it a time to live",
-        "TopN" | "Deduplicate" | "FirstRows" => "add a window's window_end to PARTITION BY, give it a time to live",
-        _ => "bound it by a window, an interval or a time to live",
+        "GroupAggregate" | "Distinct" | "DistinctCount" => "add window_end to GROUP BY, set a state TTL",
+        "TopN" | "Deduplicate" | "FirstRows" => "add window_end to PARTITION BY, set a state TTL",
+        _ => "bound it with a window, an interval or a state TTL",
     }
 }

@@ -184,13 +184,13 @@ impl Planner<'_> {
                     return Err(Diagnostic::new(
                         Code::Unsupported,
                         format!(
-                            "column `{}` of `{}`: a length inside a ROW, ARRAY or MAP can't be kept",
+                            "column `{}` of `{}`: length limits inside a ROW, ARRAY or MAP are not supported",
                             column.field.name(),
                             def.name
                         ),
                     )
                     .at(column.span)
-                    .hint("write STRING or BYTES there, or SET 'table.exec.sink.type-length-enforcer' = 'ignore' before"));
+                    .hint("use STRING or BYTES there, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
                 }
                 let planned = PlannedTable::new(&self.session, def.clone())?;
                 if planned.def.options.text("connector").is_some() {
@@ -212,7 +212,7 @@ impl Planner<'_> {
                         return Ok(());
                     }
                     if !create.or_replace {
-                        return Err(Diagnostic::new(Code::DuplicateName, format!("there is a function `{name}` already"))
+                        return Err(Diagnostic::new(Code::DuplicateName, format!("function `{name}` already exists"))
                             .at(names::span(&create.name))
                             .hint("choose another name, or write CREATE OR REPLACE FUNCTION"));
                     }
@@ -251,12 +251,9 @@ impl Planner<'_> {
             StatementKind::Drop(drop) if drop.kind == DropKind::Function => {
                 let name = names::last(&drop.name);
                 if !self.session.unname_function(&name) && !drop.if_exists {
-                    return Err(Diagnostic::new(
-                        Code::UnknownFunction,
-                        format!("CREATE FUNCTION has not made a function `{name}`"),
-                    )
-                    .at(names::span(&drop.name))
-                    .hint("built-in functions can't be dropped; DROP FUNCTION IF EXISTS skips a name that is not there"));
+                    return Err(Diagnostic::new(Code::UnknownFunction, format!("user-defined function `{name}` does not exist"))
+                        .at(names::span(&drop.name))
+                        .hint("built-in functions cannot be dropped; use DROP FUNCTION IF EXISTS to ignore a missing one"));
                 }
                 Ok(())
             }
@@ -264,9 +261,9 @@ impl Planner<'_> {
                 if let Some(name) = self.catalog.key(&drop.name)?
                     && let Some(reader) = self.user_of(&name)
                 {
-                    let message = format!("`{name}` can't be dropped: {reader} needs it");
+                    let message = format!("cannot drop `{name}`: {reader} depends on it");
                     return Err(Diagnostic::new(Code::StillInUse, message).at(names::span(&drop.name)).hint(
-                        "all statements of a script are one job, which starts when all of them are read: drop first what needs it, or leave the DROP out",
+                        "all statements of a script run together as one job; drop the dependent object first, or remove the DROP",
                     ));
                 }
                 if let Some(name) = self.catalog.drop(drop)? {
@@ -298,9 +295,9 @@ impl Planner<'_> {
                 self.session.set_zone(self.settings.zone);
             }
             Some(set) => {
-                return Err(Diagnostic::new(Code::Unsupported, "RESET of one key can't be done")
+                return Err(Diagnostic::new(Code::Unsupported, "RESET of a single setting is not supported")
                     .at(set.key_span)
-                    .hint("SET it to its default"));
+                    .hint("use SET with the default value"));
             }
         }
         Ok(())
@@ -308,8 +305,8 @@ impl Planner<'_> {
 
     fn explain(&mut self, explain: &Explain) -> Result<()> {
         if explain.analyze && self.program.is_some() {
-            return Err(Diagnostic::new(Code::Unsupported, "EXPLAIN ANALYZE can't be run in a pipeline")
-                .hint("use `tiderace run`; Pipeline::progress tells the rows and the state of each node"));
+            return Err(Diagnostic::new(Code::Unsupported, "EXPLAIN ANALYZE is not supported in a Pipeline")
+                .hint("use `tiderace run`, or Pipeline::progress for each node's row counts and state size"));
         }
         let format = match explain.format {
             ast::ExplainFormat::Text => ExplainFormat::Text,
@@ -385,7 +382,7 @@ impl Planner<'_> {
                 let mut errors = self.errors;
                 if errors.is_empty() {
                     // Every error was suppressed as a consequence of another. Never fail silently.
-                    errors.push(Diagnostic::new(Code::Internal, "the job can't be planned").at(whole));
+                    errors.push(Diagnostic::new(Code::Internal, "cannot plan the job").at(whole));
                 }
                 errors.sort_by_key(|error| error.span.map_or(usize::MAX, |span| span.start));
                 errors.dedup();

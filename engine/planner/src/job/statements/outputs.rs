@@ -51,7 +51,7 @@ impl Planner<'_> {
         if needs_window && !is_final_join && !reaches_window(&output.plan) && !rank::heeds(&output.plan, &stream, &emission) {
             return Err(Diagnostic::new(
                 Code::EmitNotPossible,
-                "this EMIT clause needs an aggregation over a window, and the query has none",
+                "this EMIT clause requires a window aggregation, but the query has none",
             )
             .at(output.emit.mode.as_ref().map_or(output.span, |m| m.span))
             .hint("group by the window_start and window_end of TUMBLE, HOP or CUMULATE"));
@@ -166,10 +166,10 @@ impl Planner<'_> {
             let Some(found) = found.cloned() else {
                 return Err(Diagnostic::new(
                     Code::UnknownTable,
-                    format!("on_error = dead_letter({name}): there is no table `{name}`"),
+                    format!("on_error = dead_letter({name}): table `{name}` does not exist"),
                 )
                 .at(whole)
-                .hint("create it with columns among: origin STRING, position BIGINT, code STRING, message STRING, raw STRING"));
+                .hint("create it with any of these columns: origin STRING, position BIGINT, code STRING, message STRING, raw STRING"));
             };
             let target = self.target(&found, sinks)?;
             let span = self.tables.get(&found).map_or(whole, |t| t.def.span);
@@ -188,7 +188,7 @@ impl Planner<'_> {
             let planned = self
                 .tables
                 .get(name)
-                .ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("`{name}` is no table that can be written")))?;
+                .ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("`{name}` is not a writable table")))?;
             sinks.insert(name.to_owned(), Target::table(planned, self.program)?);
         }
         Ok(&sinks[name])
@@ -235,10 +235,10 @@ fn own_columns(
     let schema = display_schema(stream);
     let connector_name = options.required("connector").map_err(|e| table::in_table(e, name, span))?;
     let spec = options.connectors().connector(connector_name).map(Connector::spec).ok_or_else(|| {
-        Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{connector_name}'")).at(options.span("connector"))
+        Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{connector_name}'")).at(options.span("connector"))
     })?;
     let make = spec.sink.ok_or_else(|| {
-        Diagnostic::new(Code::InvalidOption, format!("`{name}` can't be written: the connector '{}' is only a source", spec.name))
+        Diagnostic::new(Code::InvalidOption, format!("cannot write to `{name}`: connector '{}' only supports reading", spec.name))
             .at(span)
     })?;
     let table = TableSpec {
@@ -277,6 +277,6 @@ fn print_sink(schema: &SchemaRef, span: Span) -> Result<SinkRef> {
     };
     let print = connector("print")
         .and_then(|spec| spec.sink)
-        .ok_or_else(|| Diagnostic::new(Code::Internal, "there is no connector 'print'").at(span))?;
+        .ok_or_else(|| Diagnostic::new(Code::Internal, "connector 'print' is missing").at(span))?;
     print(&table)
 }

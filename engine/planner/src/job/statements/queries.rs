@@ -117,7 +117,7 @@ impl Planner<'_> {
     pub(crate) fn insert(&self, insert: &Insert) -> Result<Output> {
         let def = self.catalog.sink(&insert.table)?;
         let planned = self.tables.get(&def.name).ok_or_else(|| {
-            Diagnostic::new(Code::UnknownTable, format!("`{}` is no table that can be written", def.name)).at(insert.span)
+            Diagnostic::new(Code::UnknownTable, format!("`{}` is not a writable table", def.name)).at(insert.span)
         })?;
         let target = Target::table(planned, self.program)?;
         let columns = if insert.columns.is_empty() {
@@ -126,11 +126,11 @@ impl Planner<'_> {
             let mut columns = Vec::new();
             for ident in &insert.columns {
                 let at = names::position(ident, target.schema.fields().iter().map(|f| f.name().as_str())).ok_or_else(|| {
-                    let message = format!("`{}` has no column `{}` that can be written", def.name, ident.value);
+                    let message = format!("`{}` has no writable column `{}`", def.name, ident.value);
                     Diagnostic::new(Code::UnknownColumn, message).at(tokens::span_of(ident.span))
                 })?;
                 if columns.contains(&at) {
-                    let message = format!("the column `{}` is named twice", ident.value);
+                    let message = format!("column `{}` is specified more than once", ident.value);
                     return Err(Diagnostic::new(Code::DuplicateName, message).at(tokens::span_of(ident.span)));
                 }
                 columns.push(at);

@@ -32,9 +32,9 @@ impl Planner<'_> {
         };
         let key = create.primary_key.iter().map(place).collect::<Result<Vec<_>>>()?;
         if !create.partitioned_by.is_empty() {
-            return Err(Diagnostic::new(Code::Unsupported, "CREATE SINK … AS with PARTITIONED BY can't be run yet")
+            return Err(Diagnostic::new(Code::Unsupported, "CREATE SINK … AS does not support PARTITIONED BY")
                 .at(span)
-                .hint("CREATE TABLE with columns and PARTITIONED BY, then INSERT INTO it"));
+                .hint("use CREATE TABLE with columns and PARTITIONED BY, then INSERT INTO it"));
         }
         self.catalog.reserve(&create.name, create.span)?;
         self.sinks_of_own_columns.insert(name, (create.options.clone(), key, create.span));
@@ -80,10 +80,10 @@ impl Planner<'_> {
         }
         let Some(old) = self.catalog.key(name)? else { return Ok(()) };
         if let Some(reader) = self.user_of(&old) {
-            let message = format!("`{old}` can't be replaced: {reader} needs it as it is");
+            let message = format!("cannot replace `{old}`: {reader} depends on it");
             return Err(Diagnostic::new(Code::StillInUse, message)
                 .at(names::span(name))
-                .hint("define it once, before what needs it, or give the new one another name"));
+                .hint("define it once before it is used, or give the new one another name"));
         }
         self.retire(&old);
         Ok(())
@@ -132,8 +132,11 @@ fn rename(plan: LogicalPlan, create: &CreateView) -> Result<LogicalPlan, datafus
     let width = plan.schema().fields().len();
     if width != create.columns.len() {
         return Err(external(
-            Diagnostic::new(Code::ColumnCount, format!("the query has {width} columns, the view names {}", create.columns.len()))
-                .at(create.span),
+            Diagnostic::new(
+                Code::ColumnCount,
+                format!("the query returns {width} columns, but the view lists {}", create.columns.len()),
+            )
+            .at(create.span),
         ));
     }
     let exprs: Vec<Expr> =

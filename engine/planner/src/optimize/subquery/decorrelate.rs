@@ -229,7 +229,7 @@ impl Outer<'_> {
     fn top_n(&mut self, limit: &Limit) -> Result<Flat> {
         let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (limit.get_skip_type()?, limit.get_fetch_type()?) else {
             return Err(unsupported(
-                "LIMIT and OFFSET of a subquery must be numbers",
+                "LIMIT and OFFSET in a subquery must be constants",
                 "compare row_number() with the value instead",
             ));
         };

@@ -77,8 +77,8 @@ impl Domain<'_> {
                 Ok(Keyed::new(LogicalPlan::Extension(Extension { node }), self.keys().len()))
             }
             _ => Err(unsupported(
-                "a subquery reads a column of the outer query below grouping sets, a time window or a join by time",
-                "compute that part for all keys, in a view, and join the view",
+                "a subquery cannot refer to the outer query below grouping sets, a time window or a time join",
+                "compute that part for all keys in a view, and join the view",
             )),
         }
     }

@@ -45,7 +45,10 @@ impl Outer<'_> {
             }
             (JoinType::Left, None) => is_there = conjunction(conditions),
             _ => {
-                return Err(unsupported("LATERAL goes with an inner or a LEFT join only", "write LEFT JOIN LATERAL (…) ON true"));
+                return Err(unsupported(
+                    "LATERAL is only supported in inner and LEFT joins",
+                    "write LEFT JOIN LATERAL (…) ON true",
+                ));
             }
         }
         match is_there {
@@ -75,8 +78,8 @@ impl Outer<'_> {
     pub(crate) fn unnest(&mut self, unnest: &Unnest, mut columns: Vec<Expr>, pads: bool) -> Result<Vec<Expr>> {
         if !unnest.struct_type_columns.is_empty() || unnest.list_type_columns.iter().any(|(_, list)| list.depth > 1) {
             return Err(unsupported(
-                "a subquery unnests a ROW or a list of lists of the outer query",
-                "write one UNNEST for each list, in FROM",
+                "a subquery cannot unnest a ROW or a nested array of the outer query",
+                "write one UNNEST in FROM for each array",
             ));
         }
         let mut lists: Vec<Column> = Vec::new();

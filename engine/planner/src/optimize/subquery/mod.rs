@@ -25,7 +25,7 @@ pub(crate) fn lower(plan: LogicalPlan) -> Result<LogicalPlan> {
         // DataFusion would take the left side's column, NULL or not.
         LogicalPlan::Join(Join {
             join_constraint: JoinConstraint::Using, join_type: JoinType::Right | JoinType::Full, ..
-        }) => Err(unsupported("a RIGHT or FULL join with USING or NATURAL can't be run here", "write its condition with ON")),
+        }) => Err(unsupported("a RIGHT or FULL join with USING or NATURAL is not supported here", "write its condition with ON")),
         other => predicates::as_joins(other, &fresh),
     })?;
     if outer_columns(&done.data)?.is_empty() {
@@ -40,7 +40,7 @@ pub(crate) fn lower(plan: LogicalPlan) -> Result<LogicalPlan> {
     })?;
     match outer_columns(&done.data)?.first() {
         Some(column) => Err(unsupported(
-            &format!("a subquery reads `{}`, which the outer query doesn't have at that place", column.name),
+            &format!("a subquery refers to `{}`, which is not available at that point of the outer query", column.name),
             "add the column to the outer query's GROUP BY",
         )),
         None => Ok(done.data),

@@ -50,8 +50,8 @@ pub(crate) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<L
             project(with_values(with_sorted_columns(node)?, fresh)?, columns)?
         }
         _ => {
-            let what = "a subquery can't stand in VALUES, LIMIT or the condition of a join by time";
-            return Err(unsupported(what, "compute it as a column first, in FROM"));
+            let what = "subqueries are not allowed in VALUES, LIMIT or the condition of a time join";
+            return Err(unsupported(what, "compute it as a column in FROM first"));
         }
     };
     Ok(Transformed::yes(plan))
@@ -139,7 +139,7 @@ fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
         JoinType::Left => (&join.left, &join.right),
         JoinType::Right => (&join.right, &join.left),
         _ => {
-            let what = "a subquery in ON may read both sides of an inner, LEFT or RIGHT join only";
+            let what = "a subquery in ON can refer to both sides only in an inner, LEFT or RIGHT join";
             return Err(unsupported(what, "write a LEFT JOIN, and add the other side's unmatched rows with UNION ALL"));
         }
     };
@@ -203,7 +203,7 @@ impl Outer<'_> {
             },
             _ => return Ok(None),
         };
-        let op = op.ok_or_else(|| unsupported("ALL can't be run with this operator", "write NOT EXISTS"))?;
+        let op = op.ok_or_else(|| unsupported("ALL is not supported with this operator", "write NOT EXISTS"))?;
         let value = self.values(value.as_ref().clone())?.data;
         let mut found = self.flatten(as_set(&subquery.subquery, false))?;
         let (member, mut unknown, mut nulls) = (only_column(&found)?, found.clone(), Vec::new());
@@ -268,8 +268,8 @@ fn only_column(subquery: &Flat) -> Result<Expr> {
     match subquery.columns.as_slice() {
         [one] => Ok(one.clone()),
         all => Err(external(
-            Diagnostic::new(Code::ColumnCount, format!("a subquery has {} columns where one is needed", all.len()))
-                .hint("select one, or compare several with EXISTS"),
+            Diagnostic::new(Code::ColumnCount, format!("the subquery returns {} columns, expected one", all.len()))
+                .hint("select one column, or compare several with EXISTS"),
         )),
     }
 }

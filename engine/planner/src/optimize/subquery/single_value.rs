@@ -41,10 +41,7 @@ impl ScalarUDFImpl for SingleValue {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [value, rows] = take_function_args(NAME, args.args)?;
         if rows.into_array(args.number_rows)?.as_primitive::<Int64Type>().iter().any(|rows| rows > Some(1)) {
-            return Err(external(Diagnostic::new(
-                Code::SubqueryRows,
-                "a subquery that stands for a value has more than one row",
-            )));
+            return Err(external(Diagnostic::new(Code::SubqueryRows, "a scalar subquery returned more than one row")));
         }
         Ok(value)
     }

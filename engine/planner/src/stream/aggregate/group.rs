@@ -159,14 +159,14 @@ fn check(builder: &Builder<'_>, emission: &Emission) -> Result<()> {
     let refuse = |what: String, hint: &str| Err(Diagnostic::new(Code::EmitNotPossible, what).at(builder.statement).hint(hint));
     if emission.mode == EmissionMode::OnWindowClose {
         return refuse(
-            "EMIT ON WINDOW CLOSE needs a window: a group of this query is never complete".into(),
-            "group by the window_start and window_end of TUMBLE, HOP or CUMULATE, or leave EMIT out",
+            "EMIT ON WINDOW CLOSE requires a window, but this GROUP BY has none".into(),
+            "group by the window_start and window_end of TUMBLE, HOP or CUMULATE, or remove EMIT",
         );
     }
     if emission.lateness_us > 0 {
         return refuse(
-            "ALLOW LATENESS needs a window: no row is late for a group without one".into(),
-            "group by a window, or leave the clause out",
+            "ALLOW LATENESS requires a window, but this GROUP BY has none".into(),
+            "group by a window, or remove the clause",
         );
     }
     Ok(())

@@ -45,11 +45,11 @@ impl Builder<'_> {
         }
         let width = all.len();
         if width > KEYS_MAX {
-            let what = format!("grouping sets of {width} keys can't be told apart");
+            let what = format!("the grouping sets have too many keys ({width})");
             return Err(self.unsupported(
                 Code::Unsupported,
                 &what,
-                &format!("name at most {KEYS_MAX} keys in all sets together"),
+                &format!("use at most {KEYS_MAX} different keys across all sets"),
             ));
         }
         let ids = set_ids(&all, &lists);
@@ -85,7 +85,7 @@ impl Builder<'_> {
             branches.push(branch);
         }
         let Some(schema) = branch_schema else {
-            return Err(self.unsupported(Code::InvalidArgument, "GROUPING SETS without a set", "name at least one"));
+            return Err(self.unsupported(Code::InvalidArgument, "GROUPING SETS is empty", "list at least one set"));
         };
         let mut united = self.union(branches, &schema)?;
         if ids.iter().any(|id| id & !mask != 0) {

@@ -40,15 +40,15 @@ impl Calls {
         for aggregate in aggregates {
             let plain = aggregate.clone().unalias_nested().data;
             let Expr::AggregateFunction(AggregateExpr { func, params }) = &plain else {
-                return Err(Diagnostic::new(Code::Internal, format!("{plain} is no aggregate")));
+                return Err(Diagnostic::new(Code::Internal, format!("{plain} is not an aggregate call")));
             };
             let AggregateFunctionParams { args, distinct, filter, order_by, null_treatment } = params;
             let Some(function) = AggregateFunction::from_name(func.name()) else {
                 let known: Vec<&str> = AggregateFunction::NAMES.iter().map(|(_, names)| names[0]).collect();
                 return Err(builder.unsupported(
                     Code::UnknownFunction,
-                    &format!("the aggregate function `{}` can't be run over a stream", func.name()),
-                    &format!("there are: {}", known.join(", ")),
+                    &format!("aggregate function `{}` is not supported in jobs", func.name()),
+                    &format!("available: {}", known.join(", ")),
                 ));
             };
             let mut column = |expr: &Expr| {
@@ -68,7 +68,7 @@ impl Calls {
                         return Err(builder.unsupported(
                             Code::InvalidArgument,
                             "the separator of string_agg must be a constant",
-                            "write it as 'text'",
+                            "use a string literal, such as ', '",
                         ));
                     }
                     _ => columns.push(column(arg)),

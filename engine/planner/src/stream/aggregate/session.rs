@@ -31,8 +31,8 @@ fn roles(id: WindowId) -> [TimeRole; 3] {
 fn changing(builder: &Builder<'_>) -> Diagnostic {
     builder.unsupported(
         Code::UnsupportedSession,
-        "session windows need rows that never change: a deleted row could split a session",
-        "make the sessions from the append-only table, or use TUMBLE, HOP or CUMULATE",
+        "session windows require append-only input, because a deleted row could split a session",
+        "compute the sessions over the append-only table, or use TUMBLE, HOP or CUMULATE",
     )
 }
 
@@ -46,7 +46,8 @@ fn input(builder: &mut Builder<'_>, node: &SessionTvf, session: Session) -> Resu
         Some(TimeRole::Processing) => true,
         Some(TimeRole::WindowTime(id)) => id.is_processing,
         _ => {
-            let what = format!("`{}` is no time column: nothing says when a session is over", spell(&node.time, input.names()));
+            let what =
+                format!("`{}` is not a time attribute, so its sessions would never close", spell(&node.time, input.names()));
             let hint = "declare WATERMARK FOR it in its CREATE TABLE, or use PROCTIME()";
             return Err(builder.unsupported(Code::NoTimeAttribute, &what, hint));
         }
@@ -96,8 +97,8 @@ pub(crate) fn assign(builder: &mut Builder<'_>, node: &SessionTvf, emission: &Em
     let Some(keys) = &node.keys else {
         return Err(builder.unsupported(
             Code::UnsupportedSession,
-            "GROUP BY SESSION can't be run with grouping sets, with a subquery in WHERE, or with its bounds inside an aggregate",
-            "read FROM SESSION(TABLE t PARTITION BY key, DESCRIPTOR(time), gap)",
+            "GROUP BY SESSION does not support grouping sets, a subquery in WHERE, or session bounds inside an aggregate",
+            "use FROM SESSION(TABLE t PARTITION BY key, DESCRIPTOR(time), gap)",
         ));
     };
     if emission.mode.shows_open_windows() || emission.lateness_us > 0 {

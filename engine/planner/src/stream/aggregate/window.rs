@@ -212,9 +212,9 @@ pub(crate) fn aggregate(
         }
         None => {
             let Some(bounds) = attached_bounds(&input, window.id) else {
-                return Err(Diagnostic::new(Code::InvalidWindow, "the input of GROUP BY has only the start of its window")
+                return Err(Diagnostic::new(Code::InvalidWindow, "cannot derive the end of this window from window_start")
                     .at(builder.statement)
-                    .hint("windows of days differ in length: group by window_end, too"));
+                    .hint("windows measured in days vary in length; add window_end to GROUP BY"));
             };
             exprs.extend(bounds);
             let bounds_at = names.len();

@@ -83,7 +83,7 @@ impl Fit {
                 Code::ValueTooLong,
                 format!("a value of {found} {unit} does not fit {}, {}", self.column, self.length),
             )
-            .hint("declare the column longer, or SET 'table.exec.sink.type-length-enforcer' = 'trim_pad'"),
+            .hint("declare a longer column, or SET 'table.exec.sink.type-length-enforcer' = 'trim_pad'"),
         )
     }
 }

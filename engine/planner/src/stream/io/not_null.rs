@@ -45,7 +45,7 @@ impl ScalarUDFImpl for NotNull {
             ColumnarValue::Scalar(scalar) => scalar.is_null(),
         };
         if has_null {
-            return Err(DataFusionError::Execution(format!("NULL in the column {}, which is NOT NULL", self.column)));
+            return Err(DataFusionError::Execution(format!("NULL value in NOT NULL column {}", self.column)));
         }
         Ok(value)
     }

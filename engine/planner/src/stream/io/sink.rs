@@ -69,7 +69,7 @@ impl Target {
         let make = spec.sink.ok_or_else(|| {
             Diagnostic::new(
                 Code::InvalidOption,
-                format!("`{}` can't be written: the connector '{}' is only a source", def.name, spec.name),
+                format!("cannot write to `{}`: connector '{}' only supports reading", def.name, spec.name),
             )
             .at(def.span)
         })?;
@@ -133,10 +133,10 @@ pub(crate) fn emit(builder: &mut Builder<'_>, stream: Stream, emission: &Emissio
             else {
                 return Err(Diagnostic::new(
                     Code::EmitNotPossible,
-                    "EMIT AFTER WATERMARK needs a column in the query's result that is still event time",
+                    "EMIT AFTER WATERMARK requires an event-time column in the query's result",
                 )
                 .at(builder.statement)
-                .hint("select the column that WATERMARK FOR names, as it is; behind a GROUP BY only a window's bounds are event time"));
+                .hint("select the watermark column unchanged; after GROUP BY, only window bounds are event time"));
             };
             let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
             let node = NodeId(builder.graph.nodes.len() as u32);
@@ -179,17 +179,17 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
     if given != columns.len() {
         return Err(Diagnostic::new(
             Code::ColumnCount,
-            format!("the query has {given} columns, `{}` takes {} ({})", target.name, columns.len(), names.join(", ")),
+            format!("the query returns {given} columns, but `{}` expects {} ({})", target.name, columns.len(), names.join(", ")),
         )
         .at(span)
-        .hint("select as many columns, in this order, or name the columns: INSERT INTO t (a, b)"));
+        .hint("select these columns in this order, or list the target columns: INSERT INTO t (a, b)"));
     }
     let mut exprs = Vec::new();
     let mut is_identity = true;
     for (at, field) in target.schema.fields().iter().enumerate() {
         let Some(from) = columns.iter().position(|c| *c == at) else {
             if !field.is_nullable() {
-                let message = format!("`{}`.`{}` is NOT NULL and gets no value", target.name, field.name());
+                let message = format!("no value for NOT NULL column `{}`.`{}`", target.name, field.name());
                 return Err(Diagnostic::new(Code::ColumnCount, message).at(span));
             }
             let null = ScalarValue::try_from(field.data_type()).map_err(|e| diagnose(&e, span))?;
@@ -208,7 +208,7 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
                 return Err(Diagnostic::new(
                     Code::TypeMismatch,
                     format!(
-                        "column {} of the query (`{}`, {}) does not fit `{}`.`{}`, {}",
+                        "column {} of the query (`{}`, {}) cannot be written to `{}`.`{}` of type {}",
                         from + 1,
                         have.name(),
                         data_type_name(have.data_type()),
@@ -218,7 +218,7 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
                     ),
                 )
                 .at(span)
-                .hint("write CAST(… AS …) if that is what you mean"));
+                .hint("add an explicit CAST(… AS …)"));
             }
             is_identity = false;
             let column = coercion::for_sink(column, have.data_type(), field.data_type());
@@ -342,7 +342,7 @@ fn changelog(stream: &Stream, target: &Target, emission: &Emission, span: Span) 
             if key.is_empty() {
                 return refuse(
                     format!(
-                        "{} gives rows by key, and neither `{}` nor the query's result has one",
+                        "{} requires a key, but neither `{}` nor the query's result has one",
                         emission.mode.sql(),
                         target.name
                     ),
@@ -353,19 +353,19 @@ fn changelog(stream: &Stream, target: &Target, emission: &Emission, span: Span) 
                 return Ok((ChangelogMode::Upsert, key));
             }
             refuse(
-                format!("`{}` ({}) can't take updates by key", target.name, target.connector),
-                "use a sink with a format for changes, such as 'format' = 'debezium-json', or EMIT ON WINDOW CLOSE",
+                format!("`{}` ({}) does not support upserts", target.name, target.connector),
+                "use a changelog format such as 'format' = 'debezium-json', or EMIT ON WINDOW CLOSE",
             )
         }
         _ if can(ChangelogMode::Retract) => Ok((ChangelogMode::Retract, key)),
         EmissionMode::Changes => refuse(
-            format!("`{}` ({}) can't take EMIT CHANGES, which retracts rows", target.name, target.connector),
-            "use a format for changes, such as 'format' = 'debezium-json', or EMIT ON WINDOW CLOSE",
+            format!("`{}` ({}) does not support EMIT CHANGES, which retracts rows", target.name, target.connector),
+            "use a changelog format such as 'format' = 'debezium-json', or EMIT ON WINDOW CLOSE",
         ),
         _ if can(ChangelogMode::Upsert) && !key.is_empty() => Ok((ChangelogMode::Upsert, key)),
         _ => refuse(
-            format!("the query's result changes, and `{}` ({}) only takes new rows", target.name, target.connector),
-            "use a format for changes, such as 'format' = 'debezium-json'; or group by a window, whose rows are final (EMIT ON WINDOW CLOSE)",
+            format!("the query updates or deletes rows, but `{}` ({}) is append-only", target.name, target.connector),
+            "use a changelog format such as 'format' = 'debezium-json', or group by a window, whose rows are final (EMIT ON WINDOW CLOSE)",
         ),
     }
 }
@@ -424,10 +424,10 @@ pub(crate) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, s
             let names: Vec<&str> = names.filter(|name| !name.starts_with("__")).collect();
             return Err(Diagnostic::new(
                 Code::ColumnCount,
-                format!("{what}: the column `{}` of `{}` is none of the rows' columns", field.name(), target.name),
+                format!("{what}: column `{}` of `{}` does not exist in the rows sent to it", field.name(), target.name),
             )
             .at(span)
-            .hint(format!("they have: {}", names.join(", "))));
+            .hint(format!("available columns: {}", names.join(", "))));
         };
         let have = stream.schema.field(at).data_type();
         let column = column_at(&stream.schema, at);
@@ -439,7 +439,7 @@ pub(crate) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, s
             return Err(Diagnostic::new(
                 Code::TypeMismatch,
                 format!(
-                    "{what}: `{}` is {}, `{}`.`{}` is {}",
+                    "{what}: `{}` is {}, but `{}`.`{}` is {}",
                     stream.schema.field(at).name(),
                     data_type_name(have),
                     target.name,

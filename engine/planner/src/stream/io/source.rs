@@ -78,7 +78,7 @@ pub(crate) fn build(builder: &mut Builder<'_>, name: &str) -> Result<Stream> {
     }
     let spec = connector_of(&planned.def)?;
     let make = spec.source.ok_or_else(|| {
-        Diagnostic::new(Code::InvalidOption, format!("`{name}` can't be read: the connector '{}' is only a sink", spec.name))
+        Diagnostic::new(Code::InvalidOption, format!("cannot read `{name}`: connector '{}' only supports writing", spec.name))
             .at(span)
     })?;
     let read: Vec<(usize, ColumnUsage)> = read.into_iter().collect();

@@ -20,7 +20,7 @@ pub(crate) fn key_of(def: &TableDef) -> Result<Option<&[usize]>> {
     let connector = def.options.text("connector").and_then(|name| def.options.connectors().connector(name));
     let Some(connector) = connector.filter(|connector| connector.gives_upserts(&def.options)) else { return Ok(None) };
     if def.primary_key.is_empty() {
-        let message = format!("table `{}`: '{}' gives rows by key, and the table has none", def.name, connector.spec().name);
+        let message = format!("table `{}`: connector '{}' requires a primary key", def.name, connector.spec().name);
         return Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span).hint("add PRIMARY KEY (…) NOT ENFORCED"));
     }
     Ok(Some(&def.primary_key))
@@ -40,9 +40,9 @@ pub(crate) fn key_of_planned(table: &PlannedTable) -> Result<Option<&[usize]>> {
     let lacks = match (is_topic, def.primary_key.is_empty()) {
         (true, false) => return Ok(Some(&def.primary_key)),
         (true, true) => "a PRIMARY KEY",
-        (false, _) => "a topic, which keeps the changes of a key in order",
+        (false, _) => "a topic, which preserves the order of each key's changes",
     };
-    let message = format!("table `{}`: 'table.exec.source.cdc-events-duplicate' needs {lacks}", def.name);
+    let message = format!("table `{}`: 'table.exec.source.cdc-events-duplicate' requires {lacks}", def.name);
     Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span))
 }
 

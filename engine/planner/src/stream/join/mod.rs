@@ -44,7 +44,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if condition.is_volatile() {
         return Err(builder.unsupported(
             Code::NonDeterministic,
-            "the condition of a join calls a function that is not deterministic (now(), random(), uuid())",
+            "a join condition cannot call a non-deterministic function (now(), random(), uuid())",
             "compute it as a column of one side, in a subquery",
         ));
     }
@@ -288,16 +288,19 @@ fn add(
 fn check_emission(builder: &Builder<'_>, plan: &JoinPlan, emission: &Emission) -> Result<()> {
     let wants_final_rows = matches!(emission.mode, EmissionMode::OnWindowClose | EmissionMode::AfterWatermark);
     let (what, hint) = if emission.lateness_us > 0 {
-        ("ALLOW LATENESS is for aggregations over windows, not for joins", "give the tables a later WATERMARK instead")
+        (
+            "ALLOW LATENESS is only supported for window aggregations, not for joins",
+            "increase the tables' WATERMARK delay instead",
+        )
     } else if plan.window.is_none() && wants_final_rows {
         (
-            "this EMIT clause needs a window: the result of this query is never complete",
-            "join on window_start and window_end of both sides, or leave the clause out",
+            "this EMIT clause requires a window, but this join has none",
+            "join on window_start and window_end of both sides, or remove the clause",
         )
     } else if wants_final_rows && !plan.emits_append_only() {
         (
-            "a window join passes the changes of its inputs on at once",
-            "aggregate each side by its window first, or leave EMIT out",
+            "a window join over changing input cannot emit only final rows",
+            "aggregate each side by its window first, or remove EMIT",
         )
     } else {
         return Ok(());

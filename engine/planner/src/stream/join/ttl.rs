@@ -22,8 +22,8 @@ pub(crate) fn refuse_hints(builder: &Builder<'_>, join: &Join) -> Result<()> {
     if hinted_us(&join.left).or(hinted_us(&join.right)).is_none() {
         return Ok(());
     }
-    let what = "the hint STATE_TTL has no effect here: this join forgets its rows when they can no longer match";
-    Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"))
+    let what = "the STATE_TTL hint has no effect here: this join already drops rows that can no longer match";
+    Err(builder.unsupported(Code::Unsupported, what, "remove the hint"))
 }
 
 impl JoinSettings {

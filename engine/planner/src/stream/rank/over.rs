@@ -26,7 +26,7 @@ const DAY_US: i128 = 86_400_000_000;
 
 pub(crate) fn over(builder: &mut Builder<'_>, window: &Window, emission: &Emission) -> Result<Stream> {
     let calls = window.window_expr.iter().map(window_call).collect::<Option<Vec<_>>>();
-    let calls = calls.ok_or_else(|| Diagnostic::new(Code::Internal, "a window node computes something else"))?;
+    let calls = calls.ok_or_else(|| Diagnostic::new(Code::Internal, "expected a window function"))?;
     let (mut stream, wants_late) = input(builder, &window.input, emission)?;
     let late_outputs = builder.late_outputs.len();
     let mut results: Vec<Option<Expr>> = vec![None; calls.len()];
@@ -175,7 +175,7 @@ impl<'c> Written<'c> {
         if frame.units == FrameUnits::Range && plan.by.order.is_empty() {
             return Err(builder.unsupported(
                 Code::UnsupportedOver,
-                "RANGE with an offset is ordered by a constant",
+                "RANGE with an offset cannot be ordered by a constant",
                 "order it by a column",
             ));
         }
@@ -193,14 +193,18 @@ impl<'c> Written<'c> {
             return aggregate(call, frame);
         }
         if params.distinct {
-            return Err(builder.unsupported(Code::UnsupportedOver, &format!("`{name}` takes no DISTINCT"), "leave it out"));
+            return Err(builder.unsupported(
+                Code::UnsupportedOver,
+                &format!("`{name}` does not support DISTINCT"),
+                "remove DISTINCT",
+            ));
         }
         let count = |at: usize, least: i64| match params.args.get(at).map(literal) {
             None => Ok(1),
             Some(Some(ScalarValue::Int64(Some(count)))) if *count >= least => Ok(*count),
             Some(_) => {
-                let what = format!("the number of rows in `{}` must be a constant of at least {least}", self.text);
-                Err(builder.unsupported(Code::InvalidArgument, &what, "write a whole number"))
+                let what = format!("the row count in `{}` must be a constant of at least {least}", self.text);
+                Err(builder.unsupported(Code::InvalidArgument, &what, "use an integer literal"))
             }
         };
         let output = Arc::new(match (name, columns.first()) {
@@ -217,9 +221,8 @@ impl<'c> Written<'c> {
                 "lag" if is_next => (AggregateFunction::LastValue, rows(None, Some(-1))),
                 "lead" if is_next => (AggregateFunction::FirstValue, rows(Some(1), None)),
                 _ => {
-                    let hint =
-                        "IGNORE NULLS goes with first_value(x), last_value(x), lag(x) and lead(x); give a default by coalesce";
-                    return Err(builder.unsupported(Code::UnsupportedOver, &format!("`{}` can't be run", self.text), hint));
+                    let hint = "IGNORE NULLS is supported for first_value(x), last_value(x), lag(x) and lead(x); use coalesce for a default";
+                    return Err(builder.unsupported(Code::UnsupportedOver, &format!("`{}` is not supported", self.text), hint));
                 }
             };
             return aggregate(AggregateCall { ignore_nulls: true, ..AggregateCall::new(function, vec![0], output) }, frame);
@@ -261,18 +264,13 @@ fn frame(builder: &Builder<'_>, frame: &WindowFrame) -> Result<Frame> {
             WindowFrameBound::Following(value) => (value, 1),
         };
         offset(value).filter(|offset| *offset >= 0).map(|offset| Some(sign * offset)).ok_or_else(|| {
-            let what =
-                "the offset of a RANGE frame must be a whole number, a DECIMAL or an INTERVAL without months, and not negative";
-            builder.unsupported(Code::UnsupportedOver, what, "count in days, or cast the ORDER BY column to DECIMAL")
+            let what = "the offset of a RANGE frame must be a non-negative integer, DECIMAL or INTERVAL without months";
+            builder.unsupported(Code::UnsupportedOver, what, "use an interval in days, or cast the ORDER BY column to DECIMAL")
         })
     };
     let (start, end) = (bound(&frame.start_bound)?, bound(&frame.end_bound)?);
     if start.zip(end).is_some_and(|(start, end)| start > end) {
-        return Err(builder.unsupported(
-            Code::UnsupportedOver,
-            "the frame of an OVER window ends before it begins",
-            "swap its bounds",
-        ));
+        return Err(builder.unsupported(Code::UnsupportedOver, "the window frame ends before it starts", "swap its bounds"));
     }
     let units = match frame.units {
         WindowFrameUnits::Rows => FrameUnits::Rows,

@@ -24,8 +24,8 @@ pub(crate) fn sort(builder: &mut Builder<'_>, sort: &Sort, emission: &Emission) 
         } else {
             Err(builder.unsupported(
                 Code::UnsupportedOrder,
-                "without LIMIT, input that never ends can only be sorted by ascending event time, and only if its rows never change",
-                "add LIMIT, or begin ORDER BY with the column of WATERMARK FOR or with window_end",
+                "without LIMIT, unbounded input can only be sorted by ascending event time, and only if it is append-only",
+                "add LIMIT, or start ORDER BY with the watermark column or window_end",
             ))
         }
     })

@@ -80,8 +80,8 @@ pub(crate) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<
 /// `[ORDER BY …] LIMIT n OFFSET m`.
 pub(crate) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission: &Emission) -> Result<Stream> {
     let (Ok(SkipType::Literal(skip)), Ok(FetchType::Literal(fetch))) = (limit.get_skip_type(), limit.get_fetch_type()) else {
-        let what = "LIMIT and OFFSET take constants that aren't negative";
-        return Err(builder.unsupported(Code::InvalidArgument, what, "write for example LIMIT 10 OFFSET 20"));
+        let what = "LIMIT and OFFSET must be non-negative constants";
+        return Err(builder.unsupported(Code::InvalidArgument, what, "for example, LIMIT 10 OFFSET 20"));
     };
     if (skip, fetch) == (0, None) {
         return builder.build(&limit.input, emission);
@@ -98,12 +98,12 @@ pub(crate) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission: &Emissio
     }
     if ranks.to > RANKS_MAX && !rows.is_by_arrival() {
         let what = format!(
-            "over sorted or changing rows that never end, LIMIT must be given and be at most {RANKS_MAX} with its OFFSET"
+            "over unbounded input that is sorted or changing, LIMIT is required and LIMIT plus OFFSET must be at most {RANKS_MAX}"
         );
         return Err(builder.unsupported(
             Code::UnsupportedOrder,
             &what,
-            "ask for fewer rows, or sort a materialized view when it is read",
+            "select fewer rows, or create a materialized view and sort when you query it",
         ));
     }
     let stream = top_n(builder, rows, ranks, emission)?;

@@ -44,8 +44,8 @@ struct Pick {
 /// Plans any [`TimeJoin`].
 pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emission) -> Result<Stream> {
     if hinted_us(&join.left).or(hinted_us(&join.right)).is_some() {
-        let what = "the hint STATE_TTL has no effect on an ASOF, temporal or lookup join";
-        return Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"));
+        let what = "the STATE_TTL hint has no effect on an ASOF, temporal or lookup join";
+        return Err(builder.unsupported(Code::Unsupported, what, "remove the hint"));
     }
     let left = builder.build(&join.left, &Emission::default())?;
     let is_now =
@@ -72,18 +72,18 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
         return Ok(stream);
     }
     if join.hint.is_some() {
-        let what = "the hint LOOKUP has no effect here: the table is read as a stream of versions, not asked";
-        return Err(builder.unsupported(Code::Unsupported, what, "leave the hint out"));
+        let what = "the LOOKUP hint has no effect here: the table is read as a stream of versions, not looked up";
+        return Err(builder.unsupported(Code::Unsupported, what, "remove the hint"));
     }
     let pick = match join.kind {
         Kind::Broadcast => {
-            let what = "only a table that ends and has no deletes can be broadcast, such as files or a database, with filters and computed columns";
-            return Err(invalid(what, "leave the hint BROADCAST out"));
+            let what = "only a bounded, append-only table (such as files or a database) can be broadcast, optionally with filters and computed columns";
+            return Err(invalid(what, "remove the BROADCAST hint"));
         }
         _ if sides.streams[0].kind != ChangeKind::Append => {
             return Err(invalid(
-                "the left side of this join retracts rows, whose partners may have changed by then",
-                "join before what retracts, or write a plain JOIN, which follows changes of both sides",
+                "the left side of this join must be append-only, because a retracted row's match may have changed",
+                "join before the step that retracts rows, or use a regular JOIN, which follows changes on both sides",
             ));
         }
         Kind::Temporal => version(builder, join, &mut sides, is_processing, deduplicated_at)?,
@@ -95,8 +95,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
 /// The matching rule of an ASOF join or a probe.
 fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
     if sides.streams[1].kind != ChangeKind::Append {
-        let hint = "for a table that changes write JOIN … FOR SYSTEM_TIME AS OF";
-        return Err(invalid("the right side of an ASOF join or a probe retracts rows", hint));
+        let hint = "for a changing table, use JOIN … FOR SYSTEM_TIME AS OF";
+        return Err(invalid("the right side of an ASOF join or a probe must be append-only", hint));
     }
     let pick = |operator, times, direction, offsets_us, told| Pick {
         operator,
@@ -136,8 +136,8 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
     sides.residual.clear();
     picked.ok_or_else(|| {
         invalid(
-            "an ASOF join or a probe compares one time column of the left side with one of the right, and has only equalities beside that",
-            "filter the rows to choose from in a subquery, and the chosen ones in WHERE",
+            "an ASOF join or a probe must compare one time column of each side, and all its other conditions must be equalities",
+            "filter the candidates in a subquery, and the matches in WHERE",
         )
     })
 }
@@ -176,26 +176,26 @@ fn version(
     };
     if plans::peel(&join.right, true).0.into_iter().any(hides_versions) {
         return Err(invalid(
-            "the right side of FOR SYSTEM_TIME AS OF is filtered by the present time, so versions would be missing",
+            "the right side of FOR SYSTEM_TIME AS OF cannot be filtered by the current time, because versions would be lost",
             "compare with the left row's time in ON instead",
         ));
     }
     let Some(key) = declared.or_else(|| derived.cloned()) else {
         return Err(invalid(
-            "the right side of FOR SYSTEM_TIME AS OF has no primary key that ON covers with equalities",
-            "declare its PRIMARY KEY, or read a view that keeps the last row of each key by ROW_NUMBER; for events write ASOF JOIN",
+            "ON must have equalities for the whole primary key of the right side of FOR SYSTEM_TIME AS OF",
+            "declare a PRIMARY KEY, or join a view that keeps the last row of each key with ROW_NUMBER; for events, use ASOF JOIN",
         ));
     };
     let mut times = None;
     if !is_processing {
         let Some(asked) = join.times.first().and_then(|time| position(time, &left.schema)) else {
             return Err(invalid(
-                "FOR SYSTEM_TIME AS OF takes a time column of the left side",
-                "name its event time, or PROCTIME()",
+                "FOR SYSTEM_TIME AS OF requires a time column of the left side",
+                "use its event-time column, or PROCTIME()",
             ));
         };
         let valid_from = right.roles.iter().position(|role| *role == TimeRole::Event);
-        times = Some([asked, valid_from.ok_or_else(|| no_time("the right side of FOR SYSTEM_TIME AS OF has"))?]);
+        times = Some([asked, valid_from.ok_or_else(|| no_time("the right side of FOR SYSTEM_TIME AS OF has no"))?]);
     }
     let versions = match times.and_then(|[_, time]| upserts(builder, join, right, time)) {
         Some(source) => {
@@ -234,23 +234,20 @@ fn upserts(builder: &Builder<'_>, join: &TimeJoin, right: &Stream, time: usize) 
 }
 
 fn no_time(subject: &str) -> Diagnostic {
-    Diagnostic::new(Code::NoTimeAttribute, format!("{subject} no time column: nothing says when a row's partner is known"))
-        .hint("declare WATERMARK FOR ts AS ts - INTERVAL '5' SECOND in its CREATE TABLE, and select that column as it is")
+    Diagnostic::new(Code::NoTimeAttribute, format!("{subject} time attribute, so the join cannot tell when a match is final"))
+        .hint("declare WATERMARK FOR ts AS ts - INTERVAL '5' SECOND in its CREATE TABLE, and select that column unchanged")
 }
 
 /// How far rows may lag the watermark; refuses columns that are not event time.
 fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i64> {
     let of = |side: usize| match clock_of(sides.streams[side].roles[times[side]]) {
         Some((Clock::Event, slack_us)) => Ok(slack_us),
-        _ => Err(no_time(&format!("`{}` is", sides.name(side, times[side])))),
+        _ => Err(no_time(&format!("`{}` is not a", sides.name(side, times[side])))),
     };
     let slack_us = of(0)?.max(of(1)?);
     let [left, right] = [0, 1].map(|side| sides.streams[side].schema.field(times[side]).data_type());
     if left != right && !builder.times.zone.is_utc() {
-        return Err(invalid(
-            "one time of this join is a TIMESTAMP, the other a TIMESTAMP_LTZ",
-            "declare both with the same type",
-        ));
+        return Err(invalid("cannot join a TIMESTAMP with a TIMESTAMP_LTZ by time", "declare both with the same type"));
     }
     Ok(slack_us)
 }

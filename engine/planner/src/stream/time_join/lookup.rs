@@ -50,7 +50,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let right = TableRows { name: name.clone(), chains: spec.chain.into_iter().chain([chain]).collect(), input };
     let retracts = sides.streams[0].kind != ChangeKind::Append;
     if right.chains.iter().any(FusedChain::uses_time) || (retracts && Expr::is_volatile(&join.condition)) {
-        let what = format!("which rows of `{name}` are joined depends on the present time or on chance");
+        let what = format!("the rows of `{name}` that this join reads depend on the current time or a random value");
         return Err(builder.unsupported(Code::NonDeterministic, &what, "compute that on the other side of the join"));
     }
     if stream.node.0 as usize >= nodes_before {
@@ -76,15 +76,15 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
             }
             (Access::Whole(WholeTable::new(spec.source, is_broadcast)), info)
         }
-        _ => return Err(invalid(format!("`{name}` can't be read whole"), "write 'lookup.cache' = 'PARTIAL'")),
+        _ => return Err(invalid(format!("cannot load all rows of `{name}`"), "set 'lookup.cache' = 'PARTIAL'")),
     };
     let schema = output(builder, &join.schema, [&left, &right.input], join.join_type())?;
     let condition = sides.condition(builder, [&left, &right.input])?;
     let retractions = if retracts && !is_broadcast {
         if left.keys.is_empty() {
             return Err(invalid(
-                "a lookup of rows that may be retracted needs an equality in ON",
-                "write a plain JOIN with the hint BROADCAST",
+                "a lookup join on changing input requires an equality in ON",
+                "use a regular JOIN with the BROADCAST hint",
             ));
         }
         let cache = info.state.take().map_or(String::new(), |cache| cache + ", and ");
@@ -101,11 +101,11 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let deferral = join.hint.as_ref().and_then(|hint| hint.deferral);
     if let Some(deferral) = deferral {
         if retracts {
-            let what = "the hint LOOKUP lets rows wait beyond their epoch, and the left side of this join retracts rows";
+            let what = "this LOOKUP hint delays rows past their epoch, which requires an append-only left side";
             return Err(builder.unsupported(
                 Code::Unsupported,
                 what,
-                "look up before what retracts, or leave the hint out: keys are then asked for in batches, in order",
+                "look up before the step that retracts rows, or remove the hint to look up keys in ordered batches",
             ));
         }
         info = deferred(info, deferral);
@@ -169,8 +169,8 @@ fn read_options(
     let (options, policy) = (&table.def.options, table.on_error.as_ref().map(OnError::policy));
     let checked = read(options).and_then(|read| {
         if policy == Some(RowPolicy::DeadLetter) {
-            let error = options.invalid(table_options::ON_ERROR, "of a table that is looked up must be fail or skip");
-            return Err(error.hint("SET 'on_error' of the job to keep its bad rows"));
+            let error = options.invalid(table_options::ON_ERROR, "must be fail or skip for a lookup table");
+            return Err(error.hint("to keep its invalid rows, SET 'on_error' for the whole job"));
         }
         options.finish(&table_options::options_of(options)).map_err(|mut unread| unread.remove(0))?;
         Ok((read, policy))

@@ -102,7 +102,7 @@ impl Sides {
     pub(crate) fn new(builder: &Builder<'_>, streams: [Stream; 2], condition: Option<&Expr>) -> Result<Self> {
         let is_subquery = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_)));
         if condition.is_some_and(|condition| condition.exists(is_subquery).unwrap_or(true)) {
-            return Err(join_marker::invalid("a subquery can't stand in ON of this join", "move it to WHERE"));
+            return Err(join_marker::invalid("subqueries are not allowed in the ON clause of this join", "move it to WHERE"));
         }
         let pairs = Arc::new(streams[0].schema.join(&streams[1].schema).map_err(|e| builder.refuse(&e))?);
         let residual = condition.into_iter().flat_map(split_conjunction).filter(|part| **part != lit(true)).cloned().collect();
