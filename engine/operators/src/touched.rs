@@ -78,18 +78,18 @@ impl Touched {
     /// their values). A group's index in this list is stored in its slot, and valid only if the list has the group there.
     pub(super) fn note(&mut self, table: &mut PointTable, records: &[RecordRef], slot_width: usize) {
         for record in records {
-            let place = u32::from_le_bytes(array(table.value(*record), OPERATOR_SCRATCH_AT)) as usize;
+            let list_index = u32::from_le_bytes(array(table.value(*record), OPERATOR_SCRATCH_AT)) as usize;
             let next = self.len();
             match &mut self.names {
                 Names::References(touched) => {
-                    if touched.get(place) == Some(record) {
+                    if touched.get(list_index) == Some(record) {
                         continue;
                     }
                     touched.push(*record);
                 }
                 Names::Keys(keys) => {
                     let key = table.key(*record);
-                    if place < next && keys.key(place) == key {
+                    if list_index < next && keys.key(list_index) == key {
                         continue;
                     }
                     keys.push(key, table.hash(*record));

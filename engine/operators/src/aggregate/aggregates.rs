@@ -334,19 +334,19 @@ impl Aggregates {
         self.groups.clear();
         for record in records {
             let slot = table.value_mut(*record);
-            let place = u32::from_le_bytes(array(slot, BATCH_INDEX_AT));
-            if self.groups.get(place as usize) == Some(record) {
-                self.group_indexes.push(place);
+            let index = u32::from_le_bytes(array(slot, BATCH_INDEX_AT));
+            if self.groups.get(index as usize) == Some(record) {
+                self.group_indexes.push(index);
             } else {
-                let place = self.groups.len() as u32;
-                slot[BATCH_INDEX_AT..BATCH_INDEX_AT + 4].copy_from_slice(&place.to_le_bytes());
+                let index = self.groups.len() as u32;
+                slot[BATCH_INDEX_AT..BATCH_INDEX_AT + 4].copy_from_slice(&index.to_le_bytes());
                 self.groups.push(*record);
-                self.group_indexes.push(place);
+                self.group_indexes.push(index);
             }
         }
     }
 
-    /// Like [`place`](Self::place) for distinct `records`, where row `i` belongs to `records[group_indexes[i]]`. Takes the contents of `group_indexes`.
+    /// Like [`index_groups`](Self::index_groups) for distinct `records`, where row `i` belongs to `records[group_indexes[i]]`. Takes the contents of `group_indexes`.
     pub(crate) fn index_grouped(&mut self, table: &mut PointTable, records: &[RecordRef], group_indexes: &mut Vec<u32>) {
         self.index_groups(table, records);
         std::mem::swap(&mut self.group_indexes, group_indexes);
@@ -397,7 +397,7 @@ impl Aggregates {
     }
 
     /// Adds partial results to their groups: row `i`, with the columns of [`partial_fields`](Self::partial_fields), belongs to the group
-    /// that [`place`](Self::place) was given for it.
+    /// that [`index_groups`](Self::index_groups) was given for it.
     pub(crate) fn apply_partial(&mut self, shard: &mut Shard, groups: TableId, columns: &[ArrayRef]) -> Result<()> {
         let mut rest = columns;
         let count = self.groups.len();
@@ -492,7 +492,7 @@ impl Aggregates {
             self.group_ids.push(id);
         }
         self.row_ids.clear();
-        self.row_ids.extend(self.group_indexes.iter().map(|place| self.group_ids[*place as usize]));
+        self.row_ids.extend(self.group_indexes.iter().map(|index| self.group_ids[*index as usize]));
     }
 
     /// Accumulates the rows of a batch, grouped by `group_indexes`.

@@ -48,7 +48,7 @@ pub(super) struct Probe {
     /// The group and chunk that are loaded next.
     next: (usize, u32),
     names: Keys,
-    places: Vec<(usize, u32)>,
+    cursors: Vec<(usize, u32)>,
     records: Vec<Option<RecordRef>>,
     partners: Vec<Partner>,
     columns: Vec<ArrayRef>,
@@ -98,16 +98,16 @@ impl Probe {
         let side = 1 - delta.side;
         let most = if cx.shard.has_device() { FETCHED_CHUNKS_MAX } else { LOADED_CHUNKS_MAX };
         self.names.clear();
-        self.places.clear();
+        self.cursors.clear();
         let mut next = self.next;
         while let Some(group) = delta.groups.get(next.0) {
             if next.1 == group.heads[side].chunks || (next.1 == 0 && !concerns_partners(plan, delta, group)) {
                 next = (next.0 + 1, 0);
-            } else if self.places.len() == most || self.names.bytes.len() > SLICE_BYTES {
+            } else if self.cursors.len() == most || self.names.bytes.len() > SLICE_BYTES {
                 break;
             } else {
                 other.rows.push_name(Key::of(&delta.keys, next.0), next.1, &mut self.names);
-                self.places.push(next);
+                self.cursors.push(next);
                 next.1 += 1;
             }
         }
@@ -118,8 +118,8 @@ impl Probe {
         self.records.clear();
         table.find(&self.names.as_batch(), &mut self.records);
         let (layout, is_existence_only) = (other.rows.layout(), plan.is_existence_only(side));
-        let (mut rows, mut loaded_bytes) = (Vec::with_capacity(self.places.len()), 0);
-        for (chunk, (change_at, record)) in self.places.iter().zip(&self.records).enumerate() {
+        let (mut rows, mut loaded_bytes) = (Vec::with_capacity(self.cursors.len()), 0);
+        for (chunk, (change_at, record)) in self.cursors.iter().zip(&self.records).enumerate() {
             if rows.len() >= SLICE_ROWS || loaded_bytes >= SLICE_BYTES {
                 next = *change_at;
                 break;

@@ -49,10 +49,11 @@ impl Windows {
         let count = late.num_rows();
         cx.rows.late += (0..count).map(|row| late.weights.get(row).unsigned_abs()).sum::<u64>();
         if let Some(wanted) = &self.window.late {
-            let columns = wanted.columns.iter().zip(wanted.schema.fields()).map(|(places, field)| match places[side] {
-                Some(at) => late.rows.column(at).clone(),
-                None => new_null_array(field.data_type(), count),
-            });
+            let columns =
+                wanted.columns.iter().zip(wanted.schema.fields()).map(|(column_indexes, field)| match column_indexes[side] {
+                    Some(at) => late.rows.column(at).clone(),
+                    None => new_null_array(field.data_type(), count),
+                });
             let watermark: ArrayRef =
                 Arc::new(TimestampMicrosecondArray::from_value(now_us, count).with_data_type(ends.data_type().clone()));
             out.emit(PORT_LATE, batch(&wanted.schema, columns.chain([watermark]).collect(), late.weights)?);

@@ -39,7 +39,7 @@ impl Index {
             let is_same = |other: &u32| keys.key(*other as usize) == keys.key(row);
             match first.entry(keys.hashes[row], is_same, |other| keys.hashes[*other as usize]) {
                 Entry::Occupied(mut later) => next[row] = std::mem::replace(later.get_mut(), row as u32),
-                Entry::Vacant(place) => _ = place.insert(row as u32),
+                Entry::Vacant(vacant) => _ = vacant.insert(row as u32),
             }
         }
         Ok(Self { rows, keys, first, next })

@@ -144,7 +144,7 @@ impl Evaluator {
             for (call, notes) in self.plan.calls.iter().zip(&mut self.notes) {
                 let (frame, count) = (&cursor.frames[notes.frame], rows.count());
                 match call.function {
-                    OverFunction::Cursor => notes.numbers.push(frame.start + 1),
+                    OverFunction::Place => notes.numbers.push(frame.start + 1),
                     OverFunction::DenseRank => notes.numbers.push(rows.position(ordinal)?.group + 1),
                     OverFunction::PercentRank => notes.shares.push(frame.start as f64 / (count - 1).max(1) as f64),
                     OverFunction::CumeDist => notes.shares.push(frame.end as f64 / count as f64),
@@ -170,7 +170,7 @@ impl Evaluator {
             let Notes { numbers, shares, picks, frame } = std::mem::take(notes);
             notes.frame = frame;
             results.push(match call.function {
-                OverFunction::Cursor | OverFunction::DenseRank | OverFunction::Ntile(_) => {
+                OverFunction::Place | OverFunction::DenseRank | OverFunction::Ntile(_) => {
                     Some(Arc::new(Int64Array::from(numbers)))
                 }
                 OverFunction::PercentRank | OverFunction::CumeDist => Some(Arc::new(Float64Array::from(shares))),

@@ -27,7 +27,7 @@ use super::rank::Partitioning;
 #[derive(Clone, Debug, PartialEq)]
 pub enum OverFunction {
     /// The position of the frame's first row, from 1: `ROW_NUMBER` over [`Frame::ROW`], `RANK` over [`Frame::PEERS`].
-    Cursor,
+    Place,
     /// `DENSE_RANK`.
     DenseRank,
     /// `PERCENT_RANK`, over [`Frame::PEERS`].

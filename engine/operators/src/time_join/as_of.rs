@@ -321,11 +321,11 @@ impl AsOfJoin {
             }
             DEADLINE => {
                 let row = Entry { time_us: time_of(value), ..entry };
-                let (parked, place) = (shard.ordered(self.parked), row.parked(&mut self.bytes));
-                if let Some(left) = parked.get(place) {
+                let (parked, parked_key) = (shard.ordered(self.parked), row.parked(&mut self.bytes));
+                if let Some(left) = parked.get(parked_key) {
                     self.encoded.clear();
                     self.encoded.push(left);
-                    parked.remove(place);
+                    parked.remove(parked_key);
                     joined.push(self.encoded.row(0), row.time_us, shard.point(self.current, 0).get(hash, key));
                 }
             }
@@ -351,9 +351,9 @@ impl AsOfJoin {
         while !joined.is_full() {
             ordered_key(&mut self.bytes, version.hash, version.key);
             let parked = shard.ordered(self.parked);
-            let Some((place, left)) = parked.prefix(&self.bytes).next() else { return true };
-            let number = u64::from_be_bytes(*place.last_chunk().expect("a parked row has a number"));
-            let row = Entry { time_us: time_of(&place[self.bytes.len()..]), number, ..version };
+            let Some((parked_key, left)) = parked.prefix(&self.bytes).next() else { return true };
+            let number = u64::from_be_bytes(*parked_key.last_chunk().expect("a parked row has a number"));
+            let row = Entry { time_us: time_of(&parked_key[self.bytes.len()..]), number, ..version };
             self.encoded.clear();
             self.encoded.push(left);
             parked.remove(row.parked(&mut self.bytes));
@@ -372,9 +372,9 @@ impl AsOfJoin {
     fn release_parked(&mut self, shard: &mut Shard, joined: &mut Joined) -> bool {
         let parked = shard.ordered(self.parked);
         while !joined.is_full() {
-            let Some((place, left)) = parked.prefix(&[]).next() else { return true };
-            joined.push(left, time_of(&place[place.len() - 16..]), None);
-            place.clone_into(&mut self.bytes);
+            let Some((parked_key, left)) = parked.prefix(&[]).next() else { return true };
+            joined.push(left, time_of(&parked_key[parked_key.len() - 16..]), None);
+            parked_key.clone_into(&mut self.bytes);
             parked.remove(&self.bytes);
         }
         false

@@ -16,7 +16,7 @@ use crate::{OpCx, Output, PORT_LATE};
 pub struct LateRows {
     schema: SchemaRef,
     /// For each side, where each of its columns goes.
-    places: [Vec<usize>; 2],
+    column_indexes: [Vec<usize>; 2],
 }
 
 impl LateRows {
@@ -26,12 +26,12 @@ impl LateRows {
     #[must_use]
     pub fn new(sides: [&Schema; 2], time: &DataType) -> Self {
         let mut fields = vec![Field::new("join_side", DataType::Utf8View, false), Field::new("watermark", time.clone(), false)];
-        let places = sides.map(|side| {
-            let mut places = Vec::new();
+        let column_indexes = sides.map(|side| {
+            let mut column_indexes = Vec::new();
             for field in side.fields() {
                 let is_same = |at: usize| fields[at].name() == field.name() && fields[at].data_type() == field.data_type();
-                let shared = (Self::OWN_COLUMNS..fields.len()).find(|at| is_same(*at) && !places.contains(at));
-                places.push(shared.unwrap_or(fields.len()));
+                let shared = (Self::OWN_COLUMNS..fields.len()).find(|at| is_same(*at) && !column_indexes.contains(at));
+                column_indexes.push(shared.unwrap_or(fields.len()));
                 if shared.is_none() {
                     let (mut name, mut number) = (field.name().clone(), 0);
                     while fields.iter().any(|other| *other.name() == name) {
@@ -41,9 +41,9 @@ impl LateRows {
                     fields.push(field.as_ref().clone().with_name(name).with_nullable(true));
                 }
             }
-            places
+            column_indexes
         });
-        Self { schema: Arc::new(Schema::new(fields)), places }
+        Self { schema: Arc::new(Schema::new(fields)), column_indexes }
     }
 
     /// The columns.
@@ -63,14 +63,14 @@ pub(super) fn report(
 ) -> Result<()> {
     let count = rows.num_rows();
     cx.rows.late += count as u64;
-    let Some(LateRows { schema, places }) = wanted else { return Ok(()) };
+    let Some(LateRows { schema, column_indexes }) = wanted else { return Ok(()) };
     let mut columns: Vec<ArrayRef> = schema.fields().iter().map(|field| new_null_array(field.data_type(), count)).collect();
     columns[0] = Arc::new(StringViewArray::from_iter_values(std::iter::repeat_n(["left", "right"][side], count)));
     columns[1] = Arc::new(
         TimestampMicrosecondArray::from_value(cx.watermark.0, count).with_data_type(schema.field(1).data_type().clone()),
     );
-    for (place, column) in places[side].iter().zip(rows.columns()) {
-        columns[*place] = column.clone();
+    for (column_index, column) in column_indexes[side].iter().zip(rows.columns()) {
+        columns[*column_index] = column.clone();
     }
     out.emit(PORT_LATE, DeltaBatch::append(assemble(schema, columns, count)?));
     Ok(())

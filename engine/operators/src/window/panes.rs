@@ -76,9 +76,9 @@ impl Panes {
             let table = TableId(self.tables_base + word(value, 0) % self.tables_count);
             let keep_until_us = ordered_to_time(word(value, 8));
             let pane = Pane { table, fired: value[16] == 1, keep_until_us, touched: none.take() };
-            let place = (ordered_to_time(word(key, 1)), ordered_to_time(word(key, 9)));
+            let bounds = (ordered_to_time(word(key, 1)), ordered_to_time(word(key, 9)));
             self.next = self.next.max(table.0 - self.tables_base + 1);
-            if key[0] == PaneKind::Pane as u8 { &mut self.panes } else { &mut self.prefixes }.insert(place, pane);
+            if key[0] == PaneKind::Pane as u8 { &mut self.panes } else { &mut self.prefixes }.insert(bounds, pane);
         }
         closed_us
     }
@@ -104,16 +104,16 @@ impl Panes {
 
     /// The pane of a span, created if missing.
     pub(super) fn pane(&mut self, shard: &mut Shard, kind: PaneKind, span: Window, keep_until_us: i64) -> &mut Pane {
-        let place = (span.end_us, span.start_us);
+        let bounds = (span.end_us, span.start_us);
         let known = if kind == PaneKind::Pane { &self.panes } else { &self.prefixes };
-        if !known.contains_key(&place) {
+        if !known.contains_key(&bounds) {
             let table = self.table();
             let pane = Pane { table, fired: false, keep_until_us, touched: Touched::none(shard) };
             self.write(shard, kind, span, &pane);
-            if kind == PaneKind::Pane { &mut self.panes } else { &mut self.prefixes }.insert(place, pane);
+            if kind == PaneKind::Pane { &mut self.panes } else { &mut self.prefixes }.insert(bounds, pane);
         }
         let known = if kind == PaneKind::Pane { &mut self.panes } else { &mut self.prefixes };
-        known.get_mut(&place).expect("it was there or has just been inserted")
+        known.get_mut(&bounds).expect("it was there or has just been inserted")
     }
 
     fn write(&self, shard: &mut Shard, kind: PaneKind, span: Window, pane: &Pane) {

@@ -146,16 +146,20 @@ impl WindowSpec {
             WindowKind::Cumulate { step, size } => ("CUMULATE", ("step", step), size),
         };
         let refuse = |what: String, hint: &str| Err(Diagnostic::new(Code::InvalidWindow, format!("{name}: {what}")).hint(hint));
+        let lengths = || match kind {
+            WindowKind::Tumble { .. } => format!("size {size}"),
+            _ => format!("{} {} and size {size}", finer.0, finer.1),
+        };
         let fine = Measure::of(finer.1, zone);
         let (Some(fine), Some(whole)) = (fine, Measure::of(size, zone)) else {
             return refuse(
-                format!("{} {} and size {size} mix calendar units with other units", finer.0, finer.1),
-                "specify each in only time units, only days, or only months",
+                format!("{} must not mix calendar units with other units", lengths()),
+                "specify an interval in only time units, only days, or only months",
             );
         };
         if fine.count() < fine.least() || whole.count() < whole.least() {
             return refuse(
-                format!("{} {} and size {size} must each be at least 1 ms", finer.0, finer.1),
+                format!("{} must be at least 1 ms", lengths()),
                 "use a positive interval, such as INTERVAL '1' MINUTE",
             );
         }
@@ -585,7 +589,7 @@ mod tests {
             (WindowKind::Tumble { size: micros(0) }, Interval::ZERO, "positive"),
             (WindowKind::Tumble { size: micros(-5) }, Interval::ZERO, "positive"),
             (WindowKind::Tumble { size: micros(999) }, Interval::ZERO, "positive"),
-            (WindowKind::Tumble { size: Interval { months: 1, days: 1, micros: 0 } }, Interval::ZERO, "months alone"),
+            (WindowKind::Tumble { size: Interval { months: 1, days: 1, micros: 0 } }, Interval::ZERO, "only months"),
             (WindowKind::Hop { slide: Interval::days(1), size: Interval::months(1) }, Interval::ZERO, "both"),
             (WindowKind::Hop { slide: micros(1000), size: micros(100_000_000) }, Interval::ZERO, "longer slide"),
             (WindowKind::Tumble { size: micros(5000) }, Interval::months(1), "offset in days"),
