@@ -16,8 +16,8 @@ use serde_json::Value;
 use super::archive::Archive;
 use super::cli::ReportArgs;
 use super::{Outcome, Session, explain_error, redact, scrape};
-use crate::context::resource;
-use crate::names;
+use crate::controller::context::resource;
+use crate::controller::render::names;
 
 /// Labels that the chart gives to the operator's pods.
 const OPERATOR: &str = "app.kubernetes.io/name=tiderace,app.kubernetes.io/component=operator";

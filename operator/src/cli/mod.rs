@@ -1,0 +1,5 @@
+//! The commands of `tiderace-operator`.
+
+pub mod check;
+pub mod command;
+pub mod run;

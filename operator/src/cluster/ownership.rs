@@ -1,0 +1,45 @@
+//! Object ownership: owned by the job, orphaned by an earlier job of the same name, or foreign.
+
+use kube::api::DynamicObject;
+use kube::core::ObjectMeta;
+
+use crate::controller::decide::Reason;
+use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATION};
+
+#[doc(hidden)]
+pub use crate::cluster::managed_fields::{as_applied, hash, is_taken};
+
+/// Reports a conflict if `object` has another owner.
+pub fn foreign(object: &DynamicObject, uid: &str) -> Option<Reason> {
+    let kind = object.types.as_ref().map_or("object", |t| t.kind.as_str());
+    foreign_metadata(&object.metadata, kind, uid)
+}
+
+pub(crate) fn foreign_metadata(metadata: &ObjectMeta, kind: &str, uid: &str) -> Option<Reason> {
+    let owners = metadata.owner_references.as_deref().unwrap_or_default();
+    if owners.iter().any(|owner| owner.uid == uid) || is_orphan(metadata) {
+        return None;
+    }
+    let name = metadata.name.as_deref().unwrap_or_default();
+    let text = match owners.iter().find(|o| o.controller == Some(true)) {
+        Some(owner) if owner.kind == "StreamingJob" => {
+            format!("the {kind} {name} still belongs to a deleted job of the same name; the job starts when it is gone")
+        }
+        Some(owner) => format!("the {kind} {name} is there and belongs to the {} {}: rename the job", owner.kind, owner.name),
+        None => format!("the {kind} {name} is there and belongs to nobody the operator knows: delete it, or rename the job"),
+    };
+    Some(Reason::new("NameConflict", text))
+}
+
+/// Whether the object was orphaned by a job's deletion (`--cascade=orphan`). The next job of the same name adopts it.
+pub(crate) fn is_orphan(metadata: &ObjectMeta) -> bool {
+    let label = |name: &str| metadata.labels.as_ref().and_then(|labels| labels.get(name)).map(String::as_str);
+    metadata.owner_references.as_ref().is_none_or(Vec::is_empty)
+        && label(MANAGED_BY_LABEL) == Some(FIELD_MANAGER)
+        && label(JOB_LABEL).is_some()
+        && metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(RENDERED_ANNOTATION))
+}
+
+pub(crate) fn is_owned_by(metadata: &ObjectMeta, uid: &str) -> bool {
+    metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid)
+}

@@ -1,0 +1,301 @@
+//! Steps that bring workers up.
+
+use jiff::SignedDuration;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use tiderace_crds::admin::WorkerState;
+use tiderace_crds::{Deployed, Operation, OperationKind, Restarts, Step};
+
+use super::verdict::Verdict;
+use super::{ASK_AGAIN_MS, Action, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, PodFacts, STOPPED, Worker, after, find};
+use crate::controller::render::RENDERER_VERSION;
+use crate::controller::render::names;
+
+/// How long a change waits for settings that were applied successfully but still differ.
+const SETTINGS_PATIENCE: SignedDuration = SignedDuration::from_secs(60);
+
+impl Pass<'_> {
+    /// Begins an operation that starts the target of `verdict`.
+    pub(super) fn begin_start(&mut self, kind: OperationKind, verdict: &Verdict, why: &str) {
+        let Verdict::Valid { revision, image } = verdict else { return };
+        if !self.can_start(revision, verdict) {
+            return;
+        }
+        let is_up = !self.observed.pods.is_empty() || self.observed.set.as_ref().is_some_and(|set| set.replicas > 0);
+        // Another controller may revert a setting after every write; don't wait forever.
+        let reconciling = find(&self.before.conditions, "Reconciling").filter(|condition| condition.reason == "Deploying");
+        let is_disputed = self.observed.failure.is_none()
+            && reconciling.is_some_and(|since| self.now.duration_since(since.last_transition_time.0) > SETTINGS_PATIENCE);
+        if is_up && !self.observed.settings_current && !is_disputed {
+            // No worker is stopped before everything the next one needs is written.
+            self.actions.push(Action::ApplySettings);
+            return self.look_again(LOOK_AGAIN_MS);
+        }
+        self.note_replacement();
+        self.begin(kind, if is_up { Step::Draining } else { Step::Stopping }, why);
+        // A resumed job keeps its template version; a changed one gets the newest.
+        let version = match (&self.status.deployed, kind) {
+            (Some(deployed), OperationKind::Resume) => deployed.renderer_version,
+            _ => RENDERER_VERSION,
+        };
+        let epoch = self.status.epoch.max(self.epochs_before()) + 1;
+        self.target(revision, image, version, epoch);
+        self.forget_failures();
+        self.advance(verdict);
+    }
+
+    /// An upper bound on the epochs of earlier jobs with this name. Workers of 0.1.0 identify the end marker and counters on a
+    /// volume by name and epoch only, so a fresh epoch keeps them from finding another job's.
+    fn epochs_before(&self) -> u64 {
+        let is_first_on_kept_volume = self.status.epoch == 0 && !self.observed.claims.is_empty();
+        if !is_first_on_kept_volume || self.job.spec.image.is_none() {
+            return 0;
+        }
+        u64::try_from(self.now.as_second() - names::COUNTED_SINCE).unwrap_or(0)
+    }
+
+    /// Begins restarting the deployed revision in a new epoch, and resets its failure count.
+    pub(super) fn begin_again(&mut self, why: &str, verdict: &Verdict) {
+        let is_up = self.is_serving();
+        if is_up && matches!(verdict, Verdict::Missing(trouble) if trouble.reason != "ConfigMapMissing") {
+            // The running revision couldn't be started again, so don't stop it.
+            return self.wait_for(verdict);
+        }
+        let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
+            return self.look_again(MISSING_MS);
+        };
+        self.begin(OperationKind::Restart, Step::Draining, why);
+        if let Some(deployed) = &mut self.status.deployed {
+            // This is a new run, so its deadline restarts.
+            deployed.was_ready = false;
+        }
+        let epoch = self.status.epoch + 1;
+        self.target(&deployed.revision, &deployed.image, deployed.renderer_version, epoch);
+        self.forget_failures();
+        self.advance(&Verdict::Idle);
+    }
+
+    /// Whether `kubectl rollout restart` was called since the pod was created. Our StatefulSet never replaces pods by itself.
+    pub(super) fn is_restart_ordered(&self) -> bool {
+        let order = self.observed.set.as_ref().and_then(|set| set.restarted_at.as_ref());
+        order.is_some() && self.pods().any(|pod| pod.restarted_at.as_ref() != order)
+    }
+
+    /// Resets the restart budget, after a new manifest or a manual request.
+    pub(super) fn forget_failures(&mut self) {
+        self.status.outcome = None;
+        self.status.restart_nonce.clone_from(&self.job.restart_nonce);
+        if let Some(restarts) = &mut self.status.restarts {
+            restarts.window.clear();
+            restarts.window_count = 0;
+            restarts.backoff_until = None;
+        }
+    }
+
+    /// Sets the operation's target. Epochs are never reused: from here on the status records the highest one.
+    pub(super) fn target(&mut self, revision: &str, image: &str, renderer_version: u32, epoch: u64) {
+        if let Some(operation) = &mut self.status.operation {
+            operation.target_revision = Some(revision.to_owned());
+            operation.image = Some(image.to_owned());
+            operation.renderer_version = Some(renderer_version);
+            operation.to_epoch = epoch;
+            operation.id = format!("{:?}-{epoch}-{}", operation.kind, self.now.as_millisecond()).to_lowercase();
+        }
+        self.status.epoch = self.status.epoch.max(epoch);
+        self.note_count();
+    }
+
+    /// Handles a manifest that changed again while its last change was being rolled out.
+    pub(super) fn retarget(&mut self, operation: &Operation, revision: &str, image: &str) {
+        let has_begun = operation.step == Step::Starting;
+        let why = "the manifest changed again";
+        let kind = if self.status.deployed.is_some() { OperationKind::Upgrade } else { OperationKind::Deploy };
+        self.begin(kind, if has_begun { Step::Draining } else { operation.step }, why);
+        if let Some(new) = &mut self.status.operation {
+            new.from_epoch = if has_begun { operation.to_epoch } else { operation.from_epoch };
+        }
+        let epoch = if has_begun { self.status.epoch + 1 } else { operation.to_epoch };
+        self.target(revision, image, RENDERER_VERSION, epoch);
+        self.forget_failures();
+    }
+
+    /// The step Starting: objects are written, and a worker comes up.
+    pub(super) fn start(&mut self, operation: &Operation, verdict: &Verdict) {
+        let (Some(revision), Some(image)) = (operation.target_revision.clone(), operation.image.clone()) else {
+            return self.done();
+        };
+        if self.observed.pods.iter().any(|pod| pod.epoch != operation.to_epoch) {
+            // Two epochs must never coexist: remove the remains of the other one first.
+            self.step(Step::Stopping);
+            return self.look_again(0);
+        }
+        self.order(operation, &revision, &image);
+        if self.end_if_state_is_lost() {
+            return self.advance(verdict);
+        }
+        if self.regroup(verdict) {
+            return;
+        }
+        if self.observed.namespace_is_terminating {
+            return self.look_again(MISSING_MS);
+        }
+        if !self.observed.settings_current {
+            self.actions.push(Action::ApplySettings);
+        }
+        let set = self.observed.set.as_ref();
+        let is_right = set.is_some_and(|set| {
+            set.epoch == operation.to_epoch
+                && set.revision == revision
+                && set.replicas == self.count()
+                && !set.is_deleting
+                && !set.is_changed
+        });
+        if !is_right {
+            if set.is_none_or(|set| !set.is_deleting) {
+                self.actions.push(Action::ApplySet {
+                    revision,
+                    image,
+                    epoch: operation.to_epoch,
+                    replicas: self.count(),
+                    renderer_version: operation.renderer_version.unwrap_or(RENDERER_VERSION),
+                    seen: set.map(|set| set.resource_version.clone()),
+                });
+            }
+            return self.look_again_patiently(LOOK_AGAIN_MS);
+        }
+        if self.has_stopped(operation.to_epoch) {
+            return self.try_again(STOPPED, verdict);
+        }
+        let pod = self.pod().cloned();
+        let has_finished = matches!(&self.observed.worker, Worker::Status(said) if said.epoch == operation.to_epoch && said.state == WorkerState::Finished);
+        if has_finished || self.is_serving() {
+            return self.started(operation);
+        }
+        self.struggle(operation, pod.as_ref(), verdict);
+    }
+
+    /// Records what is being started, once.
+    fn order(&mut self, operation: &Operation, revision: &str, image: &str) {
+        let old = self.status.deployed.as_ref();
+        if old.is_some_and(|d| d.epoch == operation.to_epoch && !d.suspended) {
+            return;
+        }
+        let started_at = match (old, operation.kind) {
+            (Some(old), _) if operation.attempts > 0 => old.started_at.clone(),
+            (Some(old), OperationKind::Restart) if old.was_ready => old.started_at.clone(),
+            _ => Time(self.now),
+        };
+        let plan = self.status.plan.as_ref().filter(|plan| plan.revision == revision && plan.valid);
+        let kept = old.filter(|old| old.revision == revision);
+        self.status.deployed = Some(Deployed {
+            generation: operation.target_generation,
+            epoch: operation.to_epoch,
+            revision: revision.to_owned(),
+            image: image.to_owned(),
+            renderer_version: operation.renderer_version.unwrap_or(RENDERER_VERSION),
+            plan_hash: plan.and_then(|p| p.plan_hash.clone()).or_else(|| kept?.plan_hash.clone()),
+            engine_version: plan.and_then(|p| p.engine_version.clone()).or_else(|| kept?.engine_version.clone()),
+            at: Time(self.now),
+            started_at,
+            suspended: false,
+            was_ready: false,
+        });
+        self.workers.status.members.clear();
+        self.status.rows = None;
+        self.status.lag = None;
+    }
+
+    fn started(&mut self, operation: &Operation) {
+        if let Some(deployed) = &mut self.status.deployed {
+            deployed.was_ready = true;
+        }
+        self.note_first();
+        if let Some(restarts) = &mut self.status.restarts {
+            restarts.backoff_until = None;
+        }
+        if operation.kind == OperationKind::Rollback {
+            let message = "the job that ran before the change runs again".to_owned();
+            self.happenings.push(Event { is_warning: false, reason: "RollbackCompleted", message });
+        }
+        self.done();
+    }
+
+    /// Handles a worker that isn't up yet, whether it is failing, stuck or just slow.
+    fn struggle(&mut self, operation: &Operation, pod: Option<&PodFacts>, verdict: &Verdict) {
+        if let Some(deployed) = self.status.deployed.clone()
+            && self.ended(&deployed)
+        {
+            return self.advance(verdict);
+        }
+        if let Some(why) = self.fruitless_start(operation) {
+            self.roll_back(&why);
+            return self.advance(verdict);
+        }
+        if let Some(pod) = pod.filter(|p| p.is_backing_off && !self.has_several()) {
+            return self.try_again(&pod.last_words(), verdict);
+        }
+        self.tend_workers();
+        if self.way_back().is_some() {
+            self.look_again_at(after(operation.started_at.0, i64::from(self.progress_limit()) + 1));
+        }
+        self.look_again_patiently(if pod.is_some_and(|p| p.is_running) { ASK_AGAIN_MS } else { LOOK_AGAIN_MS });
+    }
+
+    /// Retries a failed start with a new epoch.
+    fn try_again(&mut self, cause: &str, verdict: &Verdict) {
+        self.back_off(cause);
+        if let Some(deployed) = self.status.deployed.clone()
+            && self.ended(&deployed)
+        {
+            return self.advance(verdict);
+        }
+        let epoch = self.status.epoch + 1;
+        if let Some(operation) = &mut self.status.operation {
+            operation.from_epoch = operation.to_epoch;
+            operation.to_epoch = epoch;
+            operation.attempts += 1;
+            operation.last_error = Some(cause.to_owned());
+        }
+        self.status.epoch = epoch;
+        self.step(Step::Stopping);
+        self.advance(verdict);
+    }
+
+    /// Delays the next start after a failure that the operator itself restarts from.
+    pub(super) fn back_off(&mut self, cause: &str) {
+        self.record_failure(cause);
+        self.delay_start();
+    }
+
+    /// Sets the time of the next start by the restart policy, and returns it.
+    pub(super) fn delay_start(&mut self) -> Time {
+        let policy = self.job.spec.restart_policy.clone().unwrap_or_default();
+        let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
+        // The kubelet made the first restart at once; each one after that waits twice as long.
+        let doublings = restarts.window_count.saturating_sub(2).min(20);
+        let seconds = (u64::from(policy.initial_backoff_seconds) << doublings).min(u64::from(policy.max_backoff_seconds));
+        let seconds = i64::try_from(seconds).unwrap_or(3600);
+        restarts.backoff_until = Some(Time(after(self.now, seconds)));
+        // Exclude the backoff from the window; otherwise failures would expire before reaching the limit, and the policy would
+        // never give up.
+        for at in &mut restarts.window {
+            at.0 = after(at.0, seconds);
+        }
+        Time(after(self.now, seconds))
+    }
+
+    /// The step BackingOff.
+    pub(super) fn wait_to_start(&mut self, operation: &Operation, verdict: &Verdict) {
+        if let Some(why) = self.fruitless_start(operation) {
+            self.roll_back(&why);
+            return self.advance(verdict);
+        }
+        match self.status.restarts.as_ref().and_then(|r| r.backoff_until.clone()).filter(|until| until.0 > self.now) {
+            Some(until) => self.look_again_at(until.0),
+            None => {
+                self.step(Step::Starting);
+                let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());
+                self.start(&operation, verdict);
+            }
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Keeps a job that has had a checkpoint from starting with empty state.
+//!
+//! The status records the checkpoint, and a ConfigMap passes that on to the workers, which fail with TR-5003 if their volumes
+//! lack it. A replaced claim may have been restored from a backup, so the workers judge it. Those of version 0.1 cannot, and
+//! for them a replaced claim counts as lost.
+
+use tiderace_crds::admin::{StopMode, WorkerState};
+use tiderace_crds::{Checkpointed, FRESH_START_ANNOTATION, Operation, OperationKind, OutcomeKind, Step};
+
+use super::verdict::Verdict;
+use super::{Action, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, PodFacts, starts_workers};
+use crate::controller::render::CHECKPOINT_MARKER_VERSION;
+use crate::controller::render::names;
+
+/// The reason of the outcome and of its conditions.
+pub(super) const STATE_LOST: &str = "StateLost";
+/// The error code of a worker whose volume lacks its checkpoint.
+const STATE_LOST_CODE: &str = "TR-5003";
+
+impl Pass<'_> {
+    pub(super) fn is_state_lost(&self) -> bool {
+        self.status.outcome.as_ref().is_some_and(|outcome| outcome.reason == STATE_LOST)
+    }
+
+    /// The record of a checkpoint that the deployed revision must resume from.
+    fn expected_checkpoint(&self) -> Option<&Checkpointed> {
+        let revision = &self.status.deployed.as_ref()?.revision;
+        let record = self.workers.status.checkpointed.as_ref()?;
+        (record.revision == *revision || self.facts.definitions.get(revision) == Some(&record.definition)).then_some(record)
+    }
+
+    /// Whether the job's first checkpoint is still to be recorded; no watch reports it.
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        let is_recorded = self.expected_checkpoint().is_some_and(|record| !record.claim_uids.is_empty());
+        self.job.spec.storage.is_some() && self.observed.checkpoints_completed.is_some() && !is_recorded
+    }
+
+    /// Records that the deployed revision has a checkpoint, and which claims hold it.
+    pub(super) fn note_checkpoint(&mut self) {
+        let Some(deployed) = self.status.deployed.as_ref().filter(|_| !self.is_state_lost()) else { return };
+        let replies = || self.facts.replies.values().flatten().filter(|reply| reply.status.epoch == deployed.epoch);
+        let has_checkpoint = replies().any(|reply| {
+            let complete = reply.cluster.as_ref().and_then(|cluster| cluster.last_complete_checkpoint);
+            complete.max(reply.checkpoints_completed).is_some_and(|number| number > 0)
+        });
+        let uids: Option<Vec<String>> = (0..self.count()).map(|ordinal| Some(self.claim(ordinal)?.uid.clone())).collect();
+        let Some(uids) = uids.filter(|_| has_checkpoint) else { return };
+        let known = self.expected_checkpoint();
+        // Other claims are accepted only once rows flow on workers that would have refused empty ones.
+        let is_accepted = |known: &Checkpointed| {
+            known.claim_uids == uids || ((known.verified_by_workers || known.claim_uids.is_empty()) && self.is_serving())
+        };
+        let definition = known.map(|known| &known.definition).or_else(|| self.facts.definitions.get(&deployed.revision));
+        let Some(definition) = definition.filter(|_| known.is_none_or(is_accepted)) else { return };
+        let mut record = Checkpointed::default();
+        record.revision.clone_from(&deployed.revision);
+        record.definition.clone_from(definition);
+        record.verified_by_workers =
+            deployed.renderer_version >= CHECKPOINT_MARKER_VERSION && replies().any(|reply| reply.cluster.is_some());
+        record.claim_uids = uids;
+        self.workers.status.checkpointed = Some(record);
+    }
+
+    /// What a worker said about its lost state, if it failed for that reason.
+    fn reported_loss(&self, pod: &PodFacts) -> Option<String> {
+        let status = self.reply(self.ordinal(pod)).map(|reply| &reply.status);
+        if let Some(error) = status.and_then(|status| status.error.as_ref()).filter(|error| error.code == STATE_LOST_CODE) {
+            return Some(format!("{}: {}", error.code, error.message));
+        }
+        let last = pod.last_end.as_deref().filter(|_| !pod.is_running)?;
+        let cause = last[last.find("TR-")?..].lines().next()?;
+        cause.starts_with(STATE_LOST_CODE).then(|| cause.to_owned())
+    }
+
+    /// Which claims have lost the job's checkpoint, and how that is known.
+    fn loss(&self) -> Option<(Vec<u32>, String)> {
+        let record = self.expected_checkpoint();
+        let uids = record.map_or(&[][..], |record| &record.claim_uids);
+        let changed: Vec<u32> =
+            (0..).zip(uids).filter(|(n, uid)| self.claim(*n).is_none_or(|claim| claim.uid != **uid)).map(|(n, _)| n).collect();
+        if changed.iter().any(|ordinal| self.claim(*ordinal).is_none()) {
+            return Some((changed, "deleted".to_owned()));
+        }
+        if !changed.is_empty() && record.is_some_and(|record| !record.verified_by_workers) {
+            return Some((changed, "replaced, and workers of this version cannot tell whether the new one is empty".to_owned()));
+        }
+        if self.replaced_claim().is_some() {
+            // Its worker refuses the old Raft group even if the claim was restored. The next epoch tells.
+            return None;
+        }
+        let reports: Vec<_> = self.pods().filter_map(|pod| Some((self.ordinal(pod), self.reported_loss(pod)?))).collect();
+        let how = format!("emptied, replaced or set back ({})", reports.first()?.1);
+        Some((if changed.is_empty() { reports.iter().map(|(ordinal, _)| *ordinal).collect() } else { changed }, how))
+    }
+
+    /// Ends the job if its checkpoint is lost; returns whether it did. No restart would bring the checkpoint back.
+    pub(super) fn end_if_state_is_lost(&mut self) -> bool {
+        let Some((ordinals, how)) = self.loss() else { return false };
+        let name = &self.job.name;
+        let claims: Vec<String> = ordinals.iter().map(|ordinal| names::claim(name, *ordinal)).collect();
+        let message = format!(
+            "the job is stopped because its checkpoint is lost: the volume claim {} was {how}. Restore the volume and run \
+             `kubectl tiderace restart {name}`. Or start with empty state: `kubectl tiderace restart {name} --fresh` (the \
+             annotation {FRESH_START_ANNOTATION}) deletes all volumes of the job; input is then read again, so output repeats",
+            claims.join(", ")
+        );
+        self.end(OutcomeKind::Failed, STATE_LOST, message);
+        self.begin(OperationKind::Finish, Step::Stopping, "the checkpoint is lost");
+        // A worker of version 0.1 has started empty, and SIGTERM would make it publish what it has read again.
+        if self.said.is_some_and(|said| said.status.state == WorkerState::Running) {
+            let epoch = self.status.epoch;
+            self.actions.push(Action::StopWorker { operation_id: format!("state-lost-{epoch}"), epoch, mode: StopMode::Cancel });
+        }
+        true
+    }
+
+    /// Takes a restart after `StateLost` as the user's word that the claims were restored. Workers that can verify it still do.
+    pub(super) fn accept_claims(&mut self) {
+        let is_complete = (0..self.count()).all(|ordinal| self.claim(ordinal).is_some());
+        if self.is_state_lost()
+            && is_complete
+            && let Some(record) = self.workers.status.checkpointed.as_mut().filter(|record| !record.verified_by_workers)
+        {
+            record.claim_uids.clear();
+        }
+    }
+
+    pub(super) fn wants_fresh_start(&self) -> bool {
+        self.facts.fresh_start_nonce.is_some() && self.facts.fresh_start_nonce != self.workers.status.fresh_start_nonce
+    }
+
+    /// Ignores a fresh start of a job that has its state, so that a forgotten annotation never deletes volumes later.
+    pub(super) fn ignore_needless_fresh_start(&mut self) {
+        if self.wants_fresh_start() && !self.is_state_lost() {
+            self.workers.status.fresh_start_nonce.clone_from(&self.facts.fresh_start_nonce);
+            let message = format!("the annotation {FRESH_START_ANNOTATION} is ignored: it applies only to a job in {STATE_LOST}");
+            self.happenings.push(Event { is_warning: true, reason: "FreshStartIgnored", message });
+        }
+    }
+
+    /// Begins deleting the job's volumes, and starting it with empty state.
+    pub(super) fn begin_fresh_start(&mut self, verdict: &Verdict) {
+        let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
+            return self.look_again(MISSING_MS);
+        };
+        self.workers.status.fresh_start_nonce.clone_from(&self.facts.fresh_start_nonce);
+        self.workers.status.checkpointed = None;
+        let message = "the job's volumes are deleted and it starts with empty state, so output repeats";
+        self.happenings.push(Event { is_warning: true, reason: "FreshStart", message: message.to_owned() });
+        self.begin(OperationKind::Restart, Step::DeletingVolumes, "a fresh start was requested, so output repeats");
+        if let Some(deployed) = &mut self.status.deployed {
+            deployed.was_ready = false;
+        }
+        self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
+        self.forget_failures();
+        self.advance(verdict);
+    }
+
+    /// The step DeletingVolumes of a fresh start.
+    pub(super) fn discard_volumes(&mut self, operation: &Operation) {
+        if !starts_workers(operation.kind) {
+            return self.done();
+        }
+        let is_requested = self.workers.status.fresh_start_nonce.is_some() && self.workers.status.checkpointed.is_none();
+        if is_requested && self.observed.claims.iter().any(|claim| claim.is_made_here) {
+            self.scale_down();
+            self.actions.push(Action::DeleteClaims);
+            return self.look_again_patiently(LOOK_AGAIN_MS);
+        }
+        self.step(Step::Stopping);
+        self.look_again(0);
+    }
+
+    /// Writes the workers' marker before anything else, if the record of the checkpoint has changed in this pass.
+    pub(super) fn update_marker(&mut self) {
+        let marked = |record: &Option<Checkpointed>| record.as_ref().map(|record| record.definition.clone());
+        let has_changed = marked(&self.workers.status.checkpointed) != marked(&self.facts.status.checkpointed);
+        if has_changed && self.observed.foreign.is_none() && !self.observed.namespace_is_terminating {
+            self.actions.retain(|action| *action != Action::ApplySettings);
+            self.actions.insert(0, Action::ApplySettings);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Volumes are expanded in the background, so that slow or refusing storage never blocks the job.
+
+use tiderace_crds::{OperationKind, Step};
+
+use super::verdict::Verdict;
+use super::{ASK_AGAIN_MS, Action, ClaimFacts, LOOK_AGAIN_MS_MAX, Pass, Reason};
+use tiderace_crds::quantity;
+
+impl Pass<'_> {
+    fn wanted_bytes(&self) -> Option<u64> {
+        self.job.spec.storage.as_ref().map(|storage| storage.size.bytes())
+    }
+
+    /// Whether a volume of the running job is smaller than the manifest asks for.
+    pub(super) fn is_growing(&self) -> bool {
+        let runs = self.status.outcome.is_none() && self.status.deployed.as_ref().is_some_and(|deployed| !deployed.suspended);
+        let Some(wanted) = self.wanted_bytes().filter(|_| runs && self.wants_to_run()) else { return false };
+        self.observed.claims.iter().any(|claim| claim.capacity_bytes.is_some_and(|has| has < wanted))
+    }
+
+    /// Sets every claim's request to the manifest's size.
+    pub(super) fn resize_volumes(&mut self) {
+        let Some(wanted) = self.wanted_bytes() else { return };
+        let is_due = |claim: &&ClaimFacts| !claim.is_fixed && (claim.must_grow_to(wanted) || claim.is_asked_too_much(wanted));
+        let names: Vec<String> = self.observed.claims.iter().filter(is_due).map(|claim| claim.name.clone()).collect();
+        self.actions.extend(names.into_iter().map(|name| Action::GrowClaim { name }));
+        if self.is_growing() {
+            self.look_again(LOOK_AGAIN_MS_MAX);
+        }
+    }
+
+    /// Why a volume doesn't grow, where that is known.
+    pub(super) fn growth_trouble(&self) -> Option<Reason> {
+        if !self.is_growing() {
+            return None;
+        }
+        let refused = self.observed.warnings.iter().find(|warning| warning.reason == "VolumeResizeFailed").cloned();
+        let of_claim = |claim: &ClaimFacts| {
+            let why = claim.trouble.as_ref()?;
+            Some(Reason::new("VolumeResizeFailed", format!("the volume claim {} does not grow: {why}", claim.name)))
+        };
+        self.observed.claims.iter().find_map(of_claim).or(refused)
+    }
+
+    /// Reports a claim that requests more than the manifest does.
+    pub(super) fn larger_volume(&self) -> Option<Reason> {
+        let wanted = self.wanted_bytes()?;
+        let claim =
+            self.observed.claims.iter().find(|claim| claim.requested_bytes > wanted && !claim.is_asked_too_much(wanted))?;
+        let message = format!(
+            "the volume claim {} asks for {} bytes, and storage.size is {wanted}: volumes don't shrink, it stays as it is",
+            claim.name, claim.requested_bytes
+        );
+        Some(Reason::new("VolumeLarger", message))
+    }
+
+    /// Whether the StatefulSet would create volumes smaller than the manifest asks for.
+    pub(super) fn has_small_template(&self) -> bool {
+        let has = self.observed.set.as_ref().and_then(|set| set.claim_size.as_deref()).and_then(quantity::bytes);
+        matches!((has, self.wanted_bytes()), (Some(has), Some(wanted)) if has < wanted)
+    }
+
+    /// Abandons a resize. This is safe: any remaining work is detected again later.
+    pub(super) fn leave_off(&mut self, verdict: &Verdict) {
+        self.status.operation = None;
+        self.consider(verdict);
+    }
+
+    /// The step RecreatingStatefulSet: the size in a StatefulSet can't change, so it is recreated while its pods keep running.
+    pub(super) fn recreate(&mut self, verdict: &Verdict) {
+        let Some(deployed) = self.status.deployed.clone() else { return self.done() };
+        if self.ended(&deployed) {
+            return self.advance(verdict);
+        }
+        match &self.observed.set {
+            _ if !self.wants_to_run() => return self.leave_off(verdict),
+            Some(set) if set.is_deleting => {}
+            Some(set) if self.has_small_template() => self.actions.push(Action::OrphanSet { uid: set.uid.clone() }),
+            Some(_) => return self.done(),
+            None => self.actions.push(Action::ApplySet {
+                revision: deployed.revision,
+                image: deployed.image,
+                epoch: deployed.epoch,
+                replicas: self.count(),
+                renderer_version: deployed.renderer_version,
+                seen: None,
+            }),
+        }
+        self.look_again(ASK_AGAIN_MS);
+    }
+
+    /// Whether volumes are being resized, by an operation or in the background.
+    pub(super) fn is_resizing(&self) -> bool {
+        let operation = self.status.operation.as_ref();
+        operation.map_or_else(|| self.is_growing(), |o| o.kind == OperationKind::ResizeVolumes && o.step != Step::ResizingVolumes)
+    }
+}

@@ -1,0 +1,287 @@
+//! Jobs with several workers: readiness, failures, missing workers and draining, by ordinal.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use tiderace_crds::admin::{FullStatusReply, StopMode, WORKERS_MAX, WorkerState};
+use tiderace_crds::{MemberStatus, Operation, OperationKind, Restarts, Step, WorkersStatus};
+
+use super::conditions::Wanted;
+use super::replies::Replies;
+use super::verdict::Verdict;
+use super::{Action, ClaimFacts, Event, Pass, PodFacts, Reason, Target, UNREACHABLE_SECONDS, is_true};
+use crate::controller::render::names;
+
+/// The type of the condition that names missing workers.
+pub(crate) const WORKER_MISSING: &str = "WorkerMissing";
+/// Failures of different workers within this time belong to one incident, even if rows flowed in between: kubelets report late.
+const INCIDENT: SignedDuration = SignedDuration::from_secs(10);
+/// How long a start may take before absent workers are reported as missing.
+const START_GRACE: SignedDuration = SignedDuration::from_secs(30);
+/// The poll interval while all pods are ready but rows do not flow yet, which no watch reports; milliseconds.
+const JOINING_POLL_MS: u64 = 2_000;
+/// The most container restarts that one pass counts for a pod.
+const RESTARTS_COUNTED_MAX: usize = 100;
+
+/// What is known about a job's workers, in addition to [`super::Observed`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WorkerFacts {
+    /// `status.workers` as it was read.
+    pub status: WorkersStatus,
+    pub replies: Replies,
+    /// The replies combined.
+    pub combined: Option<FullStatusReply>,
+    /// The unsent rows of stopping workers, by sink.
+    pub unsent_rows: BTreeMap<String, u64>,
+    /// [`names::definition`] of the manifest's revision and of the deployed one, by revision.
+    pub definitions: BTreeMap<String, String>,
+    /// The annotation that asks for a fresh start.
+    pub fresh_start_nonce: Option<String>,
+}
+
+/// What was decided about a job's workers, in addition to [`super::Decision`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WorkersDecision {
+    /// The new `status.workers`.
+    pub status: WorkersStatus,
+    /// Pods to delete, so that the StatefulSet replaces them.
+    pub replaced_pods: Vec<PodFacts>,
+}
+
+/// The number of workers that a job was deployed with. A status of version 0.1 has none, and means one.
+pub(crate) fn worker_count(status: &WorkersStatus) -> u32 {
+    status.count.unwrap_or(1).clamp(1, WORKERS_MAX)
+}
+
+impl Pass<'_> {
+    pub(super) fn count(&self) -> u32 {
+        worker_count(&self.workers.status)
+    }
+
+    pub(super) fn has_several(&self) -> bool {
+        self.count() > 1
+    }
+
+    pub(super) fn ordinal(&self, pod: &PodFacts) -> u32 {
+        names::ordinal(&self.job.name, &pod.name).unwrap_or(0)
+    }
+
+    pub(super) fn claim(&self, ordinal: u32) -> Option<&ClaimFacts> {
+        let name = names::claim(&self.job.name, ordinal);
+        self.observed.claims.iter().find(|claim| claim.name == name)
+    }
+
+    /// The reply of a worker of the newest epoch.
+    pub(super) fn reply(&self, ordinal: u32) -> Option<&FullStatusReply> {
+        self.facts.replies.get(&ordinal)?.as_ref().ok().filter(|reply| reply.status.epoch == self.status.epoch)
+    }
+
+    /// Records the manifest's `replicas` if its revision, which includes that number, is deployed or being started.
+    pub(super) fn note_count(&mut self) {
+        let Target::Revision(revision) = &self.observed.target else { return };
+        let started = self.status.operation.as_ref().and_then(|operation| operation.target_revision.as_ref());
+        if started.or(self.status.deployed.as_ref().map(|deployed| &deployed.revision)) == Some(revision) {
+            self.workers.status.count = Some(self.job.spec.replicas);
+        }
+    }
+
+    /// Refuses a change of `replicas`: each volume holds a fixed share of the state.
+    pub(super) fn changed_count(&self) -> Option<Reason> {
+        let (wanted, count) = (self.job.spec.replicas, self.count());
+        (self.status.deployed.is_some() && wanted != count).then(|| {
+            let message = format!(
+                "spec.replicas is {wanted}, but the job was deployed with {count} and cannot be rescaled. Its workers are \
+                 left as they are: set spec.replicas back to {count}, or create a new job"
+            );
+            Reason::new("ReplicasImmutable", message)
+        })
+    }
+
+    fn are_pods_ready(&self) -> bool {
+        self.pods().filter(|pod| pod.is_ready).count() == self.count() as usize
+    }
+
+    /// Whether the job works. A single worker's pod is ready when rows flow; one of several when it is in the Raft group.
+    pub(super) fn is_serving(&self) -> bool {
+        let is_running = |ordinal| self.reply(ordinal).is_some_and(|reply| reply.status.state == WorkerState::Running);
+        self.are_pods_ready() && (!self.has_several() || (0..self.count()).all(is_running))
+    }
+
+    /// Counts container restarts and replaced pods. Workers that fail together count once.
+    pub(super) fn count_incidents(&mut self) {
+        let count = self.count() as usize;
+        self.workers.status.members.resize_with(count, MemberStatus::default);
+        let last = self.status.restarts.as_ref().and_then(|restarts| restarts.last_time.as_ref());
+        if is_true(&self.before.conditions, "Running") && last.is_none_or(|last| self.now.duration_since(last.0) > INCIDENT) {
+            self.workers.status.members.iter_mut().for_each(|member| member.recent_failures = 0);
+        }
+        let pods: Vec<PodFacts> = self.pods().filter(|pod| !pod.uid.is_empty()).cloned().collect();
+        for pod in &pods {
+            let ordinal = self.ordinal(pod);
+            let at = ordinal as usize;
+            let mut member = self.workers.status.members[at].clone();
+            if member.claim_uid.is_none() {
+                member.claim_uid = self.claim(ordinal).map(|claim| claim.uid.clone());
+            }
+            if member.pod_uid.as_ref() != Some(&pod.uid) {
+                let is_lost = member.pod_uid.is_some() && member.replace_at.is_none() && self.status.operation.is_none();
+                (member.pod_uid, member.pod_restarts, member.replace_at) = (Some(pod.uid.clone()), 0, None);
+                if is_lost && self.is_new_incident(at) {
+                    self.record_replacement(format!("the pod {} was deleted and replaced", pod.name));
+                }
+            }
+            // A container in back-off has failed, although the kubelet counts that only when it restarts it.
+            let failures = pod.restarts.saturating_add(pod.is_backing_off.into());
+            for _ in (member.pod_restarts..failures).take(RESTARTS_COUNTED_MAX) {
+                if self.is_new_incident(at) {
+                    self.record_failure(&format!("pod {}: {}", pod.name, pod.last_words()));
+                }
+            }
+            member.pod_restarts = member.pod_restarts.max(failures);
+            if pod.is_backing_off && member.replace_at.is_none() {
+                let waiting = self.status.restarts.as_ref().and_then(|restarts| restarts.backoff_until.clone());
+                member.replace_at = Some(waiting.filter(|until| until.0 > self.now).unwrap_or_else(|| self.delay_start()));
+            } else if pod.is_running {
+                member.replace_at = None;
+            }
+            member.recent_failures = self.workers.status.members[at].recent_failures;
+            self.workers.status.members[at] = member;
+        }
+    }
+
+    /// Notes a worker's failure; returns whether it has now failed more often than any other.
+    fn is_new_incident(&mut self, at: usize) -> bool {
+        let members = &mut self.workers.status.members;
+        let most = members.iter().map(|member| member.recent_failures).max().unwrap_or(0);
+        members[at].recent_failures = members[at].recent_failures.saturating_add(1);
+        members[at].recent_failures > most
+    }
+
+    /// Records a pod that was removed externally (a drain, a delete, an eviction). The restart policy does not count it.
+    pub(super) fn record_replacement(&mut self, message: String) {
+        let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
+        restarts.count += 1;
+        restarts.last_reason = Some(message.clone());
+        restarts.last_time = Some(Time(self.now));
+        self.happenings.push(Event { is_warning: true, reason: "WorkerLost", message });
+    }
+
+    /// Replaces pods in back-off when the restart policy allows it. The other workers keep their pods and wait.
+    pub(super) fn tend_workers(&mut self) {
+        let pods: Vec<PodFacts> = self.pods().filter(|pod| pod.is_backing_off).cloned().collect();
+        for pod in pods {
+            let member = self.workers.status.members.get(self.ordinal(&pod) as usize);
+            match member.and_then(|member| member.replace_at.clone()) {
+                Some(at) if at.0 > self.now => self.look_again_at(at.0),
+                Some(_) => self.workers.replaced_pods.push(pod),
+                None => {}
+            }
+        }
+        if self.are_pods_ready() && !self.is_serving() {
+            self.look_again(JOINING_POLL_MS);
+        }
+    }
+
+    /// A claim that was replaced during this epoch. Its worker may have forgotten its Raft vote, so it cannot rejoin the group.
+    pub(super) fn replaced_claim(&self) -> Option<&ClaimFacts> {
+        (0..).zip(&self.workers.status.members).find_map(|(ordinal, member)| {
+            self.claim(ordinal).filter(|claim| member.claim_uid.as_ref().is_some_and(|uid| *uid != claim.uid))
+        })
+    }
+
+    /// Begins a new epoch, and so a new Raft group, if a claim was replaced; returns whether it did.
+    pub(super) fn regroup(&mut self, verdict: &Verdict) -> bool {
+        let (Some(claim), Some(deployed)) = (self.replaced_claim(), self.status.deployed.clone()) else { return false };
+        let why = format!("the volume claim {} was replaced", claim.name);
+        if !self.can_start(&deployed.revision, verdict) {
+            return false;
+        }
+        self.begin(OperationKind::Restart, Step::Stopping, &why);
+        self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
+        self.advance(verdict);
+        true
+    }
+
+    /// Whether all workers have stopped; orders them to if not.
+    pub(super) fn have_all_drained(&mut self, operation: &Operation, waited: SignedDuration) -> bool {
+        let (mut is_over, mut needs_order) = (true, false);
+        for pod in self.observed.pods.iter().filter(|p| p.epoch == operation.from_epoch && p.is_running && !p.is_deleting) {
+            match self.facts.replies.get(&self.ordinal(pod)) {
+                Some(Ok(reply)) if reply.status.epoch == operation.from_epoch => match reply.status.state {
+                    WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => {}
+                    // It may be draining for a worker that got SIGTERM, and would then join again.
+                    WorkerState::Draining if reply.status.operation_id.is_some() => is_over = false,
+                    WorkerState::Starting | WorkerState::Running | WorkerState::Draining => {
+                        (is_over, needs_order) = (false, true)
+                    }
+                },
+                _ => is_over &= waited > SignedDuration::from_secs(UNREACHABLE_SECONDS),
+            }
+        }
+        if needs_order {
+            let (operation_id, epoch) = (operation.id.clone(), operation.from_epoch);
+            self.actions.push(Action::StopWorker { operation_id, epoch, mode: StopMode::Drain });
+        }
+        is_over
+    }
+
+    /// Why a worker is missing, and since when its peers have missed it.
+    fn absence(&self, ordinal: u32) -> Option<(&'static str, Option<Timestamp>)> {
+        let views: Vec<_> =
+            (0..self.count()).filter(|other| *other != ordinal).filter_map(|other| self.reply(other)?.cluster.as_ref()).collect();
+        let missed: Vec<i64> =
+            views.iter().filter_map(|view| view.workers.iter().find(|peer| peer.ordinal == ordinal)?.missing_since_ms).collect();
+        // A worker that is cut off misses all others, so only a majority is believed.
+        let is_missed = missed.len() * 2 > views.len();
+        let why = match self.pods().find(|pod| self.ordinal(pod) == ordinal && !pod.uid.is_empty()) {
+            None => "its pod is terminating or does not exist",
+            Some(pod) if !pod.is_running => "its container is not running",
+            Some(_) if is_missed => "the other workers cannot reach it",
+            Some(_) if self.reply(ordinal).is_none() => "it does not answer the operator",
+            Some(_) => return None,
+        };
+        Some((why, missed.iter().max().filter(|_| is_missed).and_then(|ms| Timestamp::from_millisecond(*ms).ok())))
+    }
+
+    /// Updates `status.workers`, and returns the condition that names missing workers.
+    pub(super) fn report_workers(&mut self) -> Option<Wanted> {
+        let count = if self.status.deployed.is_some() { self.count() } else { self.job.spec.replicas };
+        self.workers.status.ready = Some(format!("{}/{count}", self.status.ready_replicas));
+        let is_settled = self.status.operation.as_ref().is_none_or(|operation| {
+            operation.kind == OperationKind::ResizeVolumes
+                || (operation.step == Step::Starting && self.in_step_for(operation) > START_GRACE)
+        });
+        let is_deployed = self.status.outcome.is_none() && self.status.deployed.as_ref().is_some_and(|d| !d.suspended);
+        let is_expected = is_deployed && is_settled && !self.is_serving();
+        let mut missing = Vec::new();
+        for (ordinal, at) in (0..).zip(0..self.workers.status.members.len()) {
+            let absence = self.absence(ordinal).filter(|_| is_expected);
+            let member = &mut self.workers.status.members[at];
+            let Some((why, since)) = absence else {
+                member.missing_since = None;
+                continue;
+            };
+            let since = member.missing_since.get_or_insert(Time(since.map_or(self.now, |since| since.min(self.now))));
+            let pod = names::pod(&self.job.name, ordinal);
+            missing.push(format!("worker {ordinal} (pod {pod}) has been missing since {:.0}: {why}", since.0));
+        }
+        (!missing.is_empty()).then(|| Wanted {
+            kind: WORKER_MISSING,
+            status: "True",
+            reason: "WaitingForWorker",
+            message: missing.join("; "),
+        })
+    }
+
+    /// What several workers are waiting for while rows do not flow.
+    pub(super) fn waiting_text(&self) -> String {
+        let missing: Vec<String> =
+            (0..self.count()).filter(|ordinal| self.absence(*ordinal).is_some()).map(|n| names::pod(&self.job.name, n)).collect();
+        if !missing.is_empty() {
+            return format!("waiting for {}", missing.join(", "));
+        }
+        let told = (0..self.count()).find_map(|ordinal| self.reply(ordinal)?.cluster.as_ref()?.waiting_for.as_deref());
+        format!("waiting for {}", told.unwrap_or("all workers to resume"))
+    }
+}

@@ -1,0 +1,244 @@
+//! Writes the objects that a job owns.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
+use serde_json::{Value, json};
+use tiderace_crds::{StreamingJobStatus, WorkersStatus};
+
+use crate::cluster::managed_fields;
+use crate::cluster::ownership::{foreign, is_orphan};
+use crate::controller::context::Context;
+use crate::controller::decide::Job;
+use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
+use crate::controller::observe::Scene;
+use crate::controller::observe::drift::{DISPENSABLE_KINDS, OPTIONAL_KINDS, STATEFUL_SET};
+use crate::controller::render::names;
+use crate::controller::render::names::{FIELD_MANAGER, INSTANCE_LABEL, JOB_LABEL};
+use crate::controller::render::{Scale, TemplateInput, owner_reference};
+
+impl Context {
+    pub(crate) async fn apply_settings(
+        &self,
+        job: &Job,
+        scene: &Scene,
+        status: &StreamingJobStatus,
+        workers: &WorkersStatus,
+    ) -> Result<(), ExecuteError> {
+        let statements = scene.statements.clone().unwrap_or_default();
+        let revision = scene.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
+        let input = self.template_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
+        self.apply_certificates(&input, scene).await?;
+        for object in input.settings_with_marker(&job.spec, workers) {
+            let kind = object["kind"].as_str().unwrap_or_default();
+            if !DISPENSABLE_KINDS.contains(&kind) {
+                self.apply(job, &object).await?;
+            } else if !self.is_refused(&job.uid, kind) {
+                let result = self.apply(job, &object).await;
+                self.go_on(job, kind, "SettingMissing", result)?;
+            }
+        }
+        self.relabel(job, scene).await?;
+        self.leave_claims_alone(job, scene).await?;
+        if scene.has_orphans {
+            self.take_up_orphans(job).await?;
+        }
+        self.drop_unwanted(job, &input).await?;
+        if status.deployed.as_ref().is_some_and(|d| d.revision == revision) {
+            self.store_revision(job, &input).await?;
+        }
+        Ok(())
+    }
+
+    /// Updates existing objects to the job's current labels. This doesn't restart pods.
+    async fn relabel(&self, job: &Job, scene: &Scene) -> Result<(), ExecuteError> {
+        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        for relabel in &scene.relabels {
+            let api = self.api(relabel.api_version, relabel.kind, &job.namespace);
+            let result = match api.patch(&relabel.name, &params, &Patch::Merge(&relabel.patch)).await {
+                Ok(written) if relabel.kind == STATEFUL_SET => {
+                    self.remember_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&written.metadata));
+                    Ok(())
+                }
+                other => other.map(drop),
+            };
+            let what = format!("changing the {}", relabel.about());
+            self.go_on(job, &relabel.about(), "SettingMissing", gone(result).or_else(at(what)))?;
+        }
+        Ok(())
+    }
+
+    /// Adopts the objects orphaned by an earlier job of the same name; settings were already adopted by being applied. Copies
+    /// keep their original's labels and owned objects are deleted with the job, so only objects with operator-generated names are
+    /// adopted.
+    async fn take_up_orphans(&self, job: &Job) -> Result<(), ExecuteError> {
+        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let secrets = [names::ca_secret(&job.name), names::worker_secret(&job.name)];
+        let is_named = |kind: &str, name: &str| match kind {
+            "Secret" => secrets.iter().any(|secret| secret == name),
+            "ConfigMap" => names::is_revision(&job.name, name),
+            _ => name == job.name,
+        };
+        for (api_version, kind) in [("v1", "Secret"), ("v1", "ConfigMap"), ("apps/v1", "StatefulSet")] {
+            let api = self.api(api_version, kind, &job.namespace);
+            let list = ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name));
+            let found = api.list_metadata(&list).await.or_else(at(format!("listing what an earlier job left: {kind}")))?;
+            for orphan in found.items.into_iter().filter(|object| is_orphan(&object.metadata)) {
+                let name = orphan.metadata.name.clone().unwrap_or_default();
+                if !is_named(kind, &name) {
+                    continue;
+                }
+                let owners = json!([owner_reference(&job.name, &job.uid)]);
+                let patch = json!({"metadata": {"uid": uid_of(&orphan.metadata), "ownerReferences": owners}});
+                let what = format!("taking up the {kind} {name}");
+                gone(api.patch_metadata(&name, &params, &Patch::Merge(&patch)).await.map(drop)).or_else(at(what))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the label that would make a GitOps tool treat an ownerless volume claim as its own and prune it.
+    async fn leave_claims_alone(&self, job: &Job, scene: &Scene) -> Result<(), ExecuteError> {
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
+        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        for claim in scene.observed.claims.iter().filter(|claim| claim.has_instance_label) {
+            let about = label_of(&claim.name);
+            let patch = json!({"metadata": {"uid": claim.uid, "labels": {INSTANCE_LABEL: null}}});
+            let what = format!("taking a label off the volume claim {}", claim.name);
+            let result = claims.patch_metadata(&claim.name, &params, &Patch::Merge(&patch)).await.map(drop);
+            self.go_on(job, &about, "SettingMissing", gone(result).or_else(at(what)))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes settings that the manifest no longer asks for.
+    async fn drop_unwanted(&self, job: &Job, input: &TemplateInput<'_>) -> Result<(), ExecuteError> {
+        let wanted = input.settings(&job.spec);
+        for (api_version, kind) in OPTIONAL_KINDS {
+            if wanted.iter().any(|object| object["kind"] == kind) {
+                continue;
+            }
+            self.remember_warning(&job.uid, kind, None);
+            let api = self.api(api_version, kind, &job.namespace);
+            match api.get_opt(&job.name).await {
+                Ok(Some(found)) if foreign(&found, &job.uid).is_none() => {
+                    gone(api.delete(&job.name, &only(&uid_of(&found.metadata))).await.map(drop))
+                        .or_else(at(format!("deleting the {kind} {}", job.name)))?;
+                }
+                // Nothing to delete: the object is missing or not ours, or its kind is unknown or forbidden.
+                Ok(_) => {}
+                Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {}
+                Err(error) => return at(format!("reading the {kind} {}", job.name))(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_certificates(&self, input: &TemplateInput<'_>, scene: &Scene) -> Result<(), ExecuteError> {
+        let (ca, worker) = (scene.secrets.0.as_ref(), scene.secrets.1.as_ref());
+        let issued = self.issue_certificates((input.job, input.namespace, input.uid), ca, worker);
+        let Some(issued) = issued.map_err(|error| ExecuteError::Refused(error.to_string()))? else { return Ok(()) };
+        // The CA first: a worker's certificate must never exist without the key that renews it.
+        for (name, data) in [(names::ca_secret(input.job), &issued.authority), (names::worker_secret(input.job), &issued.worker)]
+        {
+            let object = input.secret(&name, "Opaque", data);
+            let api = self.api("v1", "Secret", input.namespace);
+            let params = PatchParams::apply(FIELD_MANAGER).force();
+            api.patch(&name, &params, &Patch::Apply(&object))
+                .await
+                .map(drop)
+                .or_else(at(format!("writing the Secret {name}")))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn apply_set(
+        &self,
+        job: &Job,
+        scene: &Scene,
+        revision: &str,
+        image: &str,
+        scale: Scale<'_>,
+        seen: Option<&str>,
+    ) -> Result<(), ExecuteError> {
+        let (spec, statements) = self.stored(job, scene, revision).await?;
+        let input = self.template_input(job, &spec, &statements, revision, image);
+        self.apply_certificates(&input, scene).await?;
+        self.store_revision(job, &input).await?;
+        let mut set = input.stateful_set(scale);
+        if let (Some(_), Some(labels), Some(claim)) =
+            (seen, &scene.claim_labels, set.pointer_mut("/spec/volumeClaimTemplates/0/metadata"))
+        {
+            claim["labels"] = labels.clone();
+        }
+        let api = self.api("apps/v1", "StatefulSet", &job.namespace);
+        let what = "writing the StatefulSet";
+        let written = match seen {
+            // An operator that was paused and isn't the leader any more carries an old version, and is refused.
+            Some(version) => {
+                let is_held = scene.observed.set.as_ref().is_some_and(|set| set.is_held);
+                // Lift the gate before the StatefulSet creates a pod: a gated pod would never be scheduled.
+                let version = &if is_held { self.hold_set(job, version, false).await? } else { version.to_owned() };
+                let version = match managed_fields::as_applied(&scene.set_fields) {
+                    Some(entries) => self.take_over(&api, &job.name, version, &entries).await?,
+                    None => version.to_owned(),
+                };
+                set["metadata"]["resourceVersion"] = json!(version);
+                let params = PatchParams::apply(FIELD_MANAGER).force();
+                api.patch(&job.name, &params, &Patch::Apply(&set)).await.or_else(at(what))?
+            }
+            None => {
+                let set: DynamicObject = serde_json::from_value(set).map_err(|error| ExecuteError::Refused(error.to_string()))?;
+                let params = PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
+                api.create(&params, &set).await.or_else(at(what))?
+            }
+        };
+        self.remember_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&written.metadata));
+        Ok(())
+    }
+
+    /// Sets or lifts the scheduling gate for the StatefulSet's future pods; returns its new resourceVersion.
+    pub(crate) async fn hold_set(&self, job: &Job, seen: &str, is_held: bool) -> Result<String, ExecuteError> {
+        let gates = if is_held { json!([{"name": names::ENDED_GATE}]) } else { Value::Null };
+        let patch = json!({"metadata": {"resourceVersion": seen}, "spec": {"template": {"spec": {"schedulingGates": gates}}}});
+        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let sets = self.api("apps/v1", "StatefulSet", &job.namespace);
+        let set = sets.patch(&job.name, &params, &Patch::Merge(&patch)).await.or_else(at("holding the StatefulSet"))?;
+        self.remember_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&set.metadata));
+        Ok(set.metadata.resource_version.unwrap_or_default())
+    }
+
+    /// Moves the fields that the operator wrote by other means into its server-side apply entry; only then can an apply remove
+    /// fields that the job no longer has. Returns the new resourceVersion.
+    async fn take_over(
+        &self,
+        api: &Api<DynamicObject>,
+        name: &str,
+        seen: &str,
+        entries: &[ManagedFieldsEntry],
+    ) -> Result<String, ExecuteError> {
+        let path = format!("{}/{name}", api.resource_url());
+        let patch = json!([
+            {"op": "replace", "path": "/metadata/managedFields", "value": entries},
+            {"op": "replace", "path": "/metadata/resourceVersion", "value": seen},
+        ]);
+        let now = self.json_patch(&path, &patch, "writing whose the StatefulSet's fields are").await?;
+        Ok(now.metadata.resource_version.unwrap_or_default())
+    }
+
+    /// Server-side apply of an object that the job owns; refused if it has another owner.
+    pub(crate) async fn apply(&self, job: &Job, object: &Value) -> Result<(), ExecuteError> {
+        let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+        let (kind, name) = (text("/kind"), text("/metadata/name"));
+        let api = self.api(text("/apiVersion"), kind, &job.namespace);
+        let params = PatchParams::apply(FIELD_MANAGER).force();
+        let written = api.patch(name, &params, &Patch::Apply(object)).await.or_else(at(format!("writing the {kind} {name}")))?;
+        self.remember_fields(&job.uid, &format!("{kind} {name}"), managed_fields::hash(&written.metadata));
+        Ok(())
+    }
+}
+
+/// The key under which a failure to remove a claim's label is remembered.
+pub(crate) fn label_of(claim: &str) -> String {
+    format!("label of {claim}")
+}

@@ -1,0 +1,207 @@
+//! Reads and writes a job's status.
+
+use kube::ResourceExt;
+use kube::api::{DynamicObject, Patch, PatchParams};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tiderace_crds::admin::Notice;
+use tiderace_crds::{OperationKind, OutcomeKind, Phase, Step, StreamingJobStatus, WorkersStatus};
+
+use crate::controller::context::{Context, JobKey, Shown};
+use crate::controller::decide::{Job, Reason, WORKER_MISSING};
+use crate::controller::execute::{ExecuteError, at};
+use crate::controller::render::RENDERER_VERSION;
+use crate::controller::render::names;
+use crate::controller::render::names::{FIELD_MANAGER, STATUS_MANAGER};
+
+/// The types of conditions that this operator writes.
+const CONDITIONS: [&str; 10] = [
+    "Ready",
+    "Stalled",
+    "Reconciling",
+    "Running",
+    "PlanValid",
+    "Warning",
+    WORKER_MISSING,
+    Notice::WATERMARK_HELD,
+    Notice::CONNECTOR_WAITING,
+    Notice::REPLICATION_SLOT,
+];
+
+impl Context {
+    pub(crate) async fn write_status(
+        &self,
+        job: &Job,
+        object: &DynamicObject,
+        status: &StreamingJobStatus,
+        workers: &WorkersStatus,
+    ) -> Result<(), ExecuteError> {
+        if !self.leadership.is_held() {
+            return Err(ExecuteError::NotLeading);
+        }
+        // Send the version that was read: any later write wins, since this pass then decided on stale data.
+        let patch = json!({
+            "apiVersion": names::API_VERSION, "kind": "StreamingJob",
+            "metadata": {"name": job.name, "namespace": job.namespace, "uid": job.uid, "resourceVersion": object.metadata.resource_version},
+            "status": whole(status, workers),
+        });
+        let params = PatchParams::apply(STATUS_MANAGER).force();
+        let api = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
+        let what = "writing the status";
+        let version = match api.patch_status(&job.name, &params, &Patch::Apply(&patch)).await {
+            // Compare as JSON: the value sent may be more precise than the one that the API server returns.
+            Ok(written) if json!(read_status(&written)) == json!(status) && self.has_workers(job, &written, workers) => {
+                return Ok(());
+            }
+            Ok(written) => written.metadata.resource_version,
+            Err(kube::Error::Api(refused)) if refused.code == 422 => object.metadata.resource_version.clone(),
+            Err(error) => return at(what)(error),
+        };
+        // A manual edit owns parts of the status that an apply can't remove, so replace the whole status.
+        tracing::warn!(job = %job.name, namespace = %job.namespace, "the status was edited by somebody else: it is replaced");
+        let path = format!("{}/{}/status", api.resource_url(), job.name);
+        let replacement = json!([
+            {"op": "add", "path": "/status", "value": whole(status, workers)},
+            {"op": "replace", "path": "/metadata/resourceVersion", "value": version},
+        ]);
+        self.json_patch(&path, &replacement, what).await.map(drop)
+    }
+
+    /// Whether `workers` was stored as well as it can be. An outdated definition drops the field, which is reported.
+    fn has_workers(&self, job: &Job, written: &DynamicObject, workers: &WorkersStatus) -> bool {
+        let is_dropped = written.data["status"]["workers"].is_null();
+        let warning = (is_dropped && (workers.checkpointed.is_some() || !workers.members.is_empty())).then(|| {
+            let message = "the installed StreamingJob definition drops status.workers, so lost volumes and failed workers may \
+                           go unnoticed: upgrade the chart tiderace-crds";
+            Reason::new("DefinitionOutdated", message)
+        });
+        self.remember_warning(&job.uid, "definition", warning);
+        is_dropped || json!(read_workers(written)) == json!(workers)
+    }
+
+    pub(crate) async fn json_patch(&self, path: &str, operations: &Value, what: &str) -> Result<DynamicObject, ExecuteError> {
+        let request = axum::http::Request::patch(format!("{path}?fieldManager={FIELD_MANAGER}"))
+            .header("content-type", "application/json-patch+json")
+            .body(operations.to_string().into_bytes());
+        match request {
+            Ok(request) => self.client.request(request).await.or_else(at(what)),
+            Err(error) => at(what)(kube::Error::HttpError(error)),
+        }
+    }
+}
+
+/// Reads the status, keeping only the operator's conditions (others may add their own). An unreadable status wasn't written by an
+/// operator, so start from an empty one.
+pub fn read_status(object: &DynamicObject) -> StreamingJobStatus {
+    let mut status: StreamingJobStatus = serde_json::from_value(object.data["status"].clone()).unwrap_or_default();
+    status.conditions.retain(|condition| CONDITIONS.contains(&condition.type_.as_str()));
+    status
+}
+
+/// Reads `status.workers`.
+pub(crate) fn read_workers(object: &DynamicObject) -> WorkersStatus {
+    serde_json::from_value(object.data["status"]["workers"].clone()).unwrap_or_default()
+}
+
+fn whole(status: &StreamingJobStatus, workers: &WorkersStatus) -> Value {
+    let mut whole = json!(status);
+    whole["workers"] = json!(workers);
+    whole
+}
+
+/// The part of a status that only a newer operator can have written, if there is one. Acting on such a job could restart it with
+/// older templates, or abandon an operation halfway.
+pub(crate) fn unknown_part(object: &DynamicObject) -> Option<String> {
+    fn is_known<T: DeserializeOwned>(value: &Value) -> bool {
+        T::deserialize(value).is_ok()
+    }
+    fn is_rendered(value: &Value) -> bool {
+        value.as_u64().is_none_or(|version| version <= u64::from(RENDERER_VERSION))
+    }
+    let parts: [(&str, fn(&Value) -> bool); 6] = [
+        ("/status/phase", is_known::<Phase>),
+        ("/status/operation/type", is_known::<OperationKind>),
+        ("/status/operation/step", is_known::<Step>),
+        ("/status/outcome/kind", is_known::<OutcomeKind>),
+        ("/status/deployed/rendererVersion", is_rendered),
+        ("/status/operation/rendererVersion", is_rendered),
+    ];
+    parts.into_iter().find_map(|(path, is_understood)| {
+        let value = object.data.pointer(path).filter(|value| !value.is_null() && !is_understood(value))?;
+        Some(format!("{} is {value}", path[1..].replace('/', ".")))
+    })
+}
+
+/// Replaces the `shown` status if it is still current; returns the object's new version.
+pub(crate) async fn apply_status(
+    key: &JobKey,
+    context: &Context,
+    shown: &Shown,
+    status: &StreamingJobStatus,
+    workers: &WorkersStatus,
+) -> Result<Option<String>, kube::Error> {
+    let api = context.api(names::API_VERSION, "StreamingJob", &key.0);
+    let version = match &shown.version {
+        Some(version) => version.clone(),
+        None => match api.get_opt(&key.1).await? {
+            Some(job) if job.uid().as_ref() == Some(&shown.uid) && json!(read_status(&job)) == json!(shown.status) => {
+                job.resource_version().unwrap_or_default()
+            }
+            _ => return Ok(None),
+        },
+    };
+    let patch = json!({
+        "apiVersion": names::API_VERSION, "kind": "StreamingJob",
+        "metadata": {"name": key.1, "namespace": key.0, "uid": shown.uid, "resourceVersion": version},
+        "status": whole(status, workers),
+    });
+    match api.patch_status(&key.1, &PatchParams::apply(STATUS_MANAGER).force(), &Patch::Apply(&patch)).await {
+        Ok(written) => Ok(written.resource_version()),
+        Err(kube::Error::Api(refused)) if refused.code == 409 => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Writes conditions with one reason and keeps the rest of the status, so that a running job is unaffected.
+pub(crate) async fn say(
+    context: &Context,
+    object: &DynamicObject,
+    conditions: &[(&str, &str)],
+    reason: &str,
+    message: &str,
+) -> Result<DynamicObject, kube::Error> {
+    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
+    let generation = object.metadata.generation.unwrap_or_default();
+    let message: String = message.chars().take(1000).collect();
+    let old: Vec<Value> = object.data.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
+    let mut all: Vec<Value> = conditions
+        .iter()
+        .map(|(kind, status)| {
+            let since = old.iter().find(|c| c["type"] == *kind && c["status"] == *status);
+            let since = since.map_or_else(|| json!(format!("{:.0}", context.now())), |c| c["lastTransitionTime"].clone());
+            json!({"type": kind, "status": status, "reason": reason, "message": message,
+                   "observedGeneration": generation, "lastTransitionTime": since})
+        })
+        .collect();
+    // Reconciling and Stalled are never present together.
+    let is_kept = |kind: &str| {
+        CONDITIONS.contains(&kind) && kind != "Reconciling" && !conditions.iter().any(|(replaced, _)| *replaced == kind)
+    };
+    all.extend(old.into_iter().filter(|c| c["type"].as_str().is_some_and(is_kept)));
+    let mut status = object.data["status"].clone();
+    if !status.is_object() {
+        status = json!({});
+    }
+    status["observedGeneration"] = json!(generation);
+    status["conditions"] = json!(all);
+    if status == object.data["status"] {
+        return Ok(object.clone());
+    }
+    let api = context.api(names::API_VERSION, "StreamingJob", &namespace);
+    let patch = json!({
+        "apiVersion": names::API_VERSION, "kind": "StreamingJob",
+        "metadata": {"name": name, "namespace": namespace, "resourceVersion": object.resource_version()},
+        "status": status,
+    });
+    api.patch_status(&name, &PatchParams::apply(STATUS_MANAGER).force(), &Patch::Apply(&patch)).await
+}

@@ -1,0 +1,15 @@
+//! The reconciliation of jobs: observe, decide, execute.
+
+pub mod cache;
+pub mod context;
+pub mod decide;
+pub mod execute;
+pub mod job_status;
+pub mod observe;
+pub mod plan_check;
+pub mod preflight;
+pub mod reconcile;
+pub mod render;
+pub mod revisions;
+pub mod validation;
+pub mod watches;

@@ -1,0 +1,597 @@
+//! Reads all that `decide` needs to know of one job. It writes nothing.
+
+pub mod drift;
+mod object_facts;
+pub mod pod_facts;
+mod workers;
+
+use std::collections::BTreeMap;
+
+use futures::future::join;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, PersistentVolumeClaim, Pod, Secret};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use kube::ResourceExt;
+use kube::api::{Api, DynamicObject, ListParams};
+use serde_json::Value;
+use tiderace_crds::{DesiredState, StreamingJobStatus, WorkersStatus};
+
+use crate::cluster::ownership::{foreign_metadata, is_orphan};
+use crate::controller::context::{Context, StatementsVersion};
+use crate::controller::decide::{
+    Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, WorkerFacts, combine, worker_count,
+};
+use crate::controller::execute::ExecuteError;
+use crate::controller::execute::apply::label_of;
+use crate::controller::observe::drift::{Relabel, relabel, relabel_set};
+use crate::controller::observe::object_facts::{claim_facts, epoch_of, set_facts};
+use crate::controller::plan_check::needs_check;
+use crate::controller::preflight;
+use crate::controller::render::job_labels::JobLabels;
+use crate::controller::render::names;
+use crate::controller::render::names::{JOB_LABEL, REVISION_ANNOTATION};
+use crate::controller::render::{TemplateInput, beyond_restricted, workers_of};
+use crate::controller::revisions::revision;
+use crate::controller::validation::invalid;
+use crate::workers::certificates;
+use crate::workers::certificates::Contents;
+use crate::workers::client;
+
+#[doc(hidden)]
+pub use crate::cluster::ownership::foreign;
+
+/// How long a pod may wait without a reason before its events are fetched, in seconds.
+pub(crate) const QUIET_SECONDS: i64 = 5;
+
+/// The contents of the CA's Secret and of the worker's.
+type Secrets = (Option<Contents>, Option<Contents>);
+
+/// The observed state, plus the data needed to execute the decision.
+pub struct Scene {
+    /// For `decide`.
+    pub observed: Observed,
+    /// The statements of the manifest; `None` if unavailable.
+    pub statements: Option<String>,
+    /// The ConfigMap that they came from, if they did.
+    pub statements_version: Option<StatementsVersion>,
+    /// Worker 0, whether or not it responded.
+    pub worker: Option<worker_client::Target>,
+    /// The contents of the CA's Secret and of the worker's.
+    pub secrets: Secrets,
+    /// The StatefulSet's `managedFields`.
+    pub set_fields: Vec<ManagedFieldsEntry>,
+    /// Whether an earlier job of the same name left objects to adopt.
+    pub has_orphans: bool,
+    /// The revision of the manifest; none without statements.
+    pub revision: Option<String>,
+    /// The labels in the StatefulSet's claim template, which is immutable.
+    pub claim_labels: Option<Value>,
+    /// Objects that lack the job's current labels.
+    pub(crate) relabels: Vec<Relabel>,
+    /// All running workers.
+    pub(crate) targets: Vec<worker_client::Target>,
+    /// For `decide`.
+    pub(crate) workers: WorkerFacts,
+}
+
+impl std::fmt::Debug for Scene {
+    /// Omits the Secrets: private keys must not reach logs.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scene").field("observed", &self.observed).field("revision", &self.revision).finish_non_exhaustive()
+    }
+}
+
+impl Context {
+    /// Reads the job's state from the cluster, as if its status had no `workers`.
+    pub async fn observe(&self, job: &Job, status: &StreamingJobStatus) -> Result<Scene, kube::Error> {
+        self.observe_with(job, status, WorkersStatus::default(), None).await
+    }
+
+    /// Reads the job's state from the cluster.
+    pub(crate) async fn observe_with(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        mut workers: WorkersStatus,
+        fresh_start_nonce: Option<String>,
+    ) -> Result<Scene, kube::Error> {
+        let now = self.now();
+        let namespace = job.namespace.as_str();
+        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        let selector = ListParams::default().labels(&names::selector_text(&job.name));
+        let (statements, (set, pods)) = join(
+            self.statements(job),
+            join(self.api("apps/v1", "StatefulSet", namespace).get_opt(&job.name), pods.list(&selector)),
+        )
+        .await;
+        let (set, pods) = (set?, pods?);
+        let (statements, statements_version, mut target) = match statements? {
+            Ok((text, version)) => {
+                let target = self.target(job, status, &text);
+                (Some(text), version, target)
+            }
+            Err(trouble) => (None, None, Target::Missing(trouble)),
+        };
+        let mut foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
+        // A StatefulSet with another owner is never touched, not even when the job is deleted.
+        let set = set.filter(|_| foreign.is_none());
+        let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata));
+        let set_fields = set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default();
+        let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
+        // The status may have been lost, or pruned by an outdated definition.
+        workers.count = workers.count.or_else(|| template.and_then(workers_of));
+        let count = worker_count(&workers);
+        let runs_with_more = template.is_some_and(|template| beyond_restricted(template).is_some());
+        let labels = JobLabels::new(&job.labels, self.current_image(job, status));
+        // A StatefulSet that is about to be rewritten gets the labels from that write.
+        let is_replaced = |set: &DynamicObject| status.operation.as_ref().is_some_and(|o| o.to_epoch != epoch_of(&set.metadata));
+        let mut relabels: Vec<Relabel> =
+            set.iter().filter(|set| !is_replaced(set)).filter_map(|set| relabel_set(set, labels)).collect();
+        let claim_labels = set.as_ref().and_then(|set| set.data.pointer("/spec/volumeClaimTemplates/0/metadata/labels").cloned());
+        let is_changed = set.as_ref().is_some_and(|set| self.is_set_changed(job, status, statements.as_deref(), &set.metadata));
+        let set = set.as_ref().map(set_facts).map(|facts| SetFacts { is_changed, ..facts });
+        // Other pods may carry the labels: copies for debugging, pods of another job whose labels somebody changed.
+        let own: Vec<&Pod> = pods.items.iter().filter(|pod| names::is_worker_pod(&job.name, &pod.name_any())).collect();
+        let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
+        relabels.extend(staying.filter_map(|pod| relabel("v1", "Pod", &pod.metadata, labels)));
+        let mut facts: Vec<PodFacts> = own.iter().map(|pod| pod_facts::worker(pod, now)).collect();
+        for ordinal in absent(job, count, &facts).into_iter().filter(|_| set.is_some()) {
+            match self.unlabelled_pod(job, ordinal, now).await? {
+                Some(Ok(stray)) => facts.push(stray),
+                Some(Err(trouble)) => foreign = both(foreign, Some(trouble)),
+                None => {}
+            }
+        }
+        let is_steady = status.operation.is_none()
+            && facts.iter().filter(|p| p.is_ready).count() >= count as usize
+            && matches!((&target, &status.deployed), (Target::Revision(r), Some(d)) if *r == d.revision);
+        let is_wanted = job.spec.state == DesiredState::Running && job.deleted_at.is_none();
+        let is_restart_wanted = job.restart_nonce.is_some() && job.restart_nonce != status.restart_nonce;
+        if is_wanted
+            && !is_steady
+            && matches!(target, Target::Revision(_))
+            && let Some(trouble) = self.missing(job).await?
+        {
+            target = Target::Missing(trouble);
+        }
+        let image = job.spec.image.clone().unwrap_or_else(|| self.options.default_image.clone());
+        let mut warnings = self.warnings(&job.uid);
+        if let (Target::Revision(revision), Some(text)) = (&target, &statements) {
+            let input = self.template_input(job, &job.spec, text, revision, &image);
+            let is_deployed = status.deployed.as_ref().is_some_and(|deployed| deployed.revision == *revision);
+            if let Some(field) = beyond_restricted(&input.pod()).filter(|_| is_wanted && !self.options.allow_privileged_pods) {
+                if is_deployed || runs_with_more {
+                    warnings.push(Reason::new("PodNotRestricted", not_restricted(&field, "it goes on, as it did before")));
+                } else {
+                    let text = not_restricted(&field, "leave it out, or have the operator allow it (--allow-privileged-pods)");
+                    target = Target::Refused(Reason::new("ForbiddenTemplate", text));
+                }
+            } else if is_wanted
+                && status.operation.is_none()
+                && facts.iter().any(|pod| pod.is_running && !pod.is_deleting)
+                && if is_deployed { is_restart_wanted } else { !needs_check(status, revision, &image) }
+                && let Some(trouble) = self.refusal_now(&input, &own).await?
+            {
+                // Don't stop the running worker for one that can't start.
+                target = Target::Missing(trouble);
+            }
+        }
+        self.ask_events(job, count, set.as_ref(), status, &mut facts, now).await?;
+        let (mut secrets, foreign_secret, has_orphans) = self.secrets(job, labels, &mut relabels).await?;
+        if workers.count.unwrap_or(job.spec.replicas) > 1 {
+            secrets.1 = secrets.1.filter(certificates::suits_peers);
+        }
+        let has_orphans = has_orphans || is_orphaned;
+        foreign = both(foreign, foreign_secret);
+        let asked = self.ask_workers(job, status, &facts, count, secrets.0.as_ref()).await;
+        let said = combine(&asked.replies, count);
+        let unsent_rows = self.unsent_rows(job, &facts, said.as_ref()).await;
+        let check = match &target {
+            Target::Revision(revision) if is_wanted && needs_check(status, revision, &image) => {
+                self.check(job, revision, &image, now).await?
+            }
+            _ => Check::None,
+        };
+        let revisions = if is_steady && !is_restart_wanted { None } else { Some(self.stored_revisions(job).await?) };
+        let claims = if job.spec.storage.is_some() { self.claims(job, count).await? } else { Vec::new() };
+        let certificates_current = !certificates::is_due(secrets.0.as_ref(), secrets.1.as_ref(), now);
+        if status.observed_generation != Some(job.generation) {
+            self.try_again(&job.uid);
+        }
+        let is_labelled = |claim: &ClaimFacts| claim.has_instance_label && !self.is_refused(&job.uid, &label_of(&claim.name));
+        let settings_current = match &statements {
+            Some(text) if job.deleted_at.is_none() => {
+                let current = self.settings_are_current(job, status, &workers, text, &mut relabels).await?;
+                foreign = both(foreign, current.1);
+                relabels.retain(|relabel| !self.is_refused(&job.uid, &relabel.about()));
+                current.0 && certificates_current && !has_orphans && relabels.is_empty() && !claims.iter().any(is_labelled)
+            }
+            _ => true,
+        };
+        let observed = Observed {
+            target,
+            image,
+            set,
+            pods: facts,
+            check,
+            worker: asked.summary(said.as_ref()),
+            checkpoints_completed: said.as_ref().and_then(|said| said.checkpoints_completed),
+            claims,
+            revisions,
+            settings_current,
+            foreign,
+            is_orphaned,
+            failure: self.failure(&job.uid),
+            warnings,
+            namespace_is_terminating: self.namespace_is_terminating(&job.uid),
+            token: self.leadership.token(),
+        };
+        let revision = statements.as_deref().map(|statements| revision(job, status, statements));
+        let definitions = self.definitions(job, status, &workers, revision.as_deref().zip(statements.as_deref())).await?;
+        Ok(Scene {
+            observed,
+            has_orphans,
+            revision,
+            statements,
+            statements_version,
+            worker: asked.targets.get(&0).cloned(),
+            secrets,
+            set_fields,
+            claim_labels,
+            relabels,
+            targets: asked.targets.into_values().collect(),
+            workers: WorkerFacts {
+                status: workers,
+                replies: asked.replies,
+                combined: said,
+                unsent_rows,
+                definitions,
+                fresh_start_nonce,
+            },
+        })
+    }
+
+    /// [`names::definition`] of the manifest's revision and, unless the status records it, of the deployed one.
+    async fn definitions(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        workers: &WorkersStatus,
+        manifest: Option<(&str, &str)>,
+    ) -> Result<BTreeMap<String, String>, kube::Error> {
+        let mut definitions = BTreeMap::new();
+        if job.spec.storage.is_none() {
+            return Ok(definitions);
+        }
+        definitions.extend(manifest.map(|(revision, text)| (revision.to_owned(), names::definition(&job.spec, text))));
+        if let Some(revision) = status.deployed.as_ref().map(|deployed| &deployed.revision)
+            && !definitions.contains_key(revision)
+            && workers.checkpointed.as_ref().is_none_or(|record| record.revision != *revision)
+        {
+            match self.read_revision(job, revision).await {
+                Ok((spec, text)) => drop(definitions.insert(revision.clone(), names::definition(&spec, &text))),
+                Err(ExecuteError::Kube { error, .. }) => return Err(*error),
+                // Whatever starts that revision reports its loss.
+                Err(_) => {}
+            }
+        }
+        Ok(definitions)
+    }
+
+    /// The image that a job runs, or would.
+    pub(crate) fn current_image<'a>(&'a self, job: &'a Job, status: &'a StreamingJobStatus) -> &'a str {
+        let deployed = status.deployed.as_ref().map(|deployed| &deployed.image);
+        deployed.or(job.spec.image.as_ref()).unwrap_or(&self.options.default_image)
+    }
+
+    /// Looks up a worker's pod by name when the label selector misses it. A pod that lost its labels still runs, released by
+    /// its StatefulSet; a pod that never belonged to the job is an error. Either way it blocks the name.
+    async fn unlabelled_pod(
+        &self,
+        job: &Job,
+        ordinal: u32,
+        now: Timestamp,
+    ) -> Result<Option<Result<PodFacts, Reason>>, kube::Error> {
+        let name = names::pod(&job.name, ordinal);
+        let Some(pod) = Api::<Pod>::namespaced(self.client.clone(), &job.namespace).get_opt(&name).await? else {
+            return Ok(None);
+        };
+        let (labels, selector) = (pod.labels(), names::selector(&job.name));
+        let facts = pod_facts::worker(&pod, now);
+        if selector.iter().all(|(key, value)| labels.get(key) == Some(value)) {
+            return Ok(Some(Ok(facts))); // created after the pods were listed
+        }
+        let revision = pod.annotations().get(REVISION_ANNOTATION).and_then(|revision| revision.rsplit_once('-'));
+        if revision.is_none_or(|(of, _)| of != job.name) {
+            let text = format!("the pod {name} is there and belongs to nobody the operator knows: delete it, or rename the job");
+            return Ok(Some(Err(Reason::new("NameConflict", text))));
+        }
+        let message = format!(
+            "the pod {name} has lost the labels {}: it runs on, unknown to its StatefulSet, which can make no other of that name; put them back, or delete the pod",
+            names::selector_text(&job.name)
+        );
+        let trouble = Some(Reason::new("NameConflict", message));
+        Ok(Some(Ok(PodFacts { is_ready: false, is_stray: true, trouble, ..facts })))
+    }
+
+    /// The statements, inline or from the ConfigMap that the manifest names.
+    pub(crate) async fn statements(&self, job: &Job) -> Result<Result<(String, Option<StatementsVersion>), Reason>, kube::Error> {
+        if let Some(text) = &job.spec.sql.inline {
+            return Ok(Ok((text.clone(), None)));
+        }
+        let Some(at) = &job.spec.sql.config_map_key_ref else {
+            return Ok(Err(Reason::new("ConfigMapMissing", "spec.sql names neither statements nor a ConfigMap")));
+        };
+        let map = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace).get_opt(&at.name).await?;
+        let Some(map) = map else {
+            let text = format!(
+                "the ConfigMap {} of spec.sql.configMapKeyRef is not there: create it in the namespace {}",
+                at.name, job.namespace
+            );
+            return Ok(Err(Reason::new("ConfigMapMissing", text)));
+        };
+        let version = map
+            .metadata
+            .resource_version
+            .clone()
+            .map(|resource_version| StatementsVersion { config_map: at.name.clone(), resource_version });
+        Ok(text_of(map, &at.name, &at.key).map(|text| (text, version)))
+    }
+
+    /// The revision that the manifest asks for, or why there can be none.
+    pub(crate) fn target(&self, job: &Job, status: &StreamingJobStatus, statements: &str) -> Target {
+        if let Some(text) = invalid(&job.spec) {
+            return Target::Refused(Reason::new("PlanInvalid", text));
+        }
+        let revision = revision(job, status, statements);
+        let image = job.spec.image.as_deref().unwrap_or(&self.options.default_image);
+        match self.template_input(job, &job.spec, statements, &revision, image).config_map() {
+            Ok(_) => Target::Revision(revision),
+            Err(error @ crate::controller::render::RenderError::ForbiddenTemplate(_)) => {
+                Target::Refused(Reason::new("ForbiddenTemplate", error.to_string()))
+            }
+            Err(error) => Target::Refused(Reason::new("PlanInvalid", error.to_string())),
+        }
+    }
+
+    /// The input for rendering the job's objects.
+    pub fn template_input<'a>(
+        &'a self,
+        job: &'a Job,
+        spec: &'a tiderace_crds::StreamingJobSpec,
+        statements: &'a str,
+        revision: &'a str,
+        image: &'a str,
+    ) -> TemplateInput<'a> {
+        TemplateInput {
+            job: &job.name,
+            namespace: &job.namespace,
+            uid: &job.uid,
+            labels: JobLabels::new(&job.labels, image),
+            spec,
+            statements,
+            revision,
+            image,
+            image_pull_policy: self.options.image_pull_policy.as_deref(),
+            operator_namespace: &self.options.operator_namespace,
+            otlp_endpoint: self.options.worker_otlp_endpoint.as_deref(),
+            image_pull_secrets: &self.options.image_pull_secrets,
+            pod_monitor_labels: &self.options.pod_monitor_labels,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn plan<'a>(
+        &'a self,
+        job: &'a Job,
+        spec: &'a tiderace_crds::StreamingJobSpec,
+        statements: &'a str,
+        revision: &'a str,
+        image: &'a str,
+    ) -> TemplateInput<'a> {
+        self.template_input(job, spec, statements, revision, image)
+    }
+
+    /// Why the namespace would reject a worker that replaces `running`, if it would.
+    async fn refusal_now(&self, input: &TemplateInput<'_>, running: &[&Pod]) -> Result<Option<Reason>, kube::Error> {
+        let freed = preflight::amounts(running.iter().copied());
+        match self.refusal(input, Some(&freed)).await {
+            Ok(trouble) => Ok(trouble),
+            // The operator's own missing permissions are reported by the action that needs them.
+            Err(error) if error.trouble().is_some() => Ok(None),
+            Err(ExecuteError::Kube { error, .. }) => Err(*error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// A Secret or StorageClass that the manifest names and that doesn't exist.
+    async fn missing(&self, job: &Job) -> Result<Option<Reason>, kube::Error> {
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), &job.namespace);
+        let mut read: BTreeMap<&str, Option<Secret>> = BTreeMap::new();
+        for (name, at) in &job.spec.sql.secret_refs {
+            if !read.contains_key(at.name.as_str()) {
+                read.insert(&at.name, secrets.get_opt(&at.name).await?);
+            }
+            match read.get(at.name.as_str()).and_then(Option::as_ref) {
+                None => {
+                    let text = format!(
+                        "the Secret {} that spec.sql.secretRefs.{name} names is not there: create it in the namespace {}",
+                        at.name, job.namespace
+                    );
+                    return Ok(Some(Reason::new("SecretMissing", text)));
+                }
+                Some(secret) if !secret.data.as_ref().is_some_and(|data| data.contains_key(&at.key)) => {
+                    let text = format!("the Secret {} that spec.sql.secretRefs.{name} names has no key {}", at.name, at.key);
+                    return Ok(Some(Reason::new("SecretMissing", text)));
+                }
+                Some(_) => {}
+            }
+        }
+        let Some(class) = job.spec.storage.as_ref().and_then(|s| s.storage_class_name.as_ref()) else { return Ok(None) };
+        match Api::<StorageClass>::all(self.client.clone()).get_metadata_opt(class).await {
+            Ok(Some(_)) => Ok(None),
+            Ok(None) => {
+                let text = format!(
+                    "the StorageClass {class} of spec.storage.storageClassName is not there: `kubectl get storageclass` lists those that are"
+                );
+                Ok(Some(Reason::new("StorageClassMissing", text)))
+            }
+            // A namespace-scoped operator can't read cluster-scoped objects; the pod's events then reveal the problem.
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads events to learn why a pod is waiting, or why the StatefulSet can't create one.
+    async fn ask_events(
+        &self,
+        job: &Job,
+        count: u32,
+        set: Option<&SetFacts>,
+        status: &StreamingJobStatus,
+        pods: &mut Vec<PodFacts>,
+        now: Timestamp,
+    ) -> Result<(), kube::Error> {
+        let events = Api::<Event>::namespaced(self.client.clone(), &job.namespace);
+        let limit = SignedDuration::from_secs(QUIET_SECONDS);
+        for pod in pods.iter_mut().filter(|p| !p.is_running && !p.is_deleting && p.trouble.is_none() && !p.is_backing_off) {
+            if pod.created_at.is_some_and(|at| now.duration_since(at) > limit) && pod.restarts == 0 {
+                let of_pod = ListParams::default().fields(&format!("involvedObject.uid={}", pod.uid)).limit(50);
+                pod.trouble = pod_facts::trouble_of_events(&format!("the pod {}", pod.name), &events.list(&of_pod).await?.items);
+            }
+        }
+        let waits = status
+            .operation
+            .as_ref()
+            .is_some_and(|o| o.step == tiderace_crds::Step::Starting && now.duration_since(o.step_at.0) > limit);
+        if let Some(set) = set.filter(|set| set.replicas > 0 && waits)
+            && let Some(&ordinal) = absent(job, count, pods).first()
+        {
+            let of_set = ListParams::default().fields(&format!("involvedObject.uid={}", set.uid)).limit(50);
+            let trouble =
+                pod_facts::trouble_of_events(&format!("the StatefulSet {}", job.name), &events.list(&of_set).await?.items);
+            if trouble.is_some() {
+                // A placeholder for the pod that couldn't be created.
+                pods.push(PodFacts { name: names::pod(&job.name, ordinal), epoch: status.epoch, trouble, ..PodFacts::default() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the job's two Secrets. One with another owner is reported instead of read.
+    pub(crate) async fn secrets(
+        &self,
+        job: &Job,
+        labels: JobLabels<'_>,
+        relabels: &mut Vec<Relabel>,
+    ) -> Result<(Secrets, Option<Reason>, bool), kube::Error> {
+        let api = Api::<Secret>::namespaced(self.client.clone(), &job.namespace);
+        let (ca, worker) = (names::ca_secret(&job.name), names::worker_secret(&job.name));
+        let (ca, worker) = join(api.get_opt(&ca), api.get_opt(&worker)).await;
+        let (ca, worker) = (ca?, worker?);
+        let of_others = |secret: &Option<Secret>| foreign_metadata(&secret.as_ref()?.metadata, "Secret", &job.uid);
+        let trouble = both(of_others(&ca), of_others(&worker));
+        let has_orphans = [&ca, &worker].into_iter().flatten().any(|secret| is_orphan(&secret.metadata));
+        let own = |secret: Option<Secret>| secret.filter(|s| foreign_metadata(&s.metadata, "Secret", &job.uid).is_none());
+        let (ca, worker) = (own(ca), own(worker));
+        relabels.extend([&ca, &worker].into_iter().flatten().filter_map(|s| relabel("v1", "Secret", &s.metadata, labels)));
+        Ok(((ca.map(contents), worker.map(contents)), trouble, has_orphans))
+    }
+
+    /// The claims that the job's workers use, by name: copies and others' volumes may carry the job's labels.
+    pub(crate) async fn claims(&self, job: &Job, count: u32) -> Result<Vec<ClaimFacts>, kube::Error> {
+        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
+        let found = api.list(&ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name))).await?;
+        let mut claims: Vec<ClaimFacts> = found.items.iter().filter_map(|claim| claim_facts(&job.name, count, claim)).collect();
+        for name in (0..count).map(|ordinal| names::claim(&job.name, ordinal)) {
+            if !claims.iter().any(|claim| claim.name == name)
+                && let Some(unlabelled) = api.get_opt(&name).await?
+            {
+                claims.extend(claim_facts(&job.name, count, &unlabelled));
+            }
+        }
+        let wanted = job.spec.storage.as_ref().map_or(0, |storage| storage.size.bytes());
+        for claim in claims.iter_mut().filter(|claim| claim.must_grow_to(wanted)) {
+            if let Some(class) = &claim.class
+                && let Some(why) = self.fixed_class(class).await?
+            {
+                claim.is_fixed = true;
+                claim.trouble = Some(why);
+            }
+        }
+        Ok(claims)
+    }
+
+    /// Why the StorageClass doesn't allow expansion, if it doesn't.
+    async fn fixed_class(&self, name: &str) -> Result<Option<String>, kube::Error> {
+        match Api::<StorageClass>::all(self.client.clone()).get_opt(name).await {
+            Ok(Some(class)) if class.allow_volume_expansion == Some(true) => Ok(None),
+            Ok(Some(_)) => Ok(Some(format!(
+                "its StorageClass {name} doesn't let volumes grow (allowVolumeExpansion); storage.size can be set back"
+            ))),
+            Ok(None) => Ok(Some(format!("its StorageClass {name} is not there any more; storage.size can be set back"))),
+            // A namespace-scoped operator can't read the class; the API server then rejects the claim's resize instead.
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The ordinals below `count` that have no pod.
+fn absent(job: &Job, count: u32, pods: &[PodFacts]) -> Vec<u32> {
+    (0..count).filter(|ordinal| !pods.iter().any(|pod| names::ordinal(&job.name, &pod.name) == Some(*ordinal))).collect()
+}
+
+/// Merges two conflicts.
+pub(crate) fn both(one: Option<Reason>, other: Option<Reason>) -> Option<Reason> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(Reason::new(one.reason, format!("{}; {}", one.message, other.message))),
+        (one, other) => one.or(other),
+    }
+}
+
+fn not_restricted(field: &str, what: &str) -> String {
+    format!("spec.template lets pods do more than the Pod Security Standard restricted allows, by {field}: {what}")
+}
+
+/// The text of a key of the ConfigMap that `spec.sql.configMapKeyRef` names.
+fn text_of(map: ConfigMap, name: &str, key: &str) -> Result<String, Reason> {
+    if let Some(text) = map.data.and_then(|mut data| data.remove(key)) {
+        return Ok(text);
+    }
+    let text = if map.binary_data.is_some_and(|data| data.contains_key(key)) {
+        format!(
+            "the key {key} of the ConfigMap {name} is there as binary data: it is no UTF-8 text (PowerShell's > writes UTF-16); \
+             save the file as UTF-8 and make the ConfigMap anew"
+        )
+    } else {
+        format!("the ConfigMap {name} of spec.sql.configMapKeyRef has no key {key}")
+    };
+    Err(Reason::new("ConfigMapMissing", text))
+}
+
+fn contents(secret: Secret) -> Contents {
+    secret.data.unwrap_or_default().into_iter().filter_map(|(key, value)| Some((key, String::from_utf8(value.0).ok()?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use k8s_openapi::ByteString;
+
+    use super::*;
+
+    #[test]
+    fn statements_that_are_no_utf8_are_told_from_a_missing_key() {
+        let map = || ConfigMap {
+            data: Some([("a.sql".to_owned(), "SELECT 1".to_owned())].into()),
+            binary_data: Some([("b.sql".to_owned(), ByteString(b"\xFF\xFES\0".to_vec()))].into()),
+            ..ConfigMap::default()
+        };
+        assert_eq!(text_of(map(), "statements", "a.sql"), Ok("SELECT 1".to_owned()));
+        let message = |key| text_of(map(), "statements", key).err().map(|trouble| trouble.message).unwrap_or_default();
+        assert!(message("b.sql").contains("key b.sql of the ConfigMap statements is there as binary data"));
+        assert!(message("c.sql").contains("has no key c.sql"));
+    }
+}

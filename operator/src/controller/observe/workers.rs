@@ -1,0 +1,92 @@
+//! Asks a job's workers for their status.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use tiderace_crds::StreamingJobStatus;
+use tiderace_crds::admin::{FullStatusReply, WorkerState};
+
+use crate::cluster::permits::Places;
+use crate::controller::context::Context;
+use crate::controller::decide::{Job, PodFacts, Replies, Worker};
+use crate::controller::render::names;
+use crate::workers::certificates;
+use crate::workers::certificates::Contents;
+use crate::workers::client::Target;
+
+/// The running workers of a job, by ordinal.
+#[derive(Default)]
+pub(crate) struct Asked {
+    /// How to call them, whether or not they answered.
+    pub targets: BTreeMap<u32, Target>,
+    pub replies: Replies,
+}
+
+impl Asked {
+    /// The job's status, given the combination of the replies.
+    pub fn summary(&self, combined: Option<&FullStatusReply>) -> Worker {
+        match (combined, self.replies.values().find_map(|reply| reply.as_ref().err())) {
+            (Some(combined), _) => Worker::Status(combined.status.clone()),
+            (None, Some(error)) => Worker::Unreachable(error.clone()),
+            (None, None) => Worker::None,
+        }
+    }
+}
+
+fn address(pod: &PodFacts) -> Option<IpAddr> {
+    pod.address.as_deref()?.parse().ok()
+}
+
+impl Context {
+    /// Calls the first `count` workers concurrently.
+    pub(crate) async fn ask_workers(
+        &self,
+        job: &Job,
+        status: &StreamingJobStatus,
+        pods: &[PodFacts],
+        count: u32,
+        ca: Option<&Contents>,
+    ) -> Asked {
+        let mut asked = Asked::default();
+        let identity = ca.and_then(certificates::client_identity).map(|identity| Arc::new(identity.for_job(&job.uid)));
+        for ordinal in 0..count {
+            let own = pods.iter().filter(|pod| pod.is_running && names::ordinal(&job.name, &pod.name) == Some(ordinal));
+            let Some(address) = own.max_by_key(|pod| (pod.epoch == status.epoch, !pod.is_deleting)).and_then(address) else {
+                continue;
+            };
+            let Some(identity) = identity.clone() else {
+                asked.replies.insert(ordinal, Err("the job's certificates are missing".to_owned()));
+                continue;
+            };
+            let server_name = names::server_name(&job.name, &job.namespace);
+            asked.targets.insert(ordinal, Target { address, server_name, identity, token: self.leadership.token() });
+        }
+        let calls: Vec<_> = asked.targets.values().map(|target| self.workers.full_status(target)).collect();
+        let replies = Places::leave(join_all(calls)).await.into_iter().map(|reply| reply.map_err(|error| error.to_string()));
+        asked.replies.extend(asked.targets.keys().copied().zip(replies));
+        asked
+    }
+
+    /// The unsent rows of stopping workers, by sink.
+    pub(crate) async fn unsent_rows(
+        &self,
+        job: &Job,
+        pods: &[PodFacts],
+        said: Option<&FullStatusReply>,
+    ) -> BTreeMap<String, u64> {
+        if let Some(said) = said {
+            return if said.status.state == WorkerState::Running { BTreeMap::new() } else { said.unsent_rows.clone() };
+        }
+        // Foreground deletion removes the certificates first.
+        let ending = pods.iter().filter(|pod| job.deleted_at.is_some() && pod.is_running && pod.is_deleting);
+        let calls: Vec<_> = ending.filter_map(address).map(|address| self.workers.unsent_rows(address)).collect();
+        let mut sums = BTreeMap::<String, u64>::new();
+        for (sink, rows) in join_all(calls).await.into_iter().flatten().flatten() {
+            let sum = sums.entry(sink).or_default();
+            *sum = sum.saturating_add(rows);
+        }
+        sums
+    }
+}

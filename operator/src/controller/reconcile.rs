@@ -1,0 +1,452 @@
+//! One pass over one object: read, decide, act. A running job without watch events has its health polled instead.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::try_join_all;
+use jiff::Timestamp;
+use kube::api::{DynamicObject, Patch, PatchParams};
+use kube::runtime::controller::Action as Requeue;
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+use tiderace_crds::admin::WorkerState;
+use tiderace_crds::{FRESH_START_ANNOTATION, JobSpec, Rows, StreamingJobStatus};
+use tracing::Instrument;
+use tracing::field::Empty;
+
+use crate::controller::cache::PolledWorkers;
+use crate::controller::context::{Context, HealthPoll, JobKey, Shown};
+use crate::controller::decide::{Action, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide_with, is_true};
+use crate::controller::execute::ExecuteError;
+use crate::controller::job_status::{apply_status, read_workers, say, unknown_part};
+use crate::controller::render::names;
+use crate::controller::render::names::{FINALIZER, STATUS_MANAGER};
+
+#[doc(hidden)]
+pub use crate::controller::job_status::read_status;
+
+/// The longest wait after a pass that failed.
+const ERROR_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The longest wait after the API server rejected a job's request. It is short, so that the user's fix takes effect quickly.
+const REFUSED_WAIT_MAX: Duration = Duration::from_secs(8);
+
+/// How many consecutive passes must fail before a possibly transient error is reported on the job.
+const ERRORS_BEFORE_SAID: u32 = 4;
+
+/// The requeue delay while this process is not the leader.
+const NOT_LEADING_WAIT: Duration = crate::cluster::election::RETRY;
+
+/// The timeout of a pass: enough for the planner's timeout plus a few calls that time out.
+const PASS_TIME_MAX: Duration = Duration::from_secs(90);
+
+/// The longest wait between polls of a job's health in its first minutes.
+const POLL_MAX: Duration = Duration::from_secs(30);
+
+/// Polls of jobs that have run for a while fall on multiples of this, milliseconds: the process wakes once for many of them.
+const POLL_GRID_MS: i64 = 1_000;
+
+/// The longest wait between checks of something that no watch reports, and between polls of a long-running job.
+const LOOK_AGAIN_MAX: Duration = Duration::from_secs(60);
+
+/// The requeue delay for a job that this version cannot read.
+const UNREADABLE_WAIT: Duration = Duration::from_secs(300);
+
+/// Why a pass failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReconcileError {
+    /// Reading the cluster's state failed.
+    #[error("reading: {0}")]
+    Observe(#[from] Box<kube::Error>),
+    /// Executing the decision failed.
+    #[error(transparent)]
+    Execute(#[from] ExecuteError),
+    /// The pass panicked; other jobs are unaffected.
+    #[error("a mistake in the operator, please report it: {0}")]
+    Panicked(String),
+    /// The pass timed out and was abandoned, so that it doesn't block others.
+    #[error("the pass took longer than {} s", PASS_TIME_MAX.as_secs())]
+    TooLong,
+}
+
+impl ReconcileError {
+    fn label(&self) -> &'static str {
+        match self {
+            Self::Observe(_) => "observe",
+            Self::Execute(error) if error.is_conflict() => "conflict",
+            Self::Execute(_) => "execute",
+            Self::Panicked(_) => "panic",
+            Self::TooLong => "timeout",
+        }
+    }
+
+    /// Whether the API server denied a read that the operator needs.
+    fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Observe(error) if matches!(&**error, kube::Error::Api(status) if matches!(status.code, 401 | 403)))
+    }
+
+    /// The reason and message for a condition, unless the error is reported elsewhere.
+    fn untold(&self, failures: u32) -> Option<(&'static str, String)> {
+        match self {
+            Self::Panicked(_) => Some(("OperatorFailed", self.to_string())),
+            Self::Observe(error) if self.is_forbidden() || failures >= ERRORS_BEFORE_SAID => {
+                Some(("ReadFailed", format!("the operator can't read what belongs to the job: {error}")))
+            }
+            Self::TooLong if failures >= ERRORS_BEFORE_SAID => Some(("ReadFailed", self.to_string())),
+            Self::Observe(_) | Self::Execute(_) | Self::TooLong => None,
+        }
+    }
+}
+
+/// Parses a custom resource into a job and its status.
+fn job_of(object: &DynamicObject) -> Result<(Job, StreamingJobStatus), String> {
+    let spec: JobSpec = serde_json::from_value(object.data["spec"].clone()).map_err(|error| error.to_string())?;
+    let job = Job {
+        name: object.name_any(),
+        namespace: object.namespace().unwrap_or_default(),
+        uid: object.uid().unwrap_or_default(),
+        labels: object.labels().clone(),
+        generation: object.metadata.generation.unwrap_or_default(),
+        deleted_at: object.metadata.deletion_timestamp.as_ref().map(|t| t.0),
+        is_orphaning: object.finalizers().iter().any(|f| f == "orphan"),
+        has_finalizer: object.finalizers().iter().any(|f| f == FINALIZER),
+        restart_nonce: object.annotations().get(tiderace_crds::RESTART_ANNOTATION).cloned(),
+        spec,
+    };
+    Ok((job, read_status(object)))
+}
+
+/// A pass over a job.
+pub async fn reconcile_job(trigger: Arc<DynamicObject>, context: Arc<Context>) -> Result<Requeue, ReconcileError> {
+    look_after(&trigger, &context).await.map(|wait| wait.map_or_else(Requeue::await_change, Requeue::requeue))
+}
+
+/// Polls a running job's health or runs a full pass. Returns the requeue delay, or `None` to wait for a change.
+pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
+    let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
+    let start = Instant::now();
+    context.metrics.begin();
+    let result = match poll_health(&key, context).await {
+        // Health polls are too frequent to be worth tracing.
+        Some(wait) => Ok(Some(wait)),
+        None => {
+            let span = tracing::info_span!(
+                "reconcile",
+                job = %key.1,
+                namespace = %key.0,
+                generation = Empty,
+                phase = Empty,
+                operation = Empty,
+                operation_id = Empty,
+                step = Empty,
+                error = Empty,
+            );
+            // Allocate the future only once a permit is held, since thousands may be waiting.
+            let pass = async { Box::pin(guarded_pass(trigger, context)).await };
+            let result = context.places.work(context.is_urgent(&key), pass).instrument(span.clone()).await;
+            if let Err(error) = &result {
+                span.record("error", tracing::field::display(error));
+            }
+            result
+        }
+    };
+    context.metrics.end("StreamingJob", start.elapsed().as_secs_f64(), result.as_ref().err().map(ReconcileError::label));
+    result
+}
+
+/// Runs a pass with a timeout, catches panics and reports failures.
+async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
+    let result = match tokio::time::timeout(PASS_TIME_MAX, AssertUnwindSafe(pass(trigger, context)).catch_unwind()).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(cause)) => Err(ReconcileError::Panicked(panic_text(cause.as_ref()))),
+        Err(_) => Err(ReconcileError::TooLong),
+    };
+    let failures = context.errors(&trigger.uid().unwrap_or_default()) + 1;
+    if let Err(error) = &result
+        && let Some((reason, message)) = error.untold(failures)
+        && let Err(unsaid) = say_failure(trigger, context, reason, &message).await
+    {
+        tracing::warn!(error = %unsaid, job = %trigger.name_any(), "the job's conditions can't tell of the failure");
+    }
+    result
+}
+
+/// The message of a panic. Panics leave shared state consistent, since locks are held only for a statement or two.
+fn panic_text(cause: &(dyn std::any::Any + Send)) -> String {
+    let text = cause.downcast_ref::<&str>().copied().map(ToOwned::to_owned).or_else(|| cause.downcast_ref::<String>().cloned());
+    text.unwrap_or_else(|| "a panic without a text".to_owned())
+}
+
+/// Checks that an idle job's worker is still running, without reading from the API server. Returns `None` if a full pass is
+/// needed.
+async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
+    if !context.leadership.is_held() {
+        return None;
+    }
+    let poll = context.idle(key)?;
+    let polled = context.polled(key)?;
+    let calls: Vec<_> = polled.others.iter().chain([&poll.worker]).map(|at| context.workers.notices_version(*at)).collect();
+    let version =
+        try_join_all(calls).await.ok()?.into_iter().try_fold(0, |sum: u64, version| Some(sum.wrapping_add(version?)))?;
+    if version != polled.notices_version || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
+        return None;
+    }
+    if let Some(shown) = context.due_progress(key) {
+        write_progress(key, context, &poll, &polled, shown).await;
+    }
+    Some(until_next_poll(&poll, context.now()))
+}
+
+/// The longer a job has run, the less it matters how soon its end is seen.
+fn until_next_poll(poll: &HealthPoll, now: Timestamp) -> Duration {
+    let age = Duration::try_from(now.duration_since(poll.early_until).saturating_add(EARLY)).unwrap_or_default();
+    let wait = (age / 4).clamp(Duration::from_millis(POLL_EARLY_MS), POLL_MAX).max((age / 20).min(LOOK_AGAIN_MAX));
+    let due_ms = now.as_millisecond().saturating_add(i64::try_from(wait.as_millis()).unwrap_or(0));
+    let past_grid = Duration::from_millis(due_ms.rem_euclid(POLL_GRID_MS).unsigned_abs());
+    let wait = if wait >= POLL_MAX / 3 { wait - past_grid } else { wait };
+    poll.deadline.map_or(wait, |deadline| wait.min(until(deadline, now)))
+}
+
+fn until(at: Timestamp, now: Timestamp) -> Duration {
+    Duration::try_from(at.duration_since(now)).unwrap_or_default()
+}
+
+/// Updates the progress in the job's stored status.
+async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, polled: &PolledWorkers, shown: Shown) {
+    let calls: Vec<_> = polled.others.iter().chain([&poll.worker]).map(|at| context.workers.progress(*at)).collect();
+    let Ok(progress) = try_join_all(calls).await else { return };
+    let sum = |count: fn(&Rows) -> u64| progress.iter().map(|one| count(&one.rows)).fold(0, u64::saturating_add);
+    let rows = Rows { read: sum(|rows| rows.read), written: sum(|rows| rows.written), dropped: sum(|rows| rows.dropped) };
+    let lag = progress.iter().filter_map(|one| one.lag).max_by_key(|lag| lag.seconds);
+    context.metrics.set_lag([&key.0, &key.1], lag);
+    let mut status = shown.status.clone();
+    (status.rows, status.lag) = (Some(rows), lag);
+    if status == shown.status || !context.leadership.is_held() {
+        return;
+    }
+    match apply_status(key, context, &shown, &status, &polled.status).await {
+        Ok(Some(version)) => context.set_shown(key, Some(Shown { version: Some(version), status, ..shown })),
+        // The job has been modified since, so a full pass is needed.
+        Ok(None) => context.mark_changed(key.clone()),
+        Err(error) => {
+            tracing::debug!(%error, job = %key.1, namespace = %key.0, "the rows in the status can't be written");
+            context.mark_changed(key.clone());
+        }
+    }
+}
+
+/// Whether two statuses differ only in progress.
+fn tells_progress_alone(before: &StreamingJobStatus, now: &StreamingJobStatus) -> bool {
+    before.rows.is_some() && before != now && *before == StreamingJobStatus { rows: before.rows, lag: before.lag, ..now.clone() }
+}
+
+async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
+    if !context.leadership.is_held() {
+        // The Lease wasn't renewed in time: either the next renewal succeeds or the process exits. This is not a job failure.
+        return Ok(Some(NOT_LEADING_WAIT));
+    }
+    let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
+    let known = trigger.uid().unwrap_or_default();
+    let changes = context.begin_pass(&key, &known);
+    // The trigger comes from a cache that may be behind our own last write.
+    let api = context.api(names::API_VERSION, "StreamingJob", &key.0);
+    let Some(object) = api.get_opt(&key.1).await.map_err(Box::new)? else {
+        context.forget_job(&key, &known);
+        return Ok(None);
+    };
+    let uid = object.uid().unwrap_or_default();
+    if uid != known {
+        // The job was recreated under the same name.
+        context.forget(&known);
+        context.metrics.forget(&known);
+    }
+    // A deletion goes ahead regardless: the finalizer would otherwise hold the job forever.
+    if let Some(part) = unknown_part(&object).filter(|_| object.metadata.deletion_timestamp.is_none()) {
+        return Ok(Some(leave_alone(context, &object, &part).await));
+    }
+    let (job, before) = match job_of(&object) {
+        Ok(read) => read,
+        Err(error) => return say_unreadable(context, &object, &error).await,
+    };
+    if job.deleted_at.is_some() && !job.has_finalizer {
+        context.forget_job(&key, &uid);
+        return Ok(None);
+    }
+    // Register the ConfigMap before reading it, so that no later change is missed.
+    let config_map = job.spec.sql.config_map_key_ref.as_ref().filter(|_| job.spec.sql.inline.is_none());
+    context.follow_config_map(&key, config_map.map(|at| at.name.as_str()));
+    let (workers_before, fresh_start) = (read_workers(&object), object.annotations().get(FRESH_START_ANNOTATION).cloned());
+    let observing = context.observe_with(&job, &before, workers_before.clone(), fresh_start);
+    let scene = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
+    let (mut decision, workers) = decide_with(&job, &before, &scene.observed, &scene.workers, context.now());
+    context.metrics.show(&job, &decision.status);
+    tell_span(&job, &before, &decision.status);
+    if tells_progress_alone(&before, &decision.status) && !context.may_write_progress(&key) {
+        (decision.status.rows, decision.status.lag) = (before.rows, before.lag);
+    }
+    let is_written = decision.status != before || workers.status != workers_before;
+    if is_written {
+        context.mark_progress_written(&key);
+    }
+    if is_written || !decision.actions.is_empty() {
+        context.mark_moved(&key);
+    }
+    let span = tracing::info_span!("execute", actions = decision.actions.len());
+    let result = context.execute_with(&job, &object, &before, &scene, &decision, &workers).instrument(span).await;
+    let mut mended = false;
+    match &result {
+        Ok(()) if decision.actions.contains(&Action::RemoveFinalizer) => {
+            context.forget_job(&key, &uid);
+            return Ok(None);
+        }
+        Ok(()) => {
+            // Every pass retries a rejected action, so success clears the failure. The status was written before that, though.
+            if scene.observed.failure.is_some() {
+                context.remember_failure(&uid, None);
+                mended = true;
+            }
+            context.clear_errors(&uid);
+        }
+        Err(ExecuteError::NotLeading) => return Ok(Some(NOT_LEADING_WAIT)),
+        Err(error) if error.is_conflict() => {
+            tracing::debug!(%error, "somebody else was faster");
+            return Ok(Some(Duration::from_millis(100)));
+        }
+        Err(error) => {
+            if error.is_namespace_terminating() {
+                context.remember_terminating(&uid);
+            }
+            if let Some(trouble) = error.trouble() {
+                context.remember_failure(&uid, Some(trouble));
+            }
+        }
+    }
+    result?;
+    let deployed = decision.status.deployed.as_ref();
+    let deadline = job.spec.active_deadline_seconds.and_then(|limit| Some(after(deployed?.started_at.0, i64::from(limit))));
+    if decision.actions.is_empty()
+        && decision.status.operation.is_none()
+        && decision.only_polls
+        && is_true(&decision.status.conditions, "Ready")
+        && let (Some(worker), Worker::Status(said)) = (&scene.worker, &scene.observed.worker)
+        && said.state == WorkerState::Running
+    {
+        let early_until = deployed.map_or(Timestamp::MIN, |deployed| after(deployed.at.0, EARLY.as_secs()));
+        let statements = scene.statements_version.clone();
+        let others = scene.targets.iter().map(|target| target.address).filter(|address| *address != worker.address).collect();
+        let notices_version = scene.workers.combined.as_ref().map_or(0, |said| said.notices_version);
+        context.set_polled(&key, PolledWorkers { others, notices_version, status: workers.status });
+        context.set_idle(&key, changes, HealthPoll { worker: worker.address, early_until, statements, deadline });
+        let version = object.resource_version().filter(|_| !is_written);
+        context.set_shown(&key, Some(Shown { uid: uid.clone(), version, status: decision.status.clone() }));
+    }
+    if mended || decision.actions.contains(&Action::StartCheck) && context.has_remembered_check(&uid) {
+        // Requeue at once: the status still shows a resolved failure, or a plan check finished synchronously. No watch reports
+        // either.
+        return Ok(Some(Duration::from_millis(50)));
+    }
+    let mut wait = Duration::from_millis(decision.requeue_ms.max(50));
+    let waits_for_others = decision.only_polls || matches!(scene.observed.target, Target::Missing(_));
+    if waits_for_others && decision.status.operation.is_none() {
+        // Back off while nothing happens: a thousand jobs on lost nodes must not poll every second.
+        wait = wait.max((context.rested_for(&key) / 2).min(LOOK_AGAIN_MAX));
+        wait = deadline.map_or(wait, |deadline| wait.min(until(deadline, context.now()).max(Duration::from_millis(50))));
+    }
+    Ok(Some(wait))
+}
+
+/// Records in the pass's span the operation that it begins, continues or ends.
+fn tell_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
+    let span = tracing::Span::current();
+    span.record("generation", job.generation);
+    if let Some(phase) = now.phase {
+        span.record("phase", tracing::field::debug(phase));
+    }
+    if let Some(operation) = now.operation.as_ref().or(before.operation.as_ref()) {
+        span.record("operation", tracing::field::debug(operation.kind));
+        span.record("operation_id", &operation.id);
+        span.record("step", tracing::field::debug(operation.step));
+    }
+}
+
+/// Reports a job whose status a newer operator wrote, without changing it; returns when to look again.
+async fn leave_alone(context: &Context, object: &DynamicObject, part: &str) -> Duration {
+    let message =
+        format!("{part}, which this version of the operator does not know, so it leaves the job alone: upgrade the operator");
+    match job_of(object) {
+        Ok((job, _)) => context.teller.record(&job, &Event { is_warning: true, reason: "StatusTooNew", message }).await,
+        Err(_) => tracing::warn!("{message}"),
+    }
+    UNREADABLE_WAIT
+}
+
+/// Reports a custom resource that the API server accepted but this operator can't parse: it is from a newer version, or has a
+/// value that no rule rejects.
+async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) -> Result<Option<Duration>, ReconcileError> {
+    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
+    if object.metadata.deletion_timestamp.is_some() {
+        // Anything that ran is owned by the job and is deleted with it.
+        let api = context.api(names::API_VERSION, "StreamingJob", &namespace);
+        let left: Vec<_> = object.finalizers().iter().filter(|f| *f != FINALIZER).collect();
+        let patch = json!({"metadata": {"finalizers": left, "resourceVersion": object.resource_version()}});
+        api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(&patch)).await.map_err(Box::new)?;
+        return Ok(None);
+    }
+    let message = format!("the spec can't be read by this version of the operator: {error}");
+    let conditions = [("Ready", "False"), ("Stalled", "True"), ("PlanValid", "False")];
+    say(context, object, &conditions, "InvalidSpec", &message).await.map_err(Box::new)?;
+    Ok(Some(UNREADABLE_WAIT))
+}
+
+/// Reports a pass that failed before deciding anything: the status is kept, but readiness becomes unknown.
+async fn say_failure(trigger: &DynamicObject, context: &Context, reason: &str, message: &str) -> Result<(), kube::Error> {
+    if !context.leadership.is_held() {
+        return Ok(());
+    }
+    let api = context.api(names::API_VERSION, "StreamingJob", &trigger.namespace().unwrap_or_default());
+    let Some(object) = api.get_opt(&trigger.name_any()).await? else { return Ok(()) };
+    if object.metadata.deletion_timestamp.is_some() && !object.finalizers().iter().any(|f| f == FINALIZER) {
+        return Ok(());
+    }
+    let written = say(context, &object, &[("Ready", "Unknown"), ("Stalled", "True")], reason, message).await?;
+    if let Ok((job, status)) = job_of(&written) {
+        context.metrics.show(&job, &status);
+    }
+    Ok(())
+}
+
+/// When to try again after a pass that failed: 1 s, doubled with each failure in a row.
+#[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
+pub fn after_error(object: Arc<DynamicObject>, error: &ReconcileError, context: Arc<Context>) -> Requeue {
+    let failures = context.count_error(&object.meta().uid.clone().unwrap_or_default());
+    let wait = Duration::from_secs(1) * (1 << failures.saturating_sub(1).min(9));
+    tracing::warn!(job = %object.name_any(), namespace = %object.namespace().unwrap_or_default(), %error, failures, "the pass failed");
+    let is_refused = error.is_forbidden() || matches!(error, ReconcileError::Execute(error) if error.trouble().is_some());
+    Requeue::requeue(wait.min(if is_refused { REFUSED_WAIT_MAX } else { ERROR_WAIT_MAX }))
+}
+
+/// Reconciles a snapshot by reporting that snapshots aren't supported yet.
+pub async fn reconcile_snapshot(trigger: Arc<DynamicObject>, context: Arc<Context>) -> Result<Requeue, ReconcileError> {
+    if !context.leadership.is_held() || trigger.metadata.deletion_timestamp.is_some() {
+        return Ok(Requeue::await_change());
+    }
+    let generation = trigger.metadata.generation.unwrap_or_default();
+    if trigger.data.pointer("/status/observedGeneration").and_then(serde_json::Value::as_i64) == Some(generation) {
+        return Ok(Requeue::await_change());
+    }
+    let condition = |kind: &str, status: &str| {
+        json!({"type": kind, "status": status, "reason": "NotYetAvailable", "observedGeneration": generation,
+               "message": "snapshots are not yet available: this version of the operator takes none",
+               "lastTransitionTime": format!("{:.0}", context.now())})
+    };
+    let (name, namespace) = (trigger.name_any(), trigger.namespace().unwrap_or_default());
+    let patch = json!({
+        "apiVersion": names::API_VERSION, "kind": "StreamingSnapshot", "metadata": {"name": name, "namespace": namespace},
+        "status": {"observedGeneration": generation, "conditions": [condition("Complete", "False"), condition("Stalled", "True")]},
+    });
+    let api = context.api(names::API_VERSION, "StreamingSnapshot", &namespace);
+    api.patch_status(&name, &PatchParams::apply(STATUS_MANAGER).force(), &Patch::Apply(&patch)).await.map_err(Box::new)?;
+    Ok(Requeue::await_change())
+}

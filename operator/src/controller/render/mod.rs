@@ -1,0 +1,634 @@
+//! Renders the objects that a job owns as JSON, exactly as they are applied.
+//!
+//! ```text
+//! TemplateInput ──▶ ServiceAccount, Services, NetworkPolicy, PodDisruptionBudget, PodMonitor      (settings: written whenever they differ)
+//!      ──▶ ConfigMap of the revision                                                     (immutable, one for each revision)
+//!      ──▶ StatefulSet of an epoch                                                       (written by an operation alone)
+//!      ──▶ Job that checks the plan
+//! ```
+//! Rendering is versioned: a job's StatefulSet keeps the version that rendered its running epoch until the job is changed. So a
+//! new operator restarts nothing.
+
+pub mod job_labels;
+mod merge;
+pub mod names;
+mod pod;
+mod restricted;
+
+pub use pod::CheckSize;
+pub(crate) use pod::{CHECK_SIZES, workers_of};
+pub use restricted::beyond_restricted;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT, PEER_PORT};
+use tiderace_crds::{DesiredState, JobSpec, NetworkPolicyMode, StreamingJobSpec, WorkersStatus};
+
+use crate::controller::render::job_labels::JobLabels;
+use crate::controller::render::names::{RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
+
+/// The version used for new epochs. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
+pub const RENDERER_VERSION: u32 = 3;
+
+/// The first version whose pods mount the checkpoint marker.
+pub(crate) const CHECKPOINT_MARKER_VERSION: u32 = 3;
+
+/// A ConfigMap may hold this many bytes in total; the rest is for the other key and the object itself.
+pub const CONFIG_MAP_BYTES_MAX: usize = 1 << 20;
+
+#[doc(hidden)]
+pub use self::TemplateInput as Plan;
+
+/// The input from which objects are rendered.
+#[derive(Clone, Copy, Debug)]
+pub struct TemplateInput<'a> {
+    /// The job's name.
+    pub job: &'a str,
+    /// Its namespace.
+    pub namespace: &'a str,
+    /// Its uid, for owner references.
+    pub uid: &'a str,
+    /// The labels that it propagates.
+    pub labels: JobLabels<'a>,
+    /// The spec that workers are rendered from: the manifest's, or the stored one of a revision.
+    pub spec: &'a StreamingJobSpec,
+    /// The statements, whether inline or from a ConfigMap.
+    pub statements: &'a str,
+    /// The revision of the spec and statements.
+    pub revision: &'a str,
+    /// The image, with the default applied.
+    pub image: &'a str,
+    /// The operator's setting.
+    pub image_pull_policy: Option<&'a str>,
+    /// The namespace that the operator's own pods are in, for the NetworkPolicy.
+    pub operator_namespace: &'a str,
+    /// A collector for the worker's spans: the operator's setting.
+    pub otlp_endpoint: Option<&'a str>,
+    /// The operator's default image pull secrets.
+    pub image_pull_secrets: &'a [String],
+    /// Labels of every job's PodMonitor: the operator's setting.
+    pub pod_monitor_labels: &'a BTreeMap<String, String>,
+}
+
+/// The per-deployment parameters of a StatefulSet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Scale<'a> {
+    /// The deploy epoch of its pods.
+    pub epoch: u64,
+    /// The number of pods.
+    pub replicas: u32,
+    /// The size that its claims request; immutable in an existing StatefulSet.
+    pub claim_size: Option<&'a str>,
+    /// The version of the templates.
+    pub renderer_version: u32,
+}
+
+/// Why rendering failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RenderError {
+    /// The user's template overrides something that the operator needs.
+    #[error("{0}")]
+    ForbiddenTemplate(String),
+    /// The manifest and its statements don't fit into a ConfigMap.
+    #[error(
+        "the manifest and its statements have {bytes} bytes, and a ConfigMap may have {CONFIG_MAP_BYTES_MAX}: shorten the statements"
+    )]
+    TooLarge {
+        /// Their size.
+        bytes: usize,
+    },
+    /// It couldn't be written as YAML.
+    #[error("the manifest can't be written as YAML: {0}")]
+    Unwritable(String),
+}
+
+impl TemplateInput<'_> {
+    /// Objects that may change while workers run, in the order in which they are applied. `wanted` is the manifest as it is now.
+    #[must_use]
+    pub fn settings(&self, wanted: &JobSpec) -> Vec<Value> {
+        let mut objects = Vec::new();
+        if wanted.service_account_name().is_none() {
+            let account = self.object("v1", "ServiceAccount", self.job, json!({"automountServiceAccountToken": false}));
+            objects.push(with_metadata(account, "annotations", wanted.service_account_annotations()));
+        }
+        objects.push(self.object("v1", "Service", &names::headless_service(self.job), self.headless()));
+        objects.push(self.object("v1", "Service", &names::api_service(self.job), self.api()));
+        if wanted.network_policy.clone().unwrap_or_default().mode == NetworkPolicyMode::Restricted {
+            objects.push(self.object("networking.k8s.io/v1", "NetworkPolicy", self.job, self.network_policy()));
+        }
+        if wanted.pod_disruption_budget.as_ref().is_none_or(|budget| budget.enabled) {
+            let body = json!({"spec": {
+                "maxUnavailable": 1,
+                "unhealthyPodEvictionPolicy": "AlwaysAllow",
+                "selector": {"matchLabels": names::selector(self.job)},
+            }});
+            objects.push(self.object("policy/v1", "PodDisruptionBudget", self.job, body));
+        }
+        if wanted.monitoring.as_ref().is_some_and(|m| m.pod_monitor) {
+            let body = json!({"spec": {
+                "selector": {"matchLabels": names::selector(self.job)},
+                "podMetricsEndpoints": [{"port": "health", "path": "/metrics"}],
+            }});
+            let monitor = self.object("monitoring.coreos.com/v1", "PodMonitor", self.job, body);
+            let monitor = with_metadata(monitor, "labels", self.pod_monitor_labels);
+            objects.push(with_metadata(monitor, "labels", wanted.pod_monitor_labels()));
+        }
+        objects.into_iter().map(|object| self.finish(object)).collect()
+    }
+
+    /// [`Self::settings`] and the checkpoint marker, once the job has one.
+    ///
+    /// The marker has a key for the definition that has had a checkpoint. A pod mounts the key of its own definition as an
+    /// optional file, which therefore appears without a restart; the revision's ConfigMap is immutable and cannot hold it.
+    pub(crate) fn settings_with_marker(&self, wanted: &JobSpec, workers: &WorkersStatus) -> Vec<Value> {
+        let mut objects = self.settings(wanted);
+        if workers.checkpointed.is_some() || (workers.fresh_start_nonce.is_some() && wanted.storage.is_some()) {
+            let data: BTreeMap<&str, &str> = workers.checkpointed.iter().map(|c| (c.definition.as_str(), "true")).collect();
+            objects.push(self.finish(self.object("v1", "ConfigMap", &names::checkpoint_marker(self.job), json!({"data": data}))));
+        }
+        objects
+    }
+
+    /// The revision's ConfigMap: the manifest that the worker reads, and from which the operator renders the revision again.
+    pub fn config_map(&self) -> Result<Value, RenderError> {
+        if let Some(reason) = self.spec.template.as_ref().and_then(pod::forbidden) {
+            return Err(RenderError::ForbiddenTemplate(reason));
+        }
+        let manifest = json!({
+            "apiVersion": names::API_VERSION, "kind": "StreamingJob",
+            "metadata": {"name": self.job, "namespace": self.namespace},
+            "spec": names::worker_spec(self.spec),
+        });
+        let manifest = serde_saphyr::to_string(&manifest).map_err(|error| RenderError::Unwritable(error.to_string()))?;
+        let mut data = json!({"job.yaml": manifest});
+        let mut bytes = manifest.len();
+        if self.spec.sql.config_map_key_ref.is_some() {
+            data["job.sql"] = json!(self.statements);
+            bytes += self.statements.len();
+        }
+        if bytes > CONFIG_MAP_BYTES_MAX - 4096 {
+            return Err(RenderError::TooLarge { bytes });
+        }
+        Ok(self.finish(self.object("v1", "ConfigMap", self.revision, json!({"immutable": true, "data": data}))))
+    }
+
+    /// The StatefulSet of an epoch.
+    #[must_use]
+    pub fn stateful_set(&self, scale: Scale<'_>) -> Value {
+        let mut spec = json!({
+            "serviceName": names::headless_service(self.job),
+            "replicas": scale.replicas,
+            "podManagementPolicy": "Parallel",
+            "updateStrategy": {"type": "OnDelete"},
+            "revisionHistoryLimit": 3,
+            "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
+            "selector": {"matchLabels": names::selector(self.job)},
+            "template": pod::template(self, scale.epoch, scale.renderer_version),
+        });
+        if let Some(storage) = &self.spec.storage {
+            let size = scale.claim_size.map_or_else(|| storage.size.to_string(), ToOwned::to_owned);
+            let mut claim = json!({
+                "accessModes": ["ReadWriteOnce"],
+                "volumeMode": "Filesystem",
+                "resources": {"requests": {"storage": size}},
+            });
+            if let Some(class) = &storage.storage_class_name {
+                claim["storageClassName"] = json!(class);
+            }
+            spec["volumeClaimTemplates"] = json!([{
+                "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                "metadata": {"name": WORK_VOLUME, "labels": names::claim_labels(self.job)},
+                "spec": claim,
+            }]);
+        }
+        let mut set = self.finish(self.object("apps/v1", "StatefulSet", self.job, json!({"spec": spec})));
+        set["metadata"]["annotations"][REVISION_ANNOTATION] = json!(self.revision);
+        set["metadata"]["labels"][names::EPOCH_LABEL] = json!(scale.epoch.to_string());
+        set
+    }
+
+    /// A standalone worker pod, for a dry run that reveals what the namespace forbids.
+    #[must_use]
+    pub fn pod(&self) -> Value {
+        let mut pod = pod::template(self, 0, RENDERER_VERSION);
+        pod["apiVersion"] = json!("v1");
+        pod["kind"] = json!("Pod");
+        pod["metadata"]["name"] = json!(format!("{}-dry-run", self.job));
+        pod["metadata"]["namespace"] = json!(self.namespace);
+        if self.spec.storage.is_some()
+            && let Some(volumes) = pod["spec"]["volumes"].as_array_mut()
+        {
+            volumes.push(json!({"name": WORK_VOLUME, "emptyDir": {}}));
+        }
+        pod
+    }
+
+    /// A standalone check pod, for a dry run.
+    #[must_use]
+    pub fn check_pod(&self, size: CheckSize) -> Value {
+        let mut pod = pod::check_template(self, size);
+        pod["apiVersion"] = json!("v1");
+        pod["kind"] = json!("Pod");
+        pod["metadata"]["name"] = json!(format!("{}-dry-run", self.job));
+        pod["metadata"]["namespace"] = json!(self.namespace);
+        pod
+    }
+
+    /// The StatefulSet under an unused name, for a dry run: it is validated differently from its pod.
+    #[must_use]
+    pub fn set_for_dry_run(&self) -> Value {
+        let mut set = self.stateful_set(Scale { epoch: 0, replicas: 1, claim_size: None, renderer_version: RENDERER_VERSION });
+        set["metadata"]["name"] = json!(format!("{}-dry-run", self.job));
+        set
+    }
+
+    /// The Job that plans the revision with its own image.
+    #[must_use]
+    pub fn check_job(&self) -> Value {
+        self.check_job_of(CheckSize::Small)
+    }
+
+    /// The check Job, with a pod of the given size.
+    #[must_use]
+    pub fn check_job_of(&self, size: CheckSize) -> Value {
+        let body = json!({"spec": {
+            "backoffLimit": 0,
+            "ttlSecondsAfterFinished": 3600,
+            "completions": 1,
+            "parallelism": 1,
+            "template": pod::check_template(self, size),
+        }});
+        let mut job = self.object("batch/v1", "Job", &names::check_job(self.revision, self.image), body);
+        job["metadata"]["labels"] = pod::check_labels(self.job);
+        self.finish(job)
+    }
+
+    /// A Secret of the job.
+    #[must_use]
+    pub fn secret(&self, name: &str, kind: &str, data: &BTreeMap<&str, String>) -> Value {
+        self.finish(self.object("v1", "Secret", name, json!({"type": kind, "stringData": data})))
+    }
+
+    /// An object with the operator's labels, and the job as its owner; pass it to `finish` afterwards.
+    fn object(&self, api_version: &str, kind: &str, name: &str, body: Value) -> Value {
+        let mut object = json!({
+            "apiVersion": api_version,
+            "kind": kind,
+            "metadata": {
+                "name": name,
+                "namespace": self.namespace,
+                "labels": names::labels(self.job),
+                "ownerReferences": [owner_reference(self.job, self.uid)],
+            },
+        });
+        if let (Some(object), Value::Object(body)) = (object.as_object_mut(), body) {
+            object.extend(body);
+        }
+        object
+    }
+
+    /// Adds the job's own labels to an object, and stores the hash of the result in its annotations.
+    fn finish(&self, mut object: Value) -> Value {
+        self.labels.put(&mut object["metadata"], false);
+        let hash = names::hash_object(&object);
+        object["metadata"]["annotations"][RENDERED_ANNOTATION] = json!(hash);
+        object
+    }
+
+    fn headless(&self) -> Value {
+        json!({"spec": {
+            "clusterIP": "None",
+            "publishNotReadyAddresses": true,
+            "selector": names::selector(self.job),
+            // The peer port is here and in the NetworkPolicy for every job, so that a refused change of `replicas` cannot close it.
+            "ports": [
+                {"name": "admin", "port": ADMIN_PORT, "targetPort": "admin", "protocol": "TCP"},
+                {"name": "peer", "port": PEER_PORT, "targetPort": PEER_PORT, "protocol": "TCP"},
+            ],
+        }})
+    }
+
+    fn api(&self) -> Value {
+        json!({"spec": {
+            "type": "ClusterIP",
+            "selector": names::selector(self.job),
+            "ports": [
+                {"name": "admin", "port": ADMIN_PORT, "targetPort": "admin", "protocol": "TCP"},
+                {"name": "health", "port": HEALTH_PORT, "targetPort": "health", "protocol": "TCP"},
+            ],
+        }})
+    }
+
+    fn network_policy(&self) -> Value {
+        json!({"spec": {
+            "podSelector": {"matchLabels": names::selector(self.job)},
+            "policyTypes": ["Ingress"],
+            "ingress": [
+                {
+                    "from": [
+                        {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": self.operator_namespace}}},
+                        {"podSelector": {"matchLabels": names::selector(self.job)}},
+                    ],
+                    "ports": [{"port": "admin", "protocol": "TCP"}],
+                },
+                {
+                    "from": [{"podSelector": {"matchLabels": names::selector(self.job)}}],
+                    "ports": [{"port": PEER_PORT, "protocol": "TCP"}],
+                },
+                {"ports": [{"port": "health", "protocol": "TCP"}]},
+            ],
+        }})
+    }
+}
+
+/// Adds the user's labels or annotations to an object; the operator's take precedence.
+fn with_metadata(mut object: Value, field: &str, more: &BTreeMap<String, String>) -> Value {
+    let owned = object["metadata"][field].clone();
+    for (key, value) in more.iter().filter(|(key, _)| owned[key.as_str()].is_null()) {
+        object["metadata"][field][key] = json!(value);
+    }
+    object
+}
+
+/// The owner reference that points to the job.
+pub(crate) fn owner_reference(job: &str, uid: &str) -> Value {
+    json!({
+        "apiVersion": names::API_VERSION, "kind": "StreamingJob", "name": job, "uid": uid, "controller": true, "blockOwnerDeletion": true,
+    })
+}
+
+/// Whether workers are wanted at all.
+#[must_use]
+pub fn is_wanted(spec: &StreamingJobSpec) -> bool {
+    spec.state == DesiredState::Running
+}
+
+/// The items of a revision's ConfigMap that pods mount.
+fn job_files(spec: &StreamingJobSpec) -> Value {
+    let mut items = vec![json!({"key": "job.yaml", "path": "job.yaml"})];
+    if spec.sql.config_map_key_ref.is_some() {
+        items.push(json!({"key": "job.sql", "path": "job.sql"}));
+    }
+    Value::Array(items)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use tiderace_crds::Manifest;
+
+    use super::*;
+
+    fn spec(json: Value) -> JobSpec {
+        serde_json::from_value(json).unwrap()
+    }
+
+    static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
+
+    fn plan(spec: &StreamingJobSpec) -> TemplateInput<'_> {
+        TemplateInput {
+            job: "orders",
+            namespace: "shop",
+            uid: "uid-1",
+            labels: JobLabels::default(),
+            spec,
+            statements: "SELECT 1",
+            revision: "orders-0123456789",
+            image: "tiderace:1",
+            image_pull_policy: None,
+            operator_namespace: "tiderace-system",
+            otlp_endpoint: None,
+            image_pull_secrets: &[],
+            pod_monitor_labels: &NO_LABELS,
+        }
+    }
+
+    #[test]
+    fn a_collector_is_told_to_the_worker() {
+        let spec = spec(json!({"sql": {"inline": "SELECT 1"}}));
+        let plain = plan(&spec).stateful_set(scale());
+        let told = TemplateInput { otlp_endpoint: Some("http://collector:4318/v1/traces"), ..plan(&spec) }.stateful_set(scale());
+        let variables =
+            |set: &Value| set.pointer("/spec/template/spec/containers/0/env").and_then(Value::as_array).unwrap().clone();
+        assert_eq!(variables(&told).len(), variables(&plain).len() + 2);
+        assert!(variables(&told).iter().any(|v| v["value"] == "http://collector:4318/v1/traces"));
+        assert!(variables(&told).iter().any(|v| v["value"] == "k8s.namespace.name=shop,tiderace.deploy_epoch=7"));
+    }
+
+    fn scale() -> Scale<'static> {
+        Scale { epoch: 7, replicas: 1, claim_size: None, renderer_version: RENDERER_VERSION }
+    }
+
+    fn full() -> JobSpec {
+        spec(json!({
+            "sql": {"inline": "SELECT 1\nFROM t", "secretRefs": {"kafka_pw": {"name": "kafka", "key": "password"}}},
+            "image": "tiderace:1", "imagePullSecrets": [{"name": "regcred"}],
+            "resources": {"cpu": 4, "memory": "8Gi"},
+            "config": {"engine.tick": "50ms"},
+            "storage": {"size": "50Gi", "storageClassName": "fast"},
+            "monitoring": {"podMonitor": true},
+            "template": {"spec": {"nodeSelector": {"disk": "nvme"}, "containers": [{"name": "worker", "env": [{"name": "A", "value": "b"}]}]}},
+        }))
+    }
+
+    /// All that a full job owns, as it is applied. A change here restarts jobs or rewrites objects: see `RENDERER_VERSION`.
+    #[test]
+    fn rendered_objects_are_as_reviewed() {
+        let (full, labels) = (full(), BTreeMap::from([("team".to_owned(), "shop".to_owned())]));
+        let plan = TemplateInput { labels: JobLabels::new(&labels, "tiderace:1"), ..plan(&full) };
+        let mut all = plan.settings(&full);
+        all.push(plan.config_map().unwrap());
+        all.push(plan.check_job());
+        all.push(plan.stateful_set(scale()));
+        let text: String = all.iter().map(|o| format!("---\n{}", serde_saphyr::to_string(o).unwrap())).collect();
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/children.yaml");
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::create_dir_all(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden")).unwrap();
+            std::fs::write(path, &text).unwrap();
+        }
+        assert!(
+            std::fs::read_to_string(path).unwrap_or_default() == text,
+            "operator/tests/golden/children.yaml: look at it, then UPDATE=1"
+        );
+    }
+
+    /// A job that runs keeps the pod that it was started with.
+    #[test]
+    fn earlier_versions_render_what_they_did() {
+        let full = full();
+        let template = |plan: TemplateInput<'_>, renderer_version| {
+            plan.stateful_set(Scale { renderer_version, ..scale() })["spec"]["template"].clone()
+        };
+        let text = serde_saphyr::to_string(&template(plan(&full), 1)).unwrap();
+        assert_eq!(text, include_str!("../../../tests/golden/pod_of_version_1.yaml"));
+        let labels = BTreeMap::from([("team".to_owned(), "shop".to_owned())]);
+        let second = template(TemplateInput { labels: JobLabels::new(&labels, "tiderace:1"), ..plan(&full) }, 2);
+        assert_eq!(serde_saphyr::to_string(&second).unwrap(), include_str!("../../../tests/golden/pod_of_version_2.yaml"));
+    }
+
+    #[test]
+    fn several_workers_can_find_and_reach_each_other() {
+        let three = spec(json!({"sql": {"inline": "SELECT 1"}, "replicas": 3, "storage": {"size": "1Gi"}}));
+        let template = plan(&three).stateful_set(Scale { replicas: 3, ..scale() })["spec"]["template"].clone();
+        let worker = &template["spec"]["containers"][0];
+        assert_eq!(
+            worker["args"],
+            json!(["serve", "--workers", "3", "--peers", "orders-{ordinal}.orders-workers.shop.svc:8444"])
+        );
+        assert_eq!(workers_of(&template), Some(3));
+        let variable = |name: &str| worker["env"].as_array().unwrap().iter().find(|v| v["name"] == name).unwrap().clone();
+        assert_eq!(variable("TIDERACE_POD_NAME")["valueFrom"]["fieldRef"]["fieldPath"], "metadata.name");
+        assert_eq!(variable("TIDERACE_POD_IP")["valueFrom"]["fieldRef"]["fieldPath"], "status.podIP");
+        assert_eq!(template["spec"]["topologySpreadConstraints"][1]["topologyKey"], "kubernetes.io/hostname");
+        let annotations = &template["metadata"]["annotations"];
+        assert_eq!(annotations["traffic.sidecar.istio.io/excludeInboundPorts"], "8080,8443,8444");
+        assert_eq!(annotations["config.linkerd.io/skip-outbound-ports"], "8444");
+        assert_eq!(beyond_restricted(&template), None);
+        let map = plan(&three).config_map().unwrap();
+        assert_eq!(
+            Manifest::parse(map["data"]["job.yaml"].as_str().unwrap()).unwrap().job.spec.replicas,
+            3,
+            "for the plan check"
+        );
+    }
+
+    /// A volume may hold data of an earlier job of the same name; and a pod gets the deletion's drain time however it is removed.
+    #[test]
+    fn a_worker_knows_its_job_and_how_long_it_may_drain() {
+        let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "deletion": {"timeoutSeconds": 600}}));
+        let pod = plan(&spec).stateful_set(scale())["spec"]["template"]["spec"].clone();
+        let variables = pod["containers"][0]["env"].as_array().unwrap();
+        assert!(variables.contains(&json!({"name": "TIDERACE_JOB_UID", "value": "uid-1"})), "{variables:?}");
+        assert!(variables.contains(&json!({"name": "TIDERACE_DRAIN_SECONDS", "value": "600"})), "{variables:?}");
+        assert_eq!(pod["terminationGracePeriodSeconds"], 605);
+    }
+
+    #[test]
+    fn the_worker_reads_the_manifest_that_the_operator_writes() {
+        let full = full();
+        let map = plan(&full).config_map().unwrap();
+        let manifest = Manifest::parse(map["data"]["job.yaml"].as_str().unwrap()).unwrap();
+        assert_eq!(manifest.job.spec, names::worker_spec(&full));
+        assert_eq!(names::revision("orders", &manifest.job.spec, "x"), names::revision("orders", &full, "x"));
+    }
+
+    #[test]
+    fn requests_equal_limits_in_whole_cores() {
+        let full = full();
+        let set = plan(&full).stateful_set(scale());
+        let resources = &set["spec"]["template"]["spec"]["containers"][0]["resources"];
+        assert_eq!(resources["requests"], resources["limits"]);
+        assert_eq!(resources["limits"], json!({"cpu": "4", "memory": "8Gi"}));
+    }
+
+    #[test]
+    fn a_template_is_laid_over_by_name() {
+        let full = full();
+        let set = plan(&full).stateful_set(scale());
+        let pod = &set["spec"]["template"]["spec"];
+        assert_eq!(pod["nodeSelector"], json!({"disk": "nvme"}));
+        let worker = &pod["containers"][0];
+        assert!(worker["env"].as_array().unwrap().contains(&json!({"name": "A", "value": "b"})));
+        assert!(worker["env"].as_array().unwrap().contains(&json!({"name": "TIDERACE_DEPLOY_EPOCH", "value": "7"})));
+        assert_eq!(plan(&full).check_job()["spec"]["template"]["spec"]["nodeSelector"], json!({"disk": "nvme"}));
+    }
+
+    /// A namespace that admits the worker also admits its check.
+    #[test]
+    fn a_check_is_made_like_its_worker() {
+        let template = json!({
+            "metadata": {"labels": {"team": "shop"}, "annotations": {"a": "b"}},
+            "spec": {
+                "securityContext": {"runAsUser": 1000650000, "fsGroup": 1000650000}, "schedulerName": "other",
+                "affinity": {"nodeAffinity": {}}, "tolerations": [{"key": "t"}], "initContainers": [{"name": "i"}],
+                "containers": [{"name": "worker", "imagePullPolicy": "Never", "securityContext": {"runAsUser": 7}}, {"name": "side"}],
+            },
+        });
+        let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "resources": {"memory": "256Mi"}, "template": template}));
+        let of = |size| plan(&spec).check_job_of(size)["spec"]["template"].clone();
+        let check = of(CheckSize::Small);
+        let (metadata, pod) = (&check["metadata"], &check["spec"]);
+        assert_eq!((&metadata["labels"]["team"], &metadata["annotations"]["a"]), (&json!("shop"), &json!("b")));
+        assert!(metadata["labels"]["tiderace.dev/job"].is_null(), "people look for workers by it");
+        assert_eq!(pod["securityContext"]["runAsUser"], 1_000_650_000);
+        assert_eq!((&pod["schedulerName"], &pod["tolerations"]), (&json!("other"), &json!([{"key": "t"}])));
+        assert!(pod["initContainers"].is_null() && !pod["affinity"].is_null());
+        let containers = pod["containers"].as_array().unwrap();
+        assert_eq!((containers.len(), &containers[0]["imagePullPolicy"]), (1, &json!("Never")));
+        assert_eq!(containers[0]["securityContext"]["runAsUser"], 7);
+        assert_eq!(containers[0]["resources"]["limits"]["memory"], "256Mi", "no more than the worker");
+        let even = &of(CheckSize::Even)["spec"]["containers"][0]["resources"];
+        assert_eq!(even["requests"], even["limits"]);
+    }
+
+    #[test]
+    fn empty_lists_take_nothing_away() {
+        let empty = json!({"spec": {"volumes": [], "containers": [{"name": "worker", "env": [], "volumeMounts": []}]}});
+        let with = spec(json!({"sql": {"inline": "SELECT 1"}, "template": empty}));
+        let without = spec(json!({"sql": {"inline": "SELECT 1"}}));
+        let pod = |spec: &JobSpec| plan(spec).stateful_set(scale())["spec"]["template"].clone();
+        assert_eq!(pod(&with), pod(&without));
+    }
+
+    #[test]
+    fn a_template_can_not_take_away_what_a_worker_needs() {
+        for (template, word) in [
+            (json!({"spec": {"containers": [{"name": "worker", "args": ["sleep"]}]}}), "args"),
+            (json!({"spec": {"containers": [{"name": "worker", "image": "x"}]}}), "image"),
+            (json!({"spec": {"containers": [{"image": "x"}]}}), "name"),
+            (json!({"spec": {"containers": {}}}), "list"),
+            (json!({"spec": {"volumes": [{"name": "tls", "emptyDir": {}}]}}), "volume tls"),
+            (
+                json!({"spec": {"containers": [{"name": "worker", "env": [{"name": "TIDERACE_DEPLOY_EPOCH", "value": "1"}]}]}}),
+                "EPOCH",
+            ),
+            (json!({"spec": {"restartPolicy": "Never"}}), "restartPolicy"),
+            (json!({"metadata": {"labels": {"tiderace.dev/job": "other"}}}), "tiderace.dev/job"),
+            (json!({"metadata": {"labels": null}}), "metadata.labels"),
+            (json!({"spec": null}), "spec away"),
+            (json!({"spec": {"containers": [{"name": "worker", "env": null}]}}), "env"),
+            (json!({"spec": {"containers": [{"name": "worker", "volumeMounts": null}]}}), "volumeMounts"),
+            (
+                json!({"spec": {"containers": [{"name": "worker", "volumeMounts": [{"name": "tls", "mountPath": "/x"}]}]}}),
+                "volume tls",
+            ),
+        ] {
+            let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "template": template}));
+            let error = plan(&spec).config_map().unwrap_err();
+            assert!(matches!(&error, RenderError::ForbiddenTemplate(text) if text.contains(word)), "{error}");
+        }
+    }
+
+    #[test]
+    fn settings_follow_the_manifest() {
+        let kinds = |change: Value| {
+            let spec = spec(change);
+            plan(&spec).settings(&spec).iter().map(|o| o["kind"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        let all = kinds(json!({"sql": {}, "monitoring": {"podMonitor": true}}));
+        assert_eq!(all, ["ServiceAccount", "Service", "Service", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor"]);
+        let few = kinds(json!({"sql": {}, "networkPolicy": {"mode": "Disabled"}, "podDisruptionBudget": {"enabled": false}}));
+        assert_eq!(few, ["ServiceAccount", "Service", "Service"]);
+    }
+
+    #[test]
+    fn the_operators_settings_fill_in_what_a_manifest_leaves_out() {
+        let plain = spec(json!({"sql": {"inline": "SELECT 1"}, "monitoring": {"podMonitor": true}}));
+        let (secrets, labels) = (["regcred".to_owned()], BTreeMap::from([("release".to_owned(), "prometheus".to_owned())]));
+        let set = |spec: &JobSpec| TemplateInput { image_pull_secrets: &secrets, ..plan(spec) }.stateful_set(scale());
+        let pulled_with = |set: Value| set["spec"]["template"]["spec"]["imagePullSecrets"].clone();
+        assert_eq!(pulled_with(set(&plain)), json!([{"name": "regcred"}]));
+        assert_eq!(pulled_with(set(&spec(json!({"sql": {}, "imagePullSecrets": [{"name": "own"}]})))), json!([{"name": "own"}]));
+        let rendered = |labels| TemplateInput { pod_monitor_labels: labels, ..plan(&plain) }.settings(&plain).pop().unwrap();
+        let (with, without) = (rendered(&labels), rendered(&NO_LABELS));
+        assert_eq!((&with["kind"], &with["metadata"]["labels"]["release"]), (&json!("PodMonitor"), &json!("prometheus")));
+        assert_ne!(with["metadata"]["annotations"], without["metadata"]["annotations"], "it is written anew");
+    }
+
+    #[test]
+    fn a_manifest_that_is_too_large_for_a_config_map_is_refused() {
+        let large = spec(json!({"sql": {"inline": "é".repeat(524_288)}}));
+        assert!(matches!(plan(&large).config_map(), Err(RenderError::TooLarge { .. })));
+    }
+}

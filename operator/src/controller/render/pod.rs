@@ -1,0 +1,368 @@
+//! The worker's pod template.
+//!
+//! It meets the "restricted" Pod Security Standard, and its requests equal its limits in whole cores, so that the kubelet's static CPU manager
+//! gives it cores of its own.
+
+use serde_json::{Value, json};
+use tiderace_crds::admin::{
+    ADMIN_PORT, CHECKPOINTED_FILE, EPOCH_VARIABLE, HEALTH_PORT, JOB_DIRECTORY, JOB_UID_VARIABLE, OTLP_ATTRIBUTES_VARIABLE,
+    OTLP_VARIABLE, PEER_PORT, POD_IP_VARIABLE, POD_NAME_VARIABLE, SECRETS_DIRECTORY, TLS_DIRECTORY, WORK_DIRECTORY,
+};
+
+use super::merge::merge;
+use super::{CHECKPOINT_MARKER_VERSION, TemplateInput, job_files};
+use crate::controller::render::names::{self, EPOCH_LABEL, JOB_LABEL, REVISION_ANNOTATION, WORK_VOLUME, WORKER_CONTAINER};
+
+/// The minimum drain time on SIGTERM, in seconds. From version 2 on the worker gets `deletion.timeoutSeconds`, because foreground
+/// deletion, which GitOps tools use, removes the pod before the operator can order a drain.
+const DRAIN_SECONDS: u32 = 25;
+/// How long after that the kubelet waits before SIGKILL, seconds.
+const END_SECONDS: u32 = 5;
+/// How long a worker may take to plan and to load its state, seconds: for version 1, and from version 2 on.
+const START_SECONDS: [u32; 2] = [300, 1800];
+/// The user that the image runs as.
+const USER: u32 = 65532;
+
+/// The argument of `tiderace serve` with the number of workers.
+const WORKERS_FLAG: &str = "--workers";
+
+/// Container fields that a user's template may not override.
+const OWNED_CONTAINER_FIELDS: [&str; 5] = ["command", "args", "image", "ports", "resources"];
+/// Volumes that are the operator's, and their mounts in the worker.
+const OWNED_VOLUMES: [&str; 4] = ["job", "tls", WORK_VOLUME, "secrets"];
+
+/// Renders the pod template for `epoch` with the given template version, and merges the user's template over it.
+#[must_use]
+pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Value {
+    let spec = plan.spec;
+    let is_first = version == 1;
+    let drain_seconds =
+        if is_first { DRAIN_SECONDS } else { spec.deletion.clone().unwrap_or_default().timeout_seconds.max(DRAIN_SECONDS) };
+    let resources = spec.resources.clone().unwrap_or_default();
+    let cpu = resources.cpu.map_or_else(|| names::CPU_DEFAULT.to_owned(), |cpu| cpu.to_string());
+    let memory = resources.memory.map_or_else(|| names::MEMORY_DEFAULT.to_owned(), |memory| memory.to_string());
+    let amounts = json!({"cpu": cpu, "memory": memory});
+
+    let mut labels = json!(names::labels(plan.job));
+    labels[EPOCH_LABEL] = json!(epoch.to_string());
+    let mut mounts = vec![
+        json!({"name": "job", "mountPath": JOB_DIRECTORY, "readOnly": true}),
+        json!({"name": "tls", "mountPath": TLS_DIRECTORY, "readOnly": true}),
+        json!({"name": WORK_VOLUME, "mountPath": WORK_DIRECTORY}),
+        json!({"name": "tmp", "mountPath": "/tmp"}),
+    ];
+    let mut volumes = vec![
+        job_volume(plan, version),
+        json!({"name": "tls", "secret": {"secretName": names::worker_secret(plan.job), "defaultMode": 0o440}}),
+        json!({"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}}),
+    ];
+    if !spec.sql.secret_refs.is_empty() {
+        mounts.push(json!({"name": "secrets", "mountPath": SECRETS_DIRECTORY, "readOnly": true}));
+        volumes.push(secrets_volume(plan));
+    }
+    if spec.storage.is_none() {
+        volumes.push(json!({"name": WORK_VOLUME, "emptyDir": {}}));
+    }
+    let probe = |path: &str, period: u32, failures: u32| {
+        json!({
+            "httpGet": {"path": path, "port": "health", "scheme": "HTTP"},
+            "periodSeconds": period, "timeoutSeconds": 3, "successThreshold": 1, "failureThreshold": failures,
+        })
+    };
+    let mut container = json!({
+        "name": WORKER_CONTAINER,
+        "image": plan.image,
+        "args": ["serve"],
+        "env": [
+            {"name": EPOCH_VARIABLE, "value": epoch.to_string()},
+            {"name": "TIDERACE_DRAIN_SECONDS", "value": drain_seconds.to_string()},
+        ],
+        "ports": [
+            {"name": "admin", "containerPort": ADMIN_PORT, "protocol": "TCP"},
+            {"name": "health", "containerPort": HEALTH_PORT, "protocol": "TCP"},
+        ],
+        "resources": {"requests": amounts, "limits": amounts},
+        "volumeMounts": mounts,
+        "startupProbe": probe("/startupz", 1, START_SECONDS[usize::from(!is_first)]),
+        "livenessProbe": probe("/livez", 10, 6),
+        "readinessProbe": probe("/readyz", 1, 3),
+        "terminationMessagePath": "/dev/termination-log",
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "securityContext": container_security(),
+    });
+    if let Some(policy) = plan.image_pull_policy {
+        container["imagePullPolicy"] = json!(policy);
+    }
+    if let (false, Some(environment)) = (is_first, container["env"].as_array_mut()) {
+        environment.push(json!({"name": JOB_UID_VARIABLE, "value": plan.uid}));
+    }
+    if let (Some(endpoint), Some(environment)) = (plan.otlp_endpoint, container["env"].as_array_mut()) {
+        environment.push(json!({"name": OTLP_VARIABLE, "value": endpoint}));
+        let attributes = format!("k8s.namespace.name={},tiderace.deploy_epoch={epoch}", plan.namespace);
+        environment.push(json!({"name": OTLP_ATTRIBUTES_VARIABLE, "value": attributes}));
+    }
+    let mut pod = json!({
+        "automountServiceAccountToken": false,
+        "serviceAccountName": plan.job,
+        "enableServiceLinks": false,
+        "terminationGracePeriodSeconds": drain_seconds + END_SECONDS,
+        "securityContext": pod_security(plan),
+        "containers": [container],
+        "volumes": volumes,
+        "topologySpreadConstraints": [{
+            "maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": names::selector(plan.job)},
+        }],
+    });
+    if !spec.image_pull_secrets.is_empty() {
+        pod["imagePullSecrets"] = json!(spec.image_pull_secrets);
+    } else if !is_first && !plan.image_pull_secrets.is_empty() {
+        pod["imagePullSecrets"] = plan.image_pull_secrets.iter().map(|name| json!({"name": name})).collect();
+    }
+    let mut annotations =
+        json!({REVISION_ANNOTATION: plan.revision, "kubectl.kubernetes.io/default-container": WORKER_CONTAINER});
+    if !is_first {
+        // Both ports end at the worker: one has its own mTLS, the other is for the kubelet.
+        let ports = json!(format!("{HEALTH_PORT},{ADMIN_PORT}"));
+        annotations["traffic.sidecar.istio.io/excludeInboundPorts"] = ports.clone();
+        annotations["config.linkerd.io/skip-inbound-ports"] = ports;
+    }
+    let mut base = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
+    if spec.replicas > 1 {
+        add_peers(&mut base, plan);
+    }
+    let mut template = match &spec.template {
+        Some(over) => merge(base, over),
+        None => base,
+    };
+    if !is_first {
+        super::restricted::hold(&mut template);
+    }
+    plan.labels.put(&mut template["metadata"], true);
+    template
+}
+
+/// The volume with the manifest and, once the job has had a checkpoint, the file that says so.
+fn job_volume(plan: &TemplateInput<'_>, version: u32) -> Value {
+    let manifest = json!({"name": plan.revision, "items": job_files(plan.spec)});
+    if version < CHECKPOINT_MARKER_VERSION || plan.spec.storage.is_none() {
+        return json!({"name": "job", "configMap": manifest});
+    }
+    let item = json!({"key": names::definition(plan.spec, plan.statements), "path": CHECKPOINTED_FILE});
+    let marker = json!({"name": names::checkpoint_marker(plan.job), "optional": true, "items": [item]});
+    json!({"name": "job", "projected": {"sources": [{"configMap": manifest}, {"configMap": marker}]}})
+}
+
+/// Adds what several workers need to find and reach each other.
+fn add_peers(template: &mut Value, plan: &TemplateInput<'_>) {
+    let append = |list: &mut Value, items: Vec<Value>| list.as_array_mut().map(|list| list.extend(items));
+    let field =
+        |name: &str, path: &str| json!({"name": name, "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}});
+    let peers = format!("{}-{{ordinal}}.{}.{}.svc:{PEER_PORT}", plan.job, names::headless_service(plan.job), plan.namespace);
+    let container = &mut template["spec"]["containers"][0];
+    // Arguments rather than variables: an older image would ignore a variable, and each pod would run the whole job.
+    container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers]);
+    append(&mut container["env"], vec![field(POD_NAME_VARIABLE, "metadata.name"), field(POD_IP_VARIABLE, "status.podIP")]);
+    append(&mut container["ports"], vec![json!({"name": "peer", "containerPort": PEER_PORT, "protocol": "TCP"})]);
+    let by_host = json!({
+        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": {"matchLabels": names::selector(plan.job)},
+    });
+    append(&mut template["spec"]["topologySpreadConstraints"], vec![by_host]);
+    // Peers have their own mTLS, and a proxy would hide a broken connection.
+    let annotations = &mut template["metadata"]["annotations"];
+    for (inbound, outbound) in [
+        ("traffic.sidecar.istio.io/excludeInboundPorts", "traffic.sidecar.istio.io/excludeOutboundPorts"),
+        ("config.linkerd.io/skip-inbound-ports", "config.linkerd.io/skip-outbound-ports"),
+    ] {
+        annotations[inbound] = json!(format!("{HEALTH_PORT},{ADMIN_PORT},{PEER_PORT}"));
+        annotations[outbound] = json!(PEER_PORT.to_string());
+    }
+}
+
+/// The number of workers that a rendered template starts, if it is more than one.
+pub(crate) fn workers_of(template: &Value) -> Option<u32> {
+    let worker = template.pointer("/spec/containers")?.as_array()?.iter().find(|c| c["name"] == WORKER_CONTAINER)?;
+    worker["args"].as_array()?.iter().skip_while(|argument| *argument != WORKERS_FLAG).nth(1)?.as_str()?.parse().ok()
+}
+
+/// The resource requests of a check pod, never more than its worker's. Which sizes a namespace admits depends on its LimitRanges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckSize {
+    /// Small requests with higher limits, so that it fits next to running pods.
+    Small,
+    /// Requests equal to its limits.
+    Even,
+    /// As much as the worker.
+    Worker,
+}
+
+/// All sizes, the best first.
+pub(crate) const CHECK_SIZES: [CheckSize; 3] = [CheckSize::Small, CheckSize::Even, CheckSize::Worker];
+
+impl CheckSize {
+    fn resources(self, worker: &Value) -> Value {
+        let memory = |bytes: u64, text: &str| {
+            let has = worker["memory"].as_str().and_then(tiderace_crds::quantity::bytes);
+            if has.is_some_and(|has| has < bytes) { worker["memory"].clone() } else { json!(text) }
+        };
+        // Set a CPU limit: a namespace with a CPU quota rejects pods without one.
+        let most = json!({"cpu": "1", "memory": memory(512 << 20, "512Mi")});
+        match self {
+            Self::Small => json!({"requests": {"cpu": "100m", "memory": memory(128 << 20, "128Mi")}, "limits": most}),
+            Self::Even => json!({"requests": most, "limits": most}),
+            Self::Worker => json!({"requests": worker, "limits": worker}),
+        }
+    }
+}
+
+/// The pod that checks a revision's plan: a stripped-down worker pod, so that a namespace that admits one admits the other.
+#[must_use]
+pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value {
+    let mut template = template(plan, 0, super::RENDERER_VERSION);
+    let containers = template.pointer("/spec/containers").and_then(Value::as_array).cloned().unwrap_or_default();
+    let worker = containers.into_iter().find(|container| container["name"] == WORKER_CONTAINER).unwrap_or_default();
+    let mut container = json!({
+        "name": "check",
+        "image": plan.image,
+        "args": ["check", "--format", "json", "--termination-log", "/dev/termination-log", JOB_DIRECTORY],
+        "resources": size.resources(&worker["resources"]["limits"]),
+        "volumeMounts": [
+            {"name": "job", "mountPath": JOB_DIRECTORY, "readOnly": true},
+            {"name": "tmp", "mountPath": "/tmp"},
+        ],
+        "terminationMessagePath": "/dev/termination-log",
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    });
+    for field in ["securityContext", "imagePullPolicy"] {
+        if !worker[field].is_null() {
+            container[field] = worker[field].clone();
+        }
+    }
+    if let Some(pod) = template["spec"].as_object_mut() {
+        for field in ["initContainers", "topologySpreadConstraints", "readinessGates", "resourceClaims", "resources", "hostname"]
+        {
+            pod.remove(field);
+        }
+        pod.insert("restartPolicy".to_owned(), json!("Never"));
+        pod.insert("terminationGracePeriodSeconds".to_owned(), json!(1));
+        pod.insert("containers".to_owned(), json!([container]));
+        let volumes = json!([
+            {"name": "job", "configMap": {"name": plan.revision, "items": job_files(plan.spec)}},
+            {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
+        ]);
+        pod.insert("volumes".to_owned(), volumes);
+    }
+    if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
+        labels.extend(check_labels(plan.job).as_object().cloned().unwrap_or_default());
+        labels.remove(EPOCH_LABEL);
+        labels.remove(JOB_LABEL);
+        labels.insert(names::CHECK_LABEL.to_owned(), json!(plan.job));
+        // A mesh's sidecar would outlive the check, which opens no connection.
+        labels.insert("sidecar.istio.io/inject".to_owned(), json!("false"));
+    }
+    if let Some(annotations) = template["metadata"]["annotations"].as_object_mut() {
+        annotations.insert("kubectl.kubernetes.io/default-container".to_owned(), json!("check"));
+        annotations.insert("linkerd.io/inject".to_owned(), json!("disabled"));
+    }
+    plan.labels.put(&mut template["metadata"], true);
+    template
+}
+
+/// Labels of a check's Job; they don't match the workers' selector.
+#[must_use]
+pub(super) fn check_labels(job: &str) -> Value {
+    let mut labels = json!(names::labels(job));
+    labels["app.kubernetes.io/name"] = json!(names::CHECK_NAME);
+    labels["app.kubernetes.io/component"] = json!("check");
+    labels
+}
+
+/// Why a user's template can't be merged, if it would override something that a worker needs.
+#[must_use]
+pub(super) fn forbidden(template: &Value) -> Option<String> {
+    let refuse =
+        |field: &str| Some(format!("spec.template may not set {field}: the operator does, from other fields of the job"));
+    for part in ["/metadata", "/metadata/labels", "/spec", "/spec/containers", "/spec/volumes"] {
+        if template.pointer(part).is_some_and(Value::is_null) {
+            return Some(format!(
+                "spec.template may not take {} away: a worker needs what the operator puts there",
+                part[1..].replace('/', ".")
+            ));
+        }
+    }
+    if let Some(labels) = template.pointer("/metadata/labels").and_then(Value::as_object) {
+        for label in [JOB_LABEL, EPOCH_LABEL, names::MANAGED_BY_LABEL, "app.kubernetes.io/name"] {
+            if labels.contains_key(label) {
+                return refuse(&format!("metadata.labels[{label}]"));
+            }
+        }
+    }
+    for field in ["restartPolicy", "hostname", "subdomain", "imagePullSecrets"] {
+        if template.pointer(&format!("/spec/{field}")).is_some() {
+            return refuse(&format!("spec.{field}"));
+        }
+    }
+    for (list, owned) in [("containers", [WORKER_CONTAINER].as_slice()), ("volumes", &OWNED_VOLUMES)] {
+        let Some(value) = template.pointer(&format!("/spec/{list}")).filter(|v| !v.is_null()) else { continue };
+        let Some(items) = value.as_array() else { return Some(format!("spec.template.spec.{list} must be a list")) };
+        for item in items {
+            let Some(name) = item["name"].as_str() else {
+                return Some(format!("spec.template.spec.{list}: every item must have a name, as they are merged by it"));
+            };
+            if !owned.contains(&name) {
+                continue;
+            }
+            if list == "volumes" {
+                return refuse(&format!("the volume {name}"));
+            }
+            if let Some(field) = OWNED_CONTAINER_FIELDS.iter().find(|field| item.get(**field).is_some()) {
+                return refuse(&format!("{field} of the container {name}"));
+            }
+            if let Some(field) = ["env", "volumeMounts"].iter().find(|field| item.get(**field).is_some_and(Value::is_null)) {
+                return Some(format!("spec.template may not take {field} of the container {name} away: the operator needs it"));
+            }
+            let mounts = item["volumeMounts"].as_array().cloned().unwrap_or_default();
+            if mounts.iter().any(|mount| mount["name"].is_null()) {
+                return Some("spec.template: every volumeMount must have a name".to_owned());
+            }
+            if let Some(mount) =
+                mounts.iter().filter_map(|mount| mount["name"].as_str()).find(|name| OWNED_VOLUMES.contains(name))
+            {
+                return refuse(&format!("the mount of the volume {mount} in the container {name}"));
+            }
+            let variables = item["env"].as_array().cloned().unwrap_or_default();
+            let is_given = |name: &str| variables.iter().any(|variable| variable["name"] == name);
+            if let Some(name) = [EPOCH_VARIABLE, JOB_UID_VARIABLE].into_iter().find(|name| is_given(name)) {
+                return refuse(&format!("the variable {name}"));
+            }
+        }
+    }
+    None
+}
+
+fn secrets_volume(plan: &TemplateInput<'_>) -> Value {
+    let sources: Vec<Value> = plan
+        .spec
+        .sql
+        .secret_refs
+        .iter()
+        .map(|(name, at)| json!({"secret": {"name": at.name, "items": [{"key": at.key, "path": name}]}}))
+        .collect();
+    json!({"name": "secrets", "projected": {"defaultMode": 0o440, "sources": sources}})
+}
+
+fn pod_security(plan: &TemplateInput<'_>) -> Value {
+    let seccomp = match &plan.spec.seccomp {
+        Some(seccomp) => json!({"type": "Localhost", "localhostProfile": seccomp.localhost_profile}),
+        None => json!({"type": "RuntimeDefault"}),
+    };
+    json!({
+        "runAsNonRoot": true, "runAsUser": USER, "runAsGroup": USER, "fsGroup": USER, "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": seccomp,
+    })
+}
+
+fn container_security() -> Value {
+    json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}})
+}

@@ -1,0 +1,33 @@
+//! The public paths.
+
+pub use crate::cli::check;
+pub use crate::cli::command;
+pub use crate::cli::run;
+pub use crate::cluster::count_requests;
+pub use crate::cluster::election;
+pub use crate::cluster::events;
+pub use crate::cluster::managed_fields;
+pub use crate::cluster::node_affinity;
+pub use crate::cluster::ownership;
+pub use crate::cluster::permits as places;
+pub use crate::cluster::rbac;
+pub use crate::cluster::server_time;
+pub use crate::cluster::time_limit;
+pub use crate::controller::cache as job_memory;
+pub use crate::controller::context;
+pub use crate::controller::decide;
+pub use crate::controller::execute;
+pub use crate::controller::observe;
+pub use crate::controller::observe::pod_facts;
+pub use crate::controller::reconcile;
+pub use crate::controller::render;
+pub use crate::controller::render::job_labels;
+pub use crate::controller::render::names;
+pub use crate::controller::watches as controllers;
+pub use crate::server::health;
+pub use crate::server::listener;
+pub use crate::server::metrics;
+pub use crate::server::webhook;
+pub use crate::workers::backoff as patient_workers;
+pub use crate::workers::certificates;
+pub use crate::workers::client as worker_client;

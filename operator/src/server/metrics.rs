@@ -1,0 +1,330 @@
+//! Prometheus metrics of the operator and its jobs.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use prometheus::{
+    Encoder, Gauge, GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+};
+use tiderace_crds::{Lag, Phase, StreamingJobStatus};
+
+use crate::controller::decide::Job;
+
+/// Conditions that every job has a series of, 0 or 1.
+const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "PlanValid"];
+/// Conditions that have a series only while they are True.
+const SOMETIMES: [&str; 1] = ["Warning"];
+
+/// A cheaply cloneable handle to all metrics.
+#[derive(Clone)]
+pub struct Metrics(Arc<Inner>);
+
+struct Inner {
+    registry: Registry,
+    reconciles: IntCounterVec,
+    reconcile_seconds: HistogramVec,
+    errors: IntCounterVec,
+    leader: IntGauge,
+    queue_depth: Gauge,
+    crd_missing: IntGaugeVec,
+    api_requests: IntCounterVec,
+    job_phase: IntGaugeVec,
+    job_condition: IntGaugeVec,
+    job_replicas: IntGaugeVec,
+    job_restarts: IntCounterVec,
+    job_lag: GaugeVec,
+    operation_seconds: HistogramVec,
+    webhook_requests: IntCounterVec,
+    connections: IntGaugeVec,
+    connections_dropped: IntCounterVec,
+    /// Jobs that have series, keyed like the series by namespace and name.
+    jobs: Mutex<HashMap<(String, String), Seen>>,
+}
+
+/// The values from which a job's series were last set.
+struct Seen {
+    uid: String,
+    phase: Option<Phase>,
+    restarts: u64,
+    /// The operation's kind and step, with the millisecond in which it began.
+    step: Option<(String, String, i64)>,
+}
+
+impl Metrics {
+    /// Creates all metrics at zero.
+    ///
+    /// # Panics
+    /// Never: the names below are valid and distinct.
+    #[must_use]
+    pub fn new() -> Self {
+        let registry = Registry::new();
+        let full = |name: &str| format!("tiderace_operator_{name}");
+        let counters = |name: &str, help: &str, labels: &[&str]| {
+            let metric = IntCounterVec::new(Opts::new(full(name), help), labels).expect("a valid name");
+            registry.register(Box::new(metric.clone())).expect("names differ");
+            metric
+        };
+        let gauges = |name: &str, help: &str, labels: &[&str]| {
+            let metric = IntGaugeVec::new(Opts::new(full(name), help), labels).expect("a valid name");
+            registry.register(Box::new(metric.clone())).expect("names differ");
+            metric
+        };
+        let histograms = |name: &str, help: &str, labels: &[&str], buckets: Vec<f64>| {
+            let metric = HistogramVec::new(HistogramOpts::new(full(name), help).buckets(buckets), labels).expect("a valid name");
+            registry.register(Box::new(metric.clone())).expect("names differ");
+            metric
+        };
+        let leader = IntGauge::new(full("leader"), "Whether this process leads").expect("a valid name");
+        registry.register(Box::new(leader.clone())).expect("names differ");
+        let queue_depth = Gauge::new(full("queue_depth"), "Reconciliations under way").expect("a valid name");
+        registry.register(Box::new(queue_depth.clone())).expect("names differ");
+        let job_lag = GaugeVec::new(
+            Opts::new(full("job_lag_seconds"), "How far a job is behind its input"),
+            &["job_namespace", "job_name"],
+        )
+        .expect("a valid name");
+        registry.register(Box::new(job_lag.clone())).expect("names differ");
+        let inner = Inner {
+            reconciles: counters("reconcile_total", "Reconciliations", &["kind", "result"]),
+            reconcile_seconds: histograms(
+                "reconcile_duration_seconds",
+                "How long a reconciliation took",
+                &["kind"],
+                vec![0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0],
+            ),
+            errors: counters("reconcile_errors_total", "Reconciliations that failed", &["kind", "reason"]),
+            leader,
+            queue_depth,
+            crd_missing: gauges("crd_missing", "Whether a definition isn't in the cluster", &["crd"]),
+            api_requests: counters("api_requests_total", "Requests to the API server", &["verb", "resource", "code"]),
+            job_phase: gauges("job_phase", "1 for the phase that a job is in", &["job_namespace", "job_name", "phase"]),
+            job_condition: gauges("job_condition", "1 where a job's condition is True", &["job_namespace", "job_name", "type"]),
+            job_replicas: gauges("job_replicas", "Workers of a job", &["job_namespace", "job_name", "kind"]),
+            job_restarts: counters(
+                "job_restarts_total",
+                "Failures and losses of a job's workers",
+                &["job_namespace", "job_name"],
+            ),
+            job_lag,
+            operation_seconds: histograms(
+                "operation_duration_seconds",
+                "How long a step of an operation took",
+                &["type", "step"],
+                vec![0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 600.0],
+            ),
+            webhook_requests: counters("webhook_requests_total", "Manifests that the webhook judged", &["verdict"]),
+            connections: gauges("connections", "Connections to a port of the operator", &["port"]),
+            connections_dropped: counters(
+                "connections_dropped_total",
+                "Connections that were refused, or closed while they were idle, as there were too many",
+                &["port"],
+            ),
+            jobs: Mutex::default(),
+            registry: registry.clone(),
+        };
+        Self(Arc::new(inner))
+    }
+
+    /// The text that Prometheus reads.
+    pub fn text(&self) -> Result<String, prometheus::Error> {
+        let mut buffer = Vec::new();
+        TextEncoder::new().encode(&self.0.registry.gather(), &mut buffer)?;
+        Ok(String::from_utf8_lossy(&buffer).into_owned())
+    }
+
+    /// Records the start of a reconciliation.
+    pub fn begin(&self) {
+        self.0.queue_depth.inc();
+    }
+
+    /// Records the end of a reconciliation.
+    pub fn end(&self, kind: &str, seconds: f64, error: Option<&str>) {
+        self.0.queue_depth.dec();
+        self.0.reconciles.with_label_values(&[kind, if error.is_some() { "error" } else { "ok" }]).inc();
+        self.0.reconcile_seconds.with_label_values(&[kind]).observe(seconds);
+        if let Some(reason) = error {
+            self.0.errors.with_label_values(&[kind, reason]).inc();
+        }
+    }
+
+    /// Sets whether this process leads.
+    pub fn set_leader(&self, leads: bool) {
+        self.0.leader.set(i64::from(leads));
+    }
+
+    /// Sets whether a CRD is missing.
+    pub fn set_crd_missing(&self, crd: &str, is_missing: bool) {
+        self.0.crd_missing.with_label_values(&[crd]).set(i64::from(is_missing));
+    }
+
+    /// Counts a request to the API server; `code` is 0 if there was no response.
+    pub fn count_request(&self, verb: &str, resource: &str, code: u16) {
+        self.0.api_requests.with_label_values(&[verb, resource, &code.to_string()]).inc();
+    }
+
+    /// Counts a verdict of the webhook.
+    pub fn count_verdict(&self, verdict: &str) {
+        self.0.webhook_requests.with_label_values(&[verdict]).inc();
+    }
+
+    /// How many connections a port has.
+    #[must_use]
+    pub fn connections(&self, port: &str) -> IntGauge {
+        self.0.connections.with_label_values(&[port])
+    }
+
+    /// Counts a refused or evicted connection.
+    pub fn count_dropped_connection(&self, port: &str) {
+        self.0.connections_dropped.with_label_values(&[port]).inc();
+    }
+
+    /// Updates a job's metrics from its newest status.
+    pub fn show(&self, job: &Job, status: &StreamingJobStatus) {
+        let labels = [job.namespace.as_str(), job.name.as_str()];
+        let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = status.restarts.as_ref().map_or(0, |r| r.count);
+        let key = (job.namespace.clone(), job.name.clone());
+        if jobs.get(&key).is_some_and(|seen| seen.uid != job.uid) {
+            self.remove(&key, jobs.remove(&key));
+        }
+        let seen = jobs.entry(key).or_insert_with(|| Seen { uid: job.uid.clone(), phase: None, restarts: count, step: None });
+        if seen.phase != status.phase {
+            self.remove_phase(labels, seen.phase);
+            seen.phase = status.phase;
+        }
+        if let Some(phase) = status.phase {
+            self.0.job_phase.with_label_values(&[labels[0], labels[1], &format!("{phase:?}")]).set(1);
+        }
+        let is_true = |kind| crate::controller::decide::is_true(&status.conditions, kind);
+        for kind in CONDITIONS {
+            self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(i64::from(is_true(kind)));
+        }
+        for kind in SOMETIMES {
+            if is_true(kind) {
+                self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(1);
+            } else {
+                let _absent = self.0.job_condition.remove_label_values(&[labels[0], labels[1], kind]);
+            }
+        }
+        for (kind, count) in [
+            ("desired", i64::from(job.spec.replicas)),
+            ("current", status.replicas.into()),
+            ("ready", status.ready_replicas.into()),
+        ] {
+            self.0.job_replicas.with_label_values(&[labels[0], labels[1], kind]).set(count);
+        }
+        self.set_lag(labels, status.lag);
+        self.0.job_restarts.with_label_values(&labels).inc_by(count.saturating_sub(seen.restarts));
+        seen.restarts = count;
+        let step =
+            status.operation.as_ref().map(|o| (format!("{:?}", o.kind), format!("{:?}", o.step), o.step_at.0.as_millisecond()));
+        if step != seen.step {
+            if let Some((kind, name, since)) = seen.step.take() {
+                #[expect(clippy::cast_precision_loss, reason = "a figure on a graph")]
+                let seconds = (jiff::Timestamp::now().as_millisecond() - since).max(0) as f64 / 1000.0;
+                self.0.operation_seconds.with_label_values(&[kind.as_str(), name.as_str()]).observe(seconds);
+            }
+            seen.step = step;
+        }
+    }
+
+    /// Sets a job's lag, or removes the series if the lag is unknown.
+    pub fn set_lag(&self, labels: [&str; 2], lag: Option<Lag>) {
+        match lag {
+            #[expect(clippy::cast_precision_loss, reason = "a figure on a graph")]
+            Some(lag) => self.0.job_lag.with_label_values(&labels).set(lag.seconds as f64),
+            None => {
+                let _absent = self.0.job_lag.remove_label_values(&labels);
+            }
+        }
+    }
+
+    /// Removes a deleted job's series, unless they now belong to another job of the same name.
+    pub fn forget(&self, uid: &str) {
+        let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(key) = jobs.iter().find(|(_, seen)| seen.uid == uid).map(|(key, _)| key.clone()) else { return };
+        self.remove(&key, jobs.remove(&key));
+    }
+
+    fn remove_phase(&self, labels: [&str; 2], phase: Option<Phase>) {
+        if let Some(phase) = phase {
+            let _absent = self.0.job_phase.remove_label_values(&[labels[0], labels[1], &format!("{phase:?}")]);
+        }
+    }
+
+    fn remove(&self, (namespace, name): &(String, String), seen: Option<Seen>) {
+        let labels = [namespace.as_str(), name.as_str()];
+        // Removing a series that never existed fails harmlessly.
+        self.remove_phase(labels, seen.and_then(|seen| seen.phase));
+        for kind in CONDITIONS.into_iter().chain(SOMETIMES) {
+            let _absent = self.0.job_condition.remove_label_values(&[labels[0], labels[1], kind]);
+        }
+        for kind in ["desired", "current", "ready"] {
+            let _absent = self.0.job_replicas.remove_label_values(&[labels[0], labels[1], kind]);
+        }
+        let _absent = self.0.job_restarts.remove_label_values(&labels);
+        self.set_lag(labels, None);
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use serde_json::json;
+
+    use super::*;
+
+    fn job(uid: &str) -> Job {
+        let spec = serde_json::from_value(json!({"sql": {"inline": "SELECT 1"}})).unwrap();
+        let (name, namespace) = ("orders".to_owned(), "shop".to_owned());
+        Job {
+            name,
+            namespace,
+            uid: uid.to_owned(),
+            labels: Default::default(),
+            generation: 1,
+            deleted_at: None,
+            is_orphaning: false,
+            has_finalizer: true,
+            restart_nonce: None,
+            spec,
+        }
+    }
+
+    fn status(phase: Phase, lag: Option<i64>) -> StreamingJobStatus {
+        StreamingJobStatus { phase: Some(phase), lag: lag.map(|seconds| Lag { seconds }), ..StreamingJobStatus::default() }
+    }
+
+    /// The jobs' series: the text between name and value.
+    fn series(metrics: &Metrics) -> Vec<String> {
+        let text = metrics.text().unwrap();
+        text.lines().filter(|line| line.contains("job_name=")).map(ToOwned::to_owned).collect()
+    }
+
+    #[test]
+    fn a_job_has_series_for_what_is_and_none_for_what_is_gone() {
+        let metrics = Metrics::new();
+        metrics.show(&job("a"), &status(Phase::Starting, Some(5)));
+        let phases =
+            |metrics: &Metrics| series(metrics).into_iter().filter(|line| line.contains("job_phase")).collect::<Vec<_>>();
+        assert!(phases(&metrics)[0].contains("Starting") && phases(&metrics).len() == 1);
+        assert!(series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
+        metrics.show(&job("a"), &status(Phase::Running, None));
+        assert!(phases(&metrics)[0].contains("Running") && phases(&metrics).len() == 1);
+        assert!(!series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
+        assert!(series(&metrics).len() <= 12, "{:#?}", series(&metrics));
+        // A second job of the same name appears before the first is forgotten.
+        metrics.show(&job("b"), &status(Phase::Pending, None));
+        let of_second = series(&metrics);
+        metrics.forget("a");
+        assert_eq!(series(&metrics), of_second);
+        metrics.forget("b");
+        assert_eq!(series(&metrics), Vec::<String>::new());
+    }
+}

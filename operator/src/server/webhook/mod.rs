@@ -1,0 +1,75 @@
+//! The validating webhook, which reports manifest errors at `kubectl apply`.
+//!
+//! It gives early feedback and is not a gate: the API server proceeds without it (`failurePolicy: Ignore`), and reconciliation
+//! repeats every check. A job whose image differs from the planner's only gets warnings, since another version may give a
+//! different result.
+
+mod certificate;
+mod review;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use axum::Router;
+use axum::extract::DefaultBodyLimit;
+use axum::routing::post;
+use axum_server::Handle;
+use axum_server::tls_rustls::RustlsConfig;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::command::RunArgs;
+use crate::controller::context::Context;
+use crate::server::listener;
+use crate::server::listener::Limits;
+use crate::server::webhook::certificate::{Source, tls};
+use crate::server::webhook::review::validate;
+
+/// How often the certificate is checked.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Serves the webhook until `stop`.
+pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToken) -> Result<()> {
+    let source = Source::of(args, Arc::clone(&context));
+    let (certificate, key) = source.read().await?;
+    let config = RustlsConfig::from_config(tls(&certificate, key).await.context("the webhook's certificate")?);
+    let address = SocketAddr::new(args.listen_address, args.webhook_port);
+    let router = Router::new()
+        .route("/validate-streamingjob", post(validate))
+        .layer(DefaultBodyLimit::disable()) // the listener has its own
+        .with_state(Arc::clone(&context));
+    let handle = Handle::new();
+    let (served, metrics, ended) = (config.clone(), context.metrics.clone(), handle.clone());
+    tokio::spawn(async move {
+        let server = async {
+            let listener = TcpListener::bind(address).await?;
+            listener::serve(listener, Some(served), router, ("webhook", Limits::default()), &metrics, ended).await
+        };
+        if let Err(error) = server.await {
+            tracing::error!(%error, %address, "the webhook can't be served");
+        }
+    });
+    tokio::spawn(async move {
+        let mut current = certificate;
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return handle.graceful_shutdown(Some(Duration::from_secs(5))),
+                () = tokio::time::sleep(CERTIFICATE_INTERVAL) => {}
+            }
+            match source.read().await {
+                Ok((certificate, key)) if certificate != current => match tls(&certificate, key).await {
+                    Ok(new) => {
+                        config.reload_from_config(new);
+                        current = certificate;
+                    }
+                    Err(error) => tracing::warn!(%error, "the webhook's new certificate can't be used"),
+                },
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%error, "the webhook's certificate can't be read"),
+            }
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,388 @@
+//! Calls to a worker's admin API, mTLS with the job's own CA, and to a planner.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Method, Request, StatusCode, Uri};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use hyper::body::Body as _;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tiderace_crds::admin::{
+    ADMIN_PORT, DropSlotsReply, DropSlotsRequest, FullStatusReply, HEALTH_PORT, JOB_UID_HEADER, NOTICES_HEADER, PlanCheckReply,
+    PlanCheckRequest, StatusReply, StopRequest, TOKEN_HEADER,
+};
+use tiderace_crds::{Lag, Rows};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::workers::certificates::ClientIdentity;
+
+/// How long a call may take, connecting included.
+const CALL_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long planning may take.
+const PLAN_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long dropping slots may take.
+const DROP_TIME_MAX: Duration = Duration::from_secs(20);
+/// The size limit of a poll response.
+const POLL_BYTES_MAX: u64 = 4096;
+/// The largest answer that is read.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// A worker to call: its address, its expected identity and the caller's credentials.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The pod's address.
+    pub address: IpAddr,
+    /// The name in its certificate.
+    pub server_name: String,
+    /// The operator's certificate for this job.
+    pub identity: Arc<ClientIdentity>,
+    /// The operator's fencing token: a worker that has seen a higher one refuses orders.
+    pub token: u64,
+}
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// The worker is unreachable or has the wrong identity.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The worker returned an error status.
+    #[error("{status}: {body}")]
+    Refused {
+        /// HTTP status.
+        status: u16,
+        /// The response body.
+        body: String,
+    },
+}
+
+/// A call in flight.
+pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// A worker's progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Progress {
+    /// Rows since its start.
+    pub rows: Rows,
+    /// Its lag, if its rows have an event time.
+    pub lag: Option<Lag>,
+}
+
+/// The operator's calls to workers. A trait, so that tests can mock them.
+pub trait Workers: Send + Sync {
+    /// `GET /v1/status`.
+    fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply>;
+    /// The status with its extended fields, which older workers omit.
+    fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
+        Box::pin(async move { self.status(target).await.map(|status| FullStatusReply::new(status, Vec::new())) })
+    }
+    /// Whether `/readyz` of a pod reports that rows flow; cheap, as it is plain HTTP.
+    fn is_running(&self, address: IpAddr) -> Call<'_, bool>;
+    /// Polls `/readyz`, and returns the version of the worker's notices if rows flow.
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
+        Box::pin(async move { self.is_running(address).await.map(|runs| runs.then_some(0)) })
+    }
+    /// Row counts and lag from a pod's `/metrics`, also over plain HTTP.
+    fn progress(&self, address: IpAddr) -> Call<'_, Progress> {
+        Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its progress"))) })
+    }
+    /// The unsent rows by sink, from `/metrics`.
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
+        Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its sinks"))) })
+    }
+    /// `POST /v1/stop`.
+    fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()>;
+    /// `POST /v1/slots:drop`.
+    fn drop_slots<'a>(&'a self, target: &'a Target, _order: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
+        Box::pin(async move { Err(CallError::Unreachable(format!("{} isn't asked to drop slots", target.address))) })
+    }
+    /// `POST /v1/plan:check` of a worker.
+    fn check_plan<'a>(&'a self, target: &'a Target, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply>;
+    /// `POST /v1/plan:check` of a planner, in plain HTTP.
+    fn check_plan_by<'a>(&'a self, planner: &'a Uri, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply>;
+}
+
+/// Workers over the network.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Network;
+
+impl Workers for Network {
+    fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply> {
+        Box::pin(async move { answer(CALL_TIME_MAX, over_tls(target, Method::GET, "/v1/status", None::<&()>)).await })
+    }
+
+    fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
+        Box::pin(async move { answer(CALL_TIME_MAX, over_tls(target, Method::GET, "/v1/status", None::<&()>)).await })
+    }
+
+    fn is_running(&self, address: IpAddr) -> Call<'_, bool> {
+        Box::pin(async move { self.notices_version(address).await.map(|version| version.is_some()) })
+    }
+
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
+        Box::pin(within(CALL_TIME_MAX, poll(SocketAddr::new(address, HEALTH_PORT))))
+    }
+
+    fn progress(&self, address: IpAddr) -> Call<'_, Progress> {
+        Box::pin(async move {
+            let page = plain(address, "/metrics").await?;
+            progress_of(&String::from_utf8_lossy(&page))
+                .ok_or_else(|| CallError::Unreachable(format!("{address} has no figures of a job")))
+        })
+    }
+
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
+        Box::pin(async move { plain(address, "/metrics").await.map(|page| unsent_of(&String::from_utf8_lossy(&page))) })
+    }
+
+    fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()> {
+        Box::pin(async move { within(CALL_TIME_MAX, over_tls(target, Method::POST, "/v1/stop", Some(order))).await.map(drop) })
+    }
+
+    fn drop_slots<'a>(&'a self, target: &'a Target, order: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
+        Box::pin(async move { answer(DROP_TIME_MAX, over_tls(target, Method::POST, "/v1/slots:drop", Some(order))).await })
+    }
+
+    fn check_plan<'a>(&'a self, target: &'a Target, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply> {
+        Box::pin(async move { answer(PLAN_TIME_MAX, over_tls(target, Method::POST, "/v1/plan:check", Some(request))).await })
+    }
+
+    fn check_plan_by<'a>(&'a self, planner: &'a Uri, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply> {
+        Box::pin(async move {
+            let call = async {
+                let authority = planner.authority().ok_or_else(|| CallError::Unreachable(format!("{planner} has no host")))?;
+                let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80));
+                let stream = TcpStream::connect(&address).await.map_err(|e| CallError::Unreachable(format!("{address}: {e}")))?;
+                exchange(TokioIo::new(stream), authority.as_str(), &[], Method::POST, "/v1/plan:check", Some(request)).await
+            };
+            answer(PLAN_TIME_MAX, call).await
+        })
+    }
+}
+
+/// The version of the notices, if `/readyz` answers that the job runs; anything else triggers a full pass. Uses raw HTTP, since
+/// this is the operator's most frequent call.
+async fn poll(address: SocketAddr) -> Result<Option<u64>, CallError> {
+    let lost = |error: std::io::Error| CallError::Unreachable(format!("{address}: {error}"));
+    let mut stream = TcpStream::connect(address).await.map_err(lost)?;
+    let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.map_err(lost)?;
+    let mut answer = Vec::with_capacity(512);
+    stream.take(POLL_BYTES_MAX).read_to_end(&mut answer).await.map_err(lost)?;
+    let answer = String::from_utf8_lossy(&answer);
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    let version = head.lines().find_map(|line| line.strip_prefix(NOTICES_HEADER)?.strip_prefix(':')?.trim().parse::<u64>().ok());
+    Ok((head.split(' ').nth(1) == Some("200") && body.starts_with("Running")).then_some(version.unwrap_or(0)))
+}
+
+/// Sends a request to a pod's plain HTTP port.
+async fn plain(address: IpAddr, path: &str) -> Result<Bytes, CallError> {
+    let address = SocketAddr::new(address, HEALTH_PORT);
+    let call = async {
+        let stream = TcpStream::connect(address).await.map_err(|e| CallError::Unreachable(format!("{address}: {e}")))?;
+        exchange(TokioIo::new(stream), &address.to_string(), &[], Method::GET, path, None::<&()>).await
+    };
+    within(CALL_TIME_MAX, call).await
+}
+
+/// Sums over a worker's page of metrics; `None` where it has no source yet.
+fn progress_of(page: &str) -> Option<Progress> {
+    let mut progress = Progress::default();
+    let mut has_source = false;
+    for line in page.lines().filter(|line| !line.starts_with('#')) {
+        let Some((series, value)) = line.rsplit_once(' ') else { continue };
+        let Ok(value) = value.parse::<f64>() else { continue };
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "counts and seconds; a cast of a float saturates"
+        )]
+        match series.split('{').next().unwrap_or_default() {
+            "tiderace_rows_in_total" => {
+                has_source = true;
+                progress.rows.read += value as u64;
+            }
+            "tiderace_rows_out_total" => progress.rows.written += value as u64,
+            "tiderace_rows_dropped_total" => progress.rows.dropped += value as u64,
+            "tiderace_lag_seconds" if series.contains("kind=\"source\"") => {
+                let seconds = value as i64;
+                progress.lag = Some(Lag { seconds: progress.lag.map_or(seconds, |lag| lag.seconds.max(seconds)) });
+            }
+            _ => {}
+        }
+    }
+    has_source.then_some(progress)
+}
+
+fn unsent_of(page: &str) -> BTreeMap<String, u64> {
+    let sinks = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("tiderace_connector_behind_records{kind=\"sink\",node=\"")?.rsplit_once("\"} "));
+    sinks.filter_map(|(sink, rows)| Some((sink.to_owned(), rows.parse::<u64>().ok().filter(|rows| *rows > 0)?))).collect()
+}
+
+async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    tokio::time::timeout(limit, call)
+        .await
+        .unwrap_or_else(|_| Err(CallError::Unreachable(format!("no answer within {} s", limit.as_secs()))))
+}
+
+async fn answer<T: DeserializeOwned>(
+    limit: Duration,
+    call: impl Future<Output = Result<Bytes, CallError>>,
+) -> Result<T, CallError> {
+    let bytes = within(limit, call).await?;
+    serde_json::from_slice(&bytes).map_err(|error| CallError::Unreachable(format!("its answer can't be read: {error}")))
+}
+
+async fn over_tls<T: Serialize>(target: &Target, method: Method, path: &str, body: Option<&T>) -> Result<Bytes, CallError> {
+    let config = tls(&target.identity)?;
+    let address = SocketAddr::new(target.address, ADMIN_PORT);
+    let stream = TcpStream::connect(address).await.map_err(|e| CallError::Unreachable(format!("{address}: {e}")))?;
+    let name = ServerName::try_from(target.server_name.clone())
+        .map_err(|e| CallError::Unreachable(format!("{}: {e}", target.server_name)))?;
+    let stream = TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
+        .map_err(|e| CallError::Unreachable(format!("{address}: TLS: {e}")))?;
+    let mut headers = vec![(TOKEN_HEADER, target.token.to_string())];
+    if !target.identity.job_uid.is_empty() {
+        headers.push((JOB_UID_HEADER, target.identity.job_uid.clone()));
+    }
+    exchange(TokioIo::new(stream), &target.server_name, &headers, method, path, body).await
+}
+
+fn tls(identity: &ClientIdentity) -> Result<ClientConfig, CallError> {
+    let bad = |what: &str, error: String| CallError::Unreachable(format!("the job's certificates: {what}: {error}"));
+    let mut roots = RootCertStore::empty();
+    for der in CertificateDer::pem_slice_iter(identity.authorities.as_bytes()) {
+        let der = der.map_err(|e| bad("ca.crt", e.to_string()))?;
+        roots.add(der).map_err(|e| bad("ca.crt", e.to_string()))?;
+    }
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(identity.certificate.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(|e| bad("tls.crt", e.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(|e| bad("tls.key", e.to_string()))?;
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|e| bad("TLS", e.to_string()))?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, key)
+        .map_err(|e| bad("tls.key", e.to_string()))
+}
+
+async fn exchange<S, T>(
+    stream: S,
+    host: &str,
+    headers: &[(&str, String)],
+    method: Method,
+    path: &str,
+    body: Option<&T>,
+) -> Result<Bytes, CallError>
+where
+    S: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
+    T: Serialize,
+{
+    let lost = |error: hyper::Error| CallError::Unreachable(error.to_string());
+    let body = match body {
+        Some(body) => serde_json::to_vec(body).map_err(|e| CallError::Unreachable(e.to_string()))?,
+        None => Vec::new(),
+    };
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(lost)?;
+    let mut request = Request::builder().method(method).uri(path).header("host", host).header(CONTENT_TYPE, "application/json");
+    for (name, value) in headers {
+        request = request.header(*name, value);
+    }
+    let request = request.body(axum::body::Body::from(body)).map_err(|e| CallError::Unreachable(e.to_string()))?;
+    // The connection is driven beside the call and dropped with it.
+    let call = async {
+        let response = sender.send_request(request).await.map_err(lost)?;
+        let status = response.status();
+        let body = response.into_body();
+        if body.size_hint().lower() > ANSWER_BYTES_MAX as u64 {
+            return Err(CallError::Unreachable("its answer is too large".to_owned()));
+        }
+        let bytes = axum::body::to_bytes(axum::body::Body::new(body), ANSWER_BYTES_MAX)
+            .await
+            .map_err(|e| CallError::Unreachable(e.to_string()))?;
+        if status.is_success() {
+            return Ok(bytes);
+        }
+        Err(CallError::Refused { status: status.as_u16(), body: excerpt(status, &bytes) })
+    };
+    tokio::pin!(call);
+    tokio::select! {
+        done = &mut call => done,
+        ended = connection => match ended {
+            // The server closed after its answer, which may still be on the way to us.
+            Ok(()) => call.await,
+            Err(error) => Err(lost(error)),
+        },
+    }
+}
+
+fn excerpt(status: StatusCode, bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let text: String = text.chars().take(500).collect();
+    if text.is_empty() { status.canonical_reason().unwrap_or_default().to_owned() } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_poll_hears_whether_the_job_runs() -> std::io::Result<()> {
+        for (answer, runs) in [
+            ("HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\nRunning\n", Some(0)),
+            ("HTTP/1.1 200 OK\r\ntiderace-notices-version: 7\r\n\r\nRunning\n", Some(7)),
+            ("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nFinished\n", None),
+            ("HTTP/1.1 503 Service Unavailable\r\n\r\nRunning\n", None),
+            ("", None),
+        ] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+            let address = listener.local_addr()?;
+            let server = async {
+                let (mut stream, _) = listener.accept().await?;
+                let mut request = [0; 256];
+                let length = stream.read(&mut request).await?;
+                assert!(request[..length].starts_with(b"GET /readyz HTTP/1.1\r\n"));
+                stream.write_all(answer.as_bytes()).await
+            };
+            let (served, heard) = futures::join!(server, poll(address));
+            served?;
+            assert_eq!(heard.ok(), Some(runs), "{answer}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn unsent_rows_are_read_from_a_page_of_metrics() {
+        let lines = [("sink", "a", 7), ("sink", "b", 0), ("source", "c", 9)]
+            .map(|(kind, node, rows)| format!("tiderace_connector_behind_records{{kind=\"{kind}\",node=\"{node}\"}} {rows}\n"));
+        assert_eq!(unsent_of(&lines.concat()), BTreeMap::from([("a".to_owned(), 7)]));
+    }
+
+    #[test]
+    fn progress_is_read_from_a_page_of_metrics() {
+        let page = "# HELP tiderace_rows_in_total Rows.\n# TYPE tiderace_rows_in_total counter\n\
+            tiderace_rows_in_total{source=\"a b\"} 7\ntiderace_rows_in_total{source=\"c\"} 1e3\ntiderace_rows_out_total{sink=\"s\"} 5\n\
+            tiderace_node_rows_in_total{kind=\"source\",node=\"c\"} 9\ntiderace_rows_dropped_total{cause=\"late\",node=\"n\"} 2\n\
+            tiderace_lag_seconds{kind=\"source\",node=\"a\"} 3.9\ntiderace_lag_seconds{kind=\"source\",node=\"c\"} 1\n\
+            tiderace_lag_seconds{kind=\"sink\",node=\"s\"} 90\nnonsense\ntiderace_rows_out_total NaN\n";
+        let rows = Rows { read: 1007, written: 5, dropped: 2 };
+        assert_eq!(progress_of(page), Some(Progress { rows, lag: Some(Lag { seconds: 3 }) }));
+        assert_eq!(progress_of(""), None);
+    }
+}

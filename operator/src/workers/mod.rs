@@ -1,0 +1,5 @@
+//! Calls to workers and planners, and the certificates that secure them.
+
+pub mod backoff;
+pub mod certificates;
+pub mod client;
