@@ -1,12 +1,18 @@
-//! What a worker's admin API says and takes: the wire types that `tiderace serve` answers with and the operator reads.
+//! The wire types of a worker's admin API, which `tiderace serve` provides and the operator calls.
 //!
-//! JSON over HTTPS with the job's own CA on both sides ([`ADMIN_PORT`]); probes and metrics go in plain text on [`HEALTH_PORT`], as neither the
-//! kubelet nor Prometheus has a certificate of the job's. Fields are only ever added; a reader ignores those that it doesn't know.
+//! The API is JSON over mutual TLS with the job's own CA ([`ADMIN_PORT`]). Probes and metrics use plain HTTP ([`HEALTH_PORT`]),
+//! since neither the kubelet nor Prometheus has a certificate of the job. Fields are only ever added, and readers ignore unknown
+//! ones.
+
+pub mod v1;
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+#[allow(deprecated, reason = "released paths")]
+pub use crate::legacy::admin::{FullStatusReply, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
 
 /// Port of the admin API, mTLS.
 pub const ADMIN_PORT: u16 = 8443;
@@ -21,22 +27,22 @@ pub const WORKERS_MAX: u32 = 32;
 /// The most cores that all workers of a job can have together, if there are several workers.
 pub const CORES_MAX: u32 = 256;
 
-/// Folder in the pod with the manifest: `job.yaml`, and `job.sql` with the statements where the manifest takes them from a ConfigMap.
+/// Directory in the pod with `job.yaml`, and with `job.sql` if the manifest takes its statements from a ConfigMap.
 pub const JOB_DIRECTORY: &str = "/etc/tiderace/job";
 /// File in [`JOB_DIRECTORY`] that exists once this revision of the job has had a checkpoint. A worker that sees it never starts with empty state.
 pub const CHECKPOINTED_FILE: &str = "checkpointed";
-/// Folder in the pod with `ca.crt`, `tls.crt` and `tls.key`, read anew when they change.
+/// Directory in the pod with `ca.crt`, `tls.crt` and `tls.key`, which are reloaded when they change.
 pub const TLS_DIRECTORY: &str = "/etc/tiderace/tls";
 /// Folder in the pod with one file for each name of `spec.sql.secretRefs`.
 pub const SECRETS_DIRECTORY: &str = "/etc/tiderace/secrets";
 /// The worker's working directory: its volume, or an emptyDir.
 pub const WORK_DIRECTORY: &str = "/var/lib/tiderace";
 
-/// Environment variable with the deploy epoch of the pod: it grows with every start that the operator orders, and a worker refuses calls of another epoch.
+/// Environment variable with the pod's deploy epoch. It increases with every start, and a worker rejects calls for another epoch.
 pub const EPOCH_VARIABLE: &str = "TIDERACE_DEPLOY_EPOCH";
 
-/// Environment variable with the uid of the pod's job. A job that is deleted and made again has the same name and begins at the first epoch again: only by
-/// its uid does a worker tell what an earlier job left on the volume. Pods of older operators have none.
+/// Environment variable with the job's uid. A recreated job has the same name and starts at the first epoch again, so only the
+/// uid tells a worker that files on its volume belong to an earlier job. Pods of older operators lack it.
 pub const JOB_UID_VARIABLE: &str = "TIDERACE_JOB_UID";
 
 /// Environment variable with the pod's name, which ends with the worker's ordinal. Set only for a job with several workers.
@@ -45,33 +51,33 @@ pub const POD_NAME_VARIABLE: &str = "TIDERACE_POD_NAME";
 /// Environment variable with the pod's IP address. Set only for a job with several workers.
 pub const POD_IP_VARIABLE: &str = "TIDERACE_POD_IP";
 
-/// Environment variable with the collector that a worker's spans go to, `http://HOST:PORT`; none are sent without it.
+/// Environment variable with the collector for a worker's spans, `http://HOST:PORT`. Without it, none are sent.
 pub const OTLP_VARIABLE: &str = "TIDERACE_OTLP_ENDPOINT";
 
-/// Environment variable with what the spans' resource is called besides, `KEY=VALUE,KEY=VALUE`, as OpenTelemetry has it.
+/// OpenTelemetry's environment variable with additional resource attributes, `KEY=VALUE,KEY=VALUE`.
 pub const OTLP_ATTRIBUTES_VARIABLE: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
-/// Header of any call with the deploy epoch that the caller means; a worker of another one answers 409 and does nothing.
+/// Request header with the intended deploy epoch. A worker of another epoch returns 409.
 pub const EPOCH_HEADER: &str = "tiderace-deploy-epoch";
 
-/// Header of an operator's call with its fencing token: it grows with each change of hands among operators. A worker answers 409 to an order with a
-/// lower one than it has heard, and keeps the highest in its working directory.
+/// Request header with the operator's fencing token, which increases with each new leader. A worker stores the highest token in
+/// its working directory, and returns 409 for a command with a lower one.
 pub const TOKEN_HEADER: &str = "tiderace-operator-token";
 
-/// Header of any call with the uid of the job that the caller means; a worker that knows its job's uid answers 409 to another one and does nothing.
+/// Request header with the uid of the intended job. A worker that knows its job's uid returns 409 for another one.
 pub const JOB_UID_HEADER: &str = "tiderace-job-uid";
 
-/// Header of the answer of `/readyz` with [`FullStatusReply::notices_version`], so that a cheap poll tells when to ask for the status.
+/// Response header of `/readyz` with [`v1::StatusReply::notices_version`], so that a cheap poll shows when to fetch the status.
 pub const NOTICES_HEADER: &str = "tiderace-notices-version";
 
-/// The largest body of a request, bytes; a larger one is answered with 413.
+/// Size limit of a request body, in bytes. A larger one gets the status 413.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// The body of every answer that is no success.
+/// The body of every error response.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ErrorReply {
-    /// What is wrong.
+    /// The error.
     pub error: Problem,
 }
 
@@ -79,121 +85,29 @@ pub struct ErrorReply {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct VersionReply {
-    /// Version of the engine, `0.1.0`.
+    /// Version of the engine, such as `0.2.0`.
     pub version: String,
-    /// Commit it was built from, where known.
+    /// The commit that it was built from, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
 }
 
-/// What a worker is doing.
+/// The state of a worker.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WorkerState {
     /// Reading the manifest, planning, loading state, opening sources.
     Starting,
-    /// Rows flow.
+    /// Processing rows.
     Running,
-    /// Asked to stop; rows that were taken in go to the sinks.
+    /// Flushing rows to the sinks after a stop request.
     Draining,
-    /// Stopped as asked: everything taken in is at the sinks.
+    /// Stopped on request, with all rows flushed.
     Stopped,
-    /// A bounded job came to its end. The process stays until its pod is taken away, and doesn't run the job again after a restart in the same pod.
+    /// A bounded job has finished. The process stays until its pod is removed, and does not run the job again if it is restarted
+    /// in the same pod.
     Finished,
-    /// The job failed. The process writes the cause to the termination log and exits with 3 after its last status was readable.
+    /// The job failed. The process writes the cause to the termination log, serves its last status, and exits with code 3.
     Failed,
-}
-
-/// `GET /v1/status`.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
-#[serde(rename_all = "camelCase")]
-pub struct StatusReply {
-    /// `metadata.name` of the job.
-    pub job: String,
-    /// Deploy epoch the worker was started with.
-    pub epoch: u64,
-    /// What it is doing.
-    pub state: WorkerState,
-    /// SHA-256 of the plan (`sha256:…`), once there is one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plan_hash: Option<String>,
-    /// Pinned cores.
-    pub cores: u32,
-    /// Rows taken in since the start.
-    pub rows_in: u64,
-    /// Rows given to sinks since the start.
-    pub rows_out: u64,
-    /// Rows dropped since the start, for whatever cause (`/metrics` splits them).
-    pub rows_dropped: u64,
-    /// Bytes of state in memory.
-    pub state_bytes: u64,
-    /// Bound of the state in memory.
-    pub state_budget_bytes: u64,
-    /// How long ago the newest row was read against its event time, milliseconds; of the source that is furthest behind. Absent where no source has event time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lag_ms: Option<i64>,
-    /// Lowest watermark over the sources, microseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watermark_us: Option<i64>,
-    /// Unix milliseconds of the process's start.
-    pub started_ms: i64,
-    /// Why it failed, when it did.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<Problem>,
-    /// `operationId` of the last [`StopRequest`] that was taken.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub operation_id: Option<String>,
-}
-
-/// `GET /v1/status` as a worker answers it: the status, and what it says besides.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub struct FullStatusReply {
-    /// The status.
-    #[serde(flatten)]
-    pub status: StatusReply,
-    /// Sources that have been without rows for some seconds, and hold windows open by that.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub silent_sources: Vec<SilentSource>,
-    /// How many checkpoints this process has completed; absent where the job writes none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checkpoints_completed: Option<u64>,
-    /// The time of the last of them, Unix milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_checkpoint_ms: Option<i64>,
-    /// Since when rows flow, Unix milliseconds: state is loaded and all sources are open.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub running_since_ms: Option<i64>,
-    /// What the job's conditions should say of its sources and sinks. They change rarely.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub notices: Vec<Notice>,
-    /// How often they have changed in this process.
-    #[serde(default)]
-    pub notices_version: u64,
-    /// By sink, the rows that its server hasn't confirmed; without sinks that have none.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub unsent_rows: BTreeMap<String, u64>,
-    /// The job's workers as this one sees them; absent in replies of version 0.1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<ClusterStatus>,
-}
-
-impl FullStatusReply {
-    /// A status, with the sources that windows wait for.
-    #[must_use]
-    pub fn new(status: StatusReply, silent_sources: Vec<SilentSource>) -> Self {
-        Self {
-            status,
-            silent_sources,
-            checkpoints_completed: None,
-            last_checkpoint_ms: None,
-            running_since_ms: None,
-            notices: Vec::new(),
-            notices_version: 0,
-            unsent_rows: BTreeMap::new(),
-            cluster: None,
-        }
-    }
 }
 
 /// One worker's view of its Raft group, and its own share of the work.
@@ -240,63 +154,63 @@ pub struct PeerStatus {
     pub ordinal: u32,
     /// How many vnodes its cores own.
     pub vnodes: u32,
-    /// Since when the answering worker has not heard from it, Unix milliseconds.
+    /// When the responding worker lost contact with it, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_since_ms: Option<i64>,
 }
 
-/// Something that lasts, about one source or sink.
+/// A lasting condition of one source or sink.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Notice {
     /// The type of the job's condition: `WatermarkHeld`, `ConnectorWaiting`, `ReplicationSlot`.
     pub condition: String,
-    /// For people; without figures that move.
+    /// A human-readable message, without numbers that keep changing.
     pub message: String,
 }
 
 impl Notice {
     /// A silent partition or file keeps windows open.
     pub const WATERMARK_HELD: &str = "WatermarkHeld";
-    /// A source or sink waits for its server.
+    /// A source or sink is waiting for its server.
     pub const CONNECTOR_WAITING: &str = "ConnectorWaiting";
-    /// A server keeps its log for the job.
+    /// A server retains its log for the job.
     pub const REPLICATION_SLOT: &str = "ReplicationSlot";
 }
 
-/// `POST /v1/slots:drop`: the job is deleted, and its working directory with it.
+/// `POST /v1/slots:drop`: drops the replication slots of a job that is being deleted with its working directory.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct DropSlotsRequest {
-    /// Deploy epoch that the caller means; another one is refused with 409.
+    /// The intended deploy epoch. A worker of another epoch returns 409.
     pub epoch: u64,
 }
 
-/// What became of the job's replication slots.
+/// What happened to the job's replication slots.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct DropSlotsReply {
-    /// A sentence for each that is gone.
+    /// A message for each slot that was dropped.
     pub dropped: Vec<String>,
-    /// Why others stay.
+    /// A reason for each slot that was kept.
     pub kept: Vec<String>,
 }
 
-/// A source without rows that windows wait for.
+/// An idle source that keeps windows open.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct SilentSource {
     /// The table.
     pub source: String,
-    /// The file or partition that is without rows; absent where the source has none open and waits for one.
+    /// The idle file or partition. Absent if the source has none open and is waiting for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
     /// The core that reads it.
     pub core: u32,
-    /// For how long no row has come, milliseconds.
+    /// Time since its last row, in milliseconds.
     pub silent_ms: u64,
-    /// What that means for the job's windows, and what can be done.
+    /// The effect on the job's windows, and what to do about it.
     pub message: String,
 }
 
@@ -306,9 +220,9 @@ pub struct SilentSource {
 pub struct Problem {
     /// `TR-nnnn`.
     pub code: String,
-    /// One sentence that names the object.
+    /// The error message.
     pub message: String,
-    /// What to do.
+    /// How to fix it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
     /// Line in the SQL, from 1.
@@ -319,64 +233,22 @@ pub struct Problem {
     pub column: Option<u32>,
 }
 
-/// `POST /v1/plan:check`: plan a job that is not run. The planner mode of the image answers this alone.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
-#[serde(rename_all = "camelCase")]
-pub struct PlanCheckRequest {
-    /// The whole manifest as JSON (`apiVersion`, `kind`, `metadata`, `spec`).
-    pub job: serde_json::Value,
-    /// The statements, where the manifest takes them from a ConfigMap.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sql: Option<String>,
-}
-
-/// What came of a plan check.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
-#[serde(rename_all = "camelCase")]
-pub struct PlanCheckReply {
-    /// Whether the job can be run.
-    pub valid: bool,
-    /// SHA-256 of the plan, when it is valid.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plan_hash: Option<String>,
-    /// Version of the engine that planned.
-    pub engine_version: String,
-    /// All that is wrong, in the order of the text.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub errors: Vec<Problem>,
-    /// What should be looked at.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<Problem>,
-}
-
-/// How to stop.
+/// How to stop a job.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopMode {
-    /// Bring all that was taken in to the sinks, then stop.
+    /// Flush all rows to the sinks, then stop.
     Drain,
     /// Stop at once.
     Cancel,
 }
 
-/// `POST /v1/stop`: idempotent by `operationId`; answers 202 at once, the state in [`StatusReply`] tells when it is done.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
-pub struct StopRequest {
-    /// `status.operation.id` of the order.
-    pub operation_id: String,
-    /// Deploy epoch that the caller means; another one is refused with 409.
-    pub epoch: u64,
-    /// How.
-    pub mode: StopMode,
-}
-
-/// `GET /v1/exceptions`: what went wrong, by cause, the cause that came last at the end; at most [`EXCEPTIONS_MAX`] causes.
+/// `GET /v1/exceptions`: the job's errors by cause, with the most recent cause last. At most 100 causes are kept.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct ExceptionsReply {
     /// One entry for each cause at each operator.
     pub exceptions: Vec<Exception>,
-    /// Whether causes that came earlier had to make room.
+    /// Whether older causes were discarded.
     #[serde(default)]
     pub truncated: bool,
 }
@@ -385,43 +257,43 @@ pub struct ExceptionsReply {
 pub const EXCEPTIONS_MAX: usize = 100;
 /// How many occurrences of a cause a worker keeps.
 pub const OCCURRENCES_MAX: usize = 16;
-/// Refused rows of one cause within so long are one occurrence, milliseconds.
+/// Rejected rows with the same cause within this many milliseconds count as one occurrence.
 pub const OCCURRENCE_SPAN_MS: i64 = 60_000;
 
-/// Errors or refused rows of one cause at one operator.
+/// Errors or rejected rows with one cause at one operator.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Exception {
-    /// When it first came, Unix milliseconds.
+    /// Time of the first occurrence, in Unix milliseconds.
     #[serde(default)]
     pub first_ms: i64,
-    /// When it last came, Unix milliseconds.
+    /// Time of the last occurrence, in Unix milliseconds.
     pub at_ms: i64,
-    /// The operator, source or sink of the plan that it came from; absent where it is the whole job's.
+    /// The operator, source or sink that raised it. Absent if it concerns the whole job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
-    /// What it was; of several, the last. For a bad row where it came from; the row itself only where the job failed on it.
+    /// The most recent error. For a bad row it gives the row's origin, and includes the row only if the job failed on it.
     pub problem: Problem,
-    /// How often it came: rows, or failures of the job. A restart of the process doesn't begin anew.
+    /// Number of rows, or of job failures. Restarting the process does not reset it.
     pub count: u64,
-    /// The last occurrences, the newest last, at most [`OCCURRENCES_MAX`]. Each failure of the job is one; refused rows of a process within
-    /// [`OCCURRENCE_SPAN_MS`] are one.
+    /// The last 16 occurrences, oldest first. Each job failure is one occurrence, and so are the rows that one process rejects
+    /// within a minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub occurrences: Vec<Occurrence>,
 }
 
-/// One time that a cause came up.
+/// One occurrence of a cause.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Occurrence {
-    /// When it began, Unix milliseconds.
+    /// When it began, in Unix milliseconds.
     pub first_ms: i64,
-    /// When its last row came, Unix milliseconds; the same as `firstMs` for a failure.
+    /// Time of its last row, in Unix milliseconds. Equal to `firstMs` for a failure.
     pub at_ms: i64,
     /// The deploy epoch of the worker that saw it.
     pub epoch: u64,
-    /// How many rows, or failures.
+    /// Number of rows, or of failures.
     pub count: u64,
-    /// What was said; of several rows, of the last.
+    /// The error message; for several rows, that of the last.
     pub message: String,
 }

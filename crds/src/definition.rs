@@ -1,12 +1,12 @@
-//! The CustomResourceDefinition that clusters get, made from the types.
+//! The CustomResourceDefinitions, generated from the types.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use serde_json::Value;
 
-use crate::{StreamingJob, StreamingSnapshot};
+use crate::v1alpha1::{StreamingJob, StreamingSnapshot};
 
-/// `kubectl apply` keeps what it applied in an annotation, which may have so many bytes.
+/// Size limit of a definition: `kubectl apply` stores what it applied in an annotation.
 pub const DEFINITION_BYTES_MAX: usize = 256 * 1024;
 
 pub(crate) fn streaming_job() -> CustomResourceDefinition {
@@ -17,7 +17,7 @@ fn streaming_snapshot() -> CustomResourceDefinition {
     with_known_formats(StreamingSnapshot::crd())
 }
 
-/// An API server knows the formats of signed integers alone, and warns about others on every apply.
+/// An API server knows only the formats of signed integers, and warns about others on every apply.
 fn with_known_formats(definition: CustomResourceDefinition) -> CustomResourceDefinition {
     fn visit(value: &mut serde_json::Value) {
         match value {
@@ -42,7 +42,7 @@ pub fn definitions() -> Vec<CustomResourceDefinition> {
     vec![streaming_job(), streaming_snapshot()]
 }
 
-/// The fields that this version's definition of the same name has and `installed` lacks: `spec.sql.secrets`. An API server drops them without a word.
+/// The fields that this version's definition of the same name has and `installed` lacks: `spec.sql.secrets`. An API server drops them silently.
 #[must_use]
 pub fn missing_fields(installed: &CustomResourceDefinition) -> Vec<String> {
     fn visit(path: &str, own: &Value, installed: &Value, missing: &mut Vec<String>) {
@@ -70,19 +70,19 @@ pub fn missing_fields(installed: &CustomResourceDefinition) -> Vec<String> {
     missing
 }
 
-/// `crds/yaml/streamingjob.yaml`, as it has to be.
+/// `crds/yaml/streamingjob.yaml`: its expected contents.
 pub fn streaming_job_yaml() -> Result<String, serde_saphyr::SerializeError> {
     yaml(&streaming_job(), "streaming_job")
 }
 
-/// `crds/yaml/streamingsnapshot.yaml`, as it has to be.
+/// `crds/yaml/streamingsnapshot.yaml`: its expected contents.
 pub fn streaming_snapshot_yaml() -> Result<String, serde_saphyr::SerializeError> {
     yaml(&streaming_snapshot(), "streaming_snapshot")
 }
 
 fn yaml(definition: &CustomResourceDefinition, module: &str) -> Result<String, serde_saphyr::SerializeError> {
     let body = serde_saphyr::to_string(definition)?;
-    Ok(format!("# Generated from crds/src/{module}.rs; `UPDATE=1 cargo test -p tiderace-crds` writes it anew.\n{body}"))
+    Ok(format!("# Generated from crds/src/{module}.rs; run `make update` to regenerate it.\n{body}"))
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_rule_stands_in_the_definition() {
+    fn every_rule_is_in_the_definition() {
         let text = serde_json::to_string(&definitions()).unwrap();
         for rule in [
             "self.metadata.name.size() <= 45",
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_definition_lacks_is_told() {
+    fn fields_missing_from_an_older_definition_are_listed() {
         let mut installed = serde_json::to_value(streaming_job()).unwrap();
         let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
         let fields = installed.pointer_mut(spec).unwrap().as_object_mut().unwrap();

@@ -1,19 +1,22 @@
-//! The manifest's types: what `kubectl apply` and `tiderace run` both read.
+//! The types of the manifest, which both `kubectl apply` and `tiderace run` read, and of the workers' admin API.
 //!
 //! ```text
-//! types (kube-derive, CEL rules) ──▶ CustomResourceDefinition ──▶ yaml/streamingjob.yaml     (checked in, tested to be unchanged)
-//!                                          │ OpenAPI schema
-//! job.yaml ──▶ document tree with places ──┴─▶ checked: fields, types, bounds, CEL rules ──▶ Manifest
+//! v1alpha1 (kube-derive, CEL rules) ──▶ CustomResourceDefinition ──▶ yaml/streamingjob.yaml     (checked in and tested)
+//!                                             │ OpenAPI schema
+//! job.yaml ──▶ YAML tree with spans ──────────┴─▶ checked: fields, types, bounds, CEL rules ──▶ Manifest
 //! ```
-//! A manifest from a file is judged by the very schema that an API server has, so that one that runs on a laptop is not refused by a
-//! cluster. A field that has no effect yet is not in the schema, and so an error. This crate runs nothing and knows no SQL.
+//! A manifest file is validated against the schema that an API server uses, so a cluster accepts what runs on a laptop. A field
+//! that has no effect yet is not in the schema, and so is an error. This crate runs nothing and knows no SQL.
+//!
+//! Use the types in [`v1alpha1`] and [`admin::v1`]. Those of the same names outside these modules are the deprecated types of
+//! version 0.1, which cannot gain fields; `From` converts between the two.
 #![forbid(unsafe_code)]
 
 pub mod admin;
 mod definition;
-mod document;
-mod job_spec;
+mod legacy;
 mod manifest;
+mod problem;
 pub mod quantity;
 mod resources;
 mod schema;
@@ -22,21 +25,42 @@ mod status;
 mod streaming_job;
 mod streaming_snapshot;
 mod workers_status;
+// Shared with `tiderace test`; not a supported API.
+#[doc(hidden)]
+pub mod yaml;
+
+/// The resources of `tiderace.dev/v1alpha1`, and all types of their fields.
+///
+/// Types that will gain fields or variants are `#[non_exhaustive]`: create one with `new` or `default`, then set its fields.
+pub mod v1alpha1 {
+    pub use crate::manifest::Manifest;
+    pub use crate::resources::{Cores, MemorySize};
+    pub use crate::sql::{ConfigMapKey, SecretKey, Sql};
+    pub use crate::status::{
+        Deployed, Lag, Operation, OperationKind, Outcome, OutcomeKind, Phase, Plan, Restarts, Rows, Step, StreamingJobStatus,
+    };
+    pub use crate::streaming_job::{
+        Deletion, DesiredState, DisruptionBudgetSettings, Monitoring, NetworkPolicyMode, NetworkPolicySettings, ObjectName,
+        Resources, RestartPolicy, Retention, Rollback, Seccomp, ServiceAccount, Storage, StreamingJob, StreamingJobSpec, Upgrade,
+        UpgradeMode,
+    };
+    pub use crate::streaming_snapshot::{StreamingSnapshot, StreamingSnapshotSpec, StreamingSnapshotStatus};
+    pub use crate::workers_status::{Checkpointed, MemberStatus, WorkersStatus};
+}
 
 pub use definition::{DEFINITION_BYTES_MAX, definitions, missing_fields, streaming_job_yaml, streaming_snapshot_yaml};
-pub use document::Place;
-pub use job_spec::JobSpec;
-pub use manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestError, Problem, SqlText};
-pub use resources::{Cores, MemorySize};
-pub use sql::{ConfigMapKey, SecretKey, Sql};
-pub use status::{
-    Deployed, FAILURES_MAX, Lag, Operation, OperationKind, Outcome, OutcomeKind, Phase, Plan, Restarts, Rows, Step,
-    StreamingJobStatus,
+#[allow(deprecated, reason = "released paths")]
+pub use legacy::{
+    Deletion, Deployed, JobSpec, Manifest, Monitoring, Operation, OperationKind, Phase, Plan, Step, Storage, StreamingJob,
+    StreamingJobSpec, StreamingJobStatus, StreamingSnapshot, StreamingSnapshotSpec, StreamingSnapshotStatus, Upgrade,
 };
-pub use streaming_job::{
-    Deletion, DesiredState, DisruptionBudgetSettings, Monitoring, NetworkPolicyMode, NetworkPolicySettings, ObjectName,
-    RESTART_ANNOTATION, Resources, RestartPolicy, Retention, Rollback, Seccomp, Storage, StreamingJob, StreamingJobSpec, Upgrade,
+pub use manifest::{MANIFEST_BYTES_MAX, SqlText};
+pub use problem::{ManifestError, Place, Problem};
+pub use status::FAILURES_MAX;
+pub use streaming_job::RESTART_ANNOTATION;
+pub use v1alpha1::{
+    ConfigMapKey, Cores, DesiredState, DisruptionBudgetSettings, Lag, MemorySize, NetworkPolicyMode, NetworkPolicySettings,
+    ObjectName, Outcome, OutcomeKind, Resources, RestartPolicy, Restarts, Retention, Rollback, Rows, Seccomp, SecretKey, Sql,
     UpgradeMode,
 };
-pub use streaming_snapshot::{StreamingSnapshot, StreamingSnapshotSpec, StreamingSnapshotStatus};
-pub use workers_status::{Checkpointed, FRESH_START_ANNOTATION, MemberStatus, WorkersStatus};
+pub use workers_status::FRESH_START_ANNOTATION;

@@ -1,19 +1,17 @@
-//! A manifest file: YAML text to a checked [`StreamingJob`], with the places that messages need.
-
-use std::fmt;
+//! Parses a manifest file into a validated [`StreamingJob`], keeping the positions that error messages need.
 
 use kube::core::ObjectMeta;
 use kube::core::cel::Validator;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
-use crate::document::{Entry, Node, Place, Value};
-use crate::job_spec::JobSpec;
+use crate::problem::{ManifestError, Place, Problem, Problems};
 use crate::resources::{Cores, MemorySize};
 use crate::streaming_job::StreamingJob;
+use crate::yaml::{Entry, Node, Value};
 use crate::{definition, schema};
 
-/// The largest manifest that is read; an API server takes objects of up to 1.5 MiB.
+/// Size limit of a manifest; an API server accepts objects of up to 1.5 MiB.
 pub const MANIFEST_BYTES_MAX: usize = 3 * 512 * 1024;
 
 const API_VERSION: &str = "tiderace.dev/v1alpha1";
@@ -21,16 +19,17 @@ const KIND: &str = "StreamingJob";
 
 /// One job from a file. It has passed the schema and every CEL rule.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Manifest {
     /// The job.
     pub job: StreamingJob,
-    /// `spec.sql.inline` and where it stands, when it is given.
+    /// `spec.sql.inline` and its position, if it is given.
     pub sql: Option<SqlText>,
-    /// Where `spec.sql` stands.
-    pub sql_place: Place,
+    /// The position of `spec.sql`.
+    pub sql_position: Place,
 }
 
-/// Inline SQL and its place in the manifest.
+/// Inline SQL and its position in the manifest.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SqlText {
     /// The statements.
@@ -40,134 +39,96 @@ pub struct SqlText {
     pub line_offsets: Option<Vec<usize>>,
 }
 
-/// One thing that is wrong with a manifest.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Problem {
-    /// One sentence that names the field.
-    pub message: String,
-    /// What to do.
-    pub hint: Option<String>,
-    /// Where.
-    pub place: Option<Place>,
-}
-
-/// All that is wrong with a manifest; never empty.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ManifestError {
-    /// In the order of their places.
-    pub problems: Vec<Problem>,
-}
-
-impl fmt::Display for ManifestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, problem) in self.problems.iter().enumerate() {
-            if i > 0 {
-                writeln!(f)?;
-            }
-            if let Some(place) = problem.place {
-                write!(f, "line {}, column {}: ", place.line, place.column)?;
-            }
-            f.write_str(&problem.message)?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for ManifestError {}
-
-impl From<Problem> for ManifestError {
-    fn from(problem: Problem) -> Self {
-        Self { problems: vec![problem] }
-    }
-}
-
 impl Manifest {
-    /// Reads a file of one or more YAML documents, of which exactly one is a `StreamingJob`; the others are none of ours.
+    /// Parses a file of one or more YAML documents. Exactly one must be a `StreamingJob`; the others are ignored.
     pub fn parse(yaml: &str) -> Result<Self, ManifestError> {
-        read(yaml).map(|(manifest, _)| manifest)
-    }
-}
-
-impl JobSpec {
-    /// The whole spec of the job that [`Manifest::parse`] reads from the same text.
-    pub fn parse(yaml: &str) -> Result<Self, ManifestError> {
-        read(yaml).map(|(_, spec)| spec)
-    }
-}
-
-fn read(yaml: &str) -> Result<(Manifest, JobSpec), ManifestError> {
-    let problem = |message: String, place| ManifestError::from(Problem { message, hint: None, place });
-    if yaml.len() > MANIFEST_BYTES_MAX {
-        return Err(problem(format!("the manifest has {} bytes, and may have {MANIFEST_BYTES_MAX}", yaml.len()), None));
-    }
-    let documents: Vec<Node> = serde_saphyr::from_multiple(yaml).map_err(|error| {
-        let place = error.location().map(Place::of).filter(|place| place.line > 0);
-        let mut error = problem(format!("the YAML can't be parsed: {}", first_line(&error.without_snippet().to_string())), place);
-        error.problems[0].hint = place.and_then(|place| wrong_blank(yaml, place.line));
-        error
-    })?;
-    let documents: Vec<&Node> = documents.iter().flat_map(items).collect();
-    let jobs: Vec<&Node> = documents.iter().copied().filter(|d| is_ours(d)).collect();
-    let node = match jobs.as_slice() {
-        [node] => *node,
-        [] => {
-            let kinds: Vec<_> = documents.iter().filter_map(|d| d.get("kind")?.text()).collect();
-            let found = if kinds.is_empty() { "nothing with a kind".to_owned() } else { kinds.join(", ") };
-            let mut error = problem(format!("the file has no {KIND}, but {found}"), None);
-            error.problems[0].hint = Some(format!("a job begins with\napiVersion: {API_VERSION}\nkind: {KIND}"));
-            return Err(error);
+        let mut problems = Problems::new(yaml);
+        if yaml.len() > MANIFEST_BYTES_MAX {
+            let message = format!("the manifest has {} bytes, but the limit is {MANIFEST_BYTES_MAX}", yaml.len());
+            return Err(Problem { message, hint: None, place: None }.into());
         }
-        [_, second, ..] => {
-            let message = format!("the file has {} {KIND} documents, and must have one", jobs.len());
-            return Err(problem(message, Some(second.place)));
+        let documents = Node::parse_all(yaml).map_err(|error| {
+            let place = problems.position(error.span.start);
+            Problem { message: error.message, hint: invalid_whitespace(yaml, place.line), place: Some(place) }
+        })?;
+        let node = only_job(&documents, &problems)?;
+        check_version(node, &mut problems);
+        check_metadata(node, &mut problems);
+        let definition = definition_schema()?;
+        schema::check("", node, &definition, &mut problems);
+        check_type::<Cores>(node, "spec.resources.cpu", &mut problems);
+        check_type::<MemorySize>(node, "spec.resources.memory", &mut problems);
+        check_type::<MemorySize>(node, "spec.storage.size", &mut problems);
+        if !problems.found.is_empty() {
+            return Err(with_whitespace_hints(yaml, problems.found));
         }
-    };
-    let mut problems = Vec::new();
-    check_version(node, &mut problems);
-    check_metadata(node, &mut problems);
-    let definition = definition_schema()?;
-    schema::check("", node, &definition, &mut problems);
-    check_type::<Cores>(node, "spec.resources.cpu", &mut problems);
-    check_type::<MemorySize>(node, "spec.resources.memory", &mut problems);
-    check_type::<MemorySize>(node, "spec.storage.size", &mut problems);
-    if !problems.is_empty() {
-        problems.sort_by_key(|p| p.place);
-        for problem in &mut problems {
-            // A name with such a blank in it looks right.
-            let is_about = problem.message.contains(|c: char| c.is_whitespace() && !c.is_ascii());
-            if problem.hint.is_none() || is_about {
-                problem.hint = problem.place.and_then(|place| wrong_blank(yaml, place.line)).or(problem.hint.take());
+        let json = node.to_json();
+        // Validate the document rather than the parsed job: a rule may compare two forms that are parsed into one.
+        if let Err(errors) = Validator::new().validate(&definition, &without_nulls(json.clone()), None) {
+            for error in errors.into_vec() {
+                // Our messages begin with the field that they are about, relative to the object that has the rule.
+                let field = format!("{}.{}", error.field_path, error.message.split(' ').next().unwrap_or_default());
+                problems.add(nearest(node, &field).span.start, error.message, None);
             }
+            return Err(ManifestError { problems: problems.found });
         }
-        return Err(ManifestError { problems });
+        let job: StreamingJob = serde_json::from_value(json).map_err(|error| Problem {
+            message: error.to_string(),
+            hint: None,
+            place: Some(problems.position(node.span.start)),
+        })?;
+        let sql_node = nearest(node, "spec.sql");
+        let sql = sql_node.entry("inline").and_then(|inline| {
+            let text = inline.value.string()?.to_owned();
+            let line_offsets = line_offsets(yaml, inline, &text);
+            Some(SqlText { text, line_offsets })
+        });
+        Ok(Self { job, sql, sql_position: problems.position(sql_node.span.start) })
     }
-    let json = node.to_json();
-    // As it is written, and not as it is read: rules may speak of two forms that are read as one.
-    if let Err(errors) = Validator::new().validate(&definition, &without_nulls(json.clone()), None) {
-        let problems = errors
-            .into_vec()
-            .into_iter()
-            .map(|e| {
-                // Our messages begin with the field they are about, seen from the object that has the rule.
-                let field = format!("{}.{}", e.field_path, e.message.split(' ').next().unwrap_or_default());
-                Problem { place: Some(place_of(node, &field)), message: e.message, hint: None }
-            })
-            .collect();
-        return Err(ManifestError { problems });
-    }
-    let unreadable = |error: serde_json::Error| problem(error.to_string(), Some(node.place));
-    let spec: JobSpec = serde_json::from_value(json["spec"].clone()).map_err(unreadable)?;
-    let job: StreamingJob = serde_json::from_value(json).map_err(unreadable)?;
-    let sql_node = node.get("spec").and_then(|spec| spec.get("sql")).unwrap_or(node);
-    let sql = sql_node.entry("inline").and_then(|inline| {
-        let text = inline.value.text()?.to_owned();
-        let line_offsets = line_offsets(yaml, inline, &text);
-        Some(SqlText { text, line_offsets })
-    });
-    Ok((Manifest { job, sql, sql_place: sql_node.place }, spec))
 }
 
-/// A field that is given as nothing is as one that isn't given.
+fn only_job<'a>(documents: &'a [Node], problems: &Problems<'_>) -> Result<&'a Node, Problem> {
+    let objects: Vec<&Node> = documents.iter().flat_map(items).collect();
+    let jobs: Vec<&Node> = objects.iter().copied().filter(|object| is_ours(object)).collect();
+    match jobs.as_slice() {
+        [node] => Ok(node),
+        [] => {
+            let kinds: Vec<_> = objects.iter().filter_map(|object| object.get("kind")?.text()).collect();
+            let message = if documents.iter().all(Node::is_null) {
+                "the file is empty".to_owned()
+            } else if kinds.is_empty() {
+                format!("expected a {KIND}, but no document in the file has a kind")
+            } else {
+                format!("expected a {KIND}, found {}", kinds.join(", "))
+            };
+            Err(Problem {
+                message,
+                hint: Some(format!("a job begins with\napiVersion: {API_VERSION}\nkind: {KIND}")),
+                place: None,
+            })
+        }
+        [_, second, ..] => Err(Problem {
+            message: format!("expected one {KIND}, found {}", jobs.len()),
+            hint: None,
+            place: Some(problems.position(second.span.start)),
+        }),
+    }
+}
+
+/// Sorts the errors, and points out invalid whitespace near them.
+fn with_whitespace_hints(yaml: &str, mut problems: Vec<Problem>) -> ManifestError {
+    problems.sort_by_key(|problem| problem.place);
+    for problem in &mut problems {
+        // A name that contains such a space looks correct.
+        let quotes_one = problem.message.contains(|c: char| c.is_whitespace() && !c.is_ascii());
+        if problem.hint.is_none() || quotes_one {
+            problem.hint = problem.place.and_then(|place| invalid_whitespace(yaml, place.line)).or(problem.hint.take());
+        }
+    }
+    ManifestError { problems }
+}
+
+/// Removes null fields, which count as absent.
 fn without_nulls(value: Json) -> Json {
     match value {
         Json::Object(map) => {
@@ -182,13 +143,13 @@ fn without_nulls(value: Json) -> Json {
 fn items(document: &Node) -> Vec<&Node> {
     let is_list = document.get("kind").and_then(Node::text).is_some_and(|kind| kind.ends_with("List"));
     match document.get("items").map(|items| &items.value) {
-        Some(Value::List(items)) if is_list => items.iter().collect(),
+        Some(Value::List { items, .. }) if is_list => items.iter().collect(),
         _ => vec![document],
     }
 }
 
-/// What to do about a line near `line` with blanks that are none for YAML: a tab before its text, or a no-break space.
-fn wrong_blank(yaml: &str, line: usize) -> Option<String> {
+/// A hint about a line near `line` with whitespace that YAML does not accept: a tab in its indentation, or a no-break space.
+fn invalid_whitespace(yaml: &str, line: usize) -> Option<String> {
     let mut near = yaml.lines().enumerate().skip(line.saturating_sub(2)).take(3);
     near.find_map(|(at, text)| {
         let what = if text.trim_start_matches(' ').starts_with('\t') {
@@ -198,7 +159,7 @@ fn wrong_blank(yaml: &str, line: usize) -> Option<String> {
         } else {
             return None;
         };
-        Some(format!("line {} {what}: YAML takes plain blanks only", at + 1))
+        Some(format!("line {} {what}: YAML accepts only ordinary spaces", at + 1))
     })
 }
 
@@ -208,20 +169,20 @@ fn is_ours(document: &Node) -> bool {
         || text("apiVersion").is_some_and(|v| v.starts_with("tiderace.dev/"))
 }
 
-fn check_version(node: &Node, problems: &mut Vec<Problem>) {
-    for (key, wanted) in [("apiVersion", API_VERSION), ("kind", KIND)] {
+fn check_version(node: &Node, problems: &mut Problems<'_>) {
+    for (key, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
         match node.get(key) {
-            Some(found) if found.text() != Some(wanted) => {
-                problems.push(Problem { message: format!("{key} must be {wanted}"), hint: None, place: Some(found.place) })
+            Some(found) if found.text() != Some(expected) => {
+                problems.add(found.span.start, format!("{key} must be {expected}"), None)
             }
             Some(_) => {}
-            None => problems.push(schema::missing(key, node.place)),
+            None => problems.add_missing(node.span.start, key),
         }
     }
 }
 
 /// The fields of Kubernetes' own `ObjectMeta`; their types are checked by it.
-fn check_metadata(node: &Node, problems: &mut Vec<Problem>) {
+fn check_metadata(node: &Node, problems: &mut Problems<'_>) {
     const FIELDS: [&str; 15] = [
         "name",
         "generateName",
@@ -239,49 +200,54 @@ fn check_metadata(node: &Node, problems: &mut Vec<Problem>) {
         "managedFields",
         "selfLink",
     ];
-    let Some(metadata) = node.get("metadata") else {
-        problems.push(schema::missing("metadata", node.place));
-        return;
-    };
-    let mut refuse = |message: String, place| problems.push(Problem { message, hint: None, place: Some(place) });
-    let Value::Map(entries) = &metadata.value else {
-        return refuse("metadata must be a map".to_owned(), metadata.place);
-    };
-    for entry in entries.iter().filter(|e| !FIELDS.contains(&e.key.as_str())) {
-        refuse(format!("there is no field metadata.{}", entry.key), entry.key_place);
+    let Some(metadata) = node.get("metadata") else { return problems.add_missing(node.span.start, "metadata") };
+    let at = metadata.span.start;
+    let Some(entries) = metadata.entries() else { return problems.add(at, "metadata must be a map".to_owned(), None) };
+    for entry in entries.iter().filter(|entry| !FIELDS.contains(&entry.key.as_str())) {
+        problems.add(entry.key_span.start, format!("unknown field metadata.{}", entry.key), None);
     }
     match metadata.get("name") {
-        Some(name) if name.text().is_none() => refuse("metadata.name must be a text".to_owned(), name.place),
+        Some(name) if name.string().is_none() => problems.add(name.span.start, "metadata.name must be a string".to_owned(), None),
         Some(_) => {}
-        None => refuse("the field metadata.name is missing".to_owned(), metadata.place),
+        None => problems.add_missing(at, "metadata.name"),
     }
-    if let Err(error) = serde_json::from_value::<ObjectMeta>(metadata.to_json()) {
-        refuse(format!("metadata: {error}"), metadata.place);
+    let reported = problems.found.len();
+    for map in ["labels", "annotations"] {
+        let entries = metadata.get(map).and_then(Node::entries).unwrap_or_default();
+        for entry in entries.iter().filter(|entry| entry.value.string().is_none()) {
+            problems.add(entry.key_span.start, format!("metadata.{map}.{} must be a string", entry.key), None);
+        }
+    }
+    if problems.found.len() == reported
+        && let Err(error) = serde_json::from_value::<ObjectMeta>(metadata.to_json())
+    {
+        problems.add(at, format!("metadata: {error}"), None);
     }
 }
 
-/// What a schema says by a pattern, a type says better.
-fn check_type<T: DeserializeOwned>(root: &Node, path: &str, problems: &mut Vec<Problem>) {
+/// Checks a field by parsing it, which gives a better message than the schema's pattern would.
+fn check_type<T: DeserializeOwned>(root: &Node, path: &str, problems: &mut Problems<'_>) {
     let Some(node) = path.split('.').try_fold(root, |node, key| node.get(key)) else { return };
-    if problems.iter().any(|p| p.place == Some(node.place)) || matches!(node.value, Value::Null) {
+    let place = Some(problems.position(node.span.start));
+    if problems.found.iter().any(|problem| problem.place == place) || node.is_null() {
         return;
     }
     if let Err(error) = serde_json::from_value::<T>(node.to_json()) {
-        problems.push(Problem { message: format!("{path} {error}"), hint: None, place: Some(node.place) });
+        problems.add(node.span.start, format!("{path} {error}"), None);
     }
 }
 
 fn definition_schema() -> Result<serde_json::Value, ManifestError> {
     let definition = serde_json::to_value(definition::streaming_job()).map_err(|error| Problem {
-        message: format!("the definition can't be written: {error}"),
+        message: format!("cannot serialize the CRD: {error}"),
         hint: None,
         place: None,
     })?;
     Ok(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone())
 }
 
-/// The place of `path` (`spec.sql.inline`), or of the nearest node around it.
-fn place_of(root: &Node, path: &str) -> Place {
+/// The node at `path` (`spec.sql.inline`), or its nearest ancestor that exists.
+fn nearest<'a>(root: &'a Node, path: &str) -> &'a Node {
     let mut node = root;
     for key in path.split('.').filter(|key| !key.is_empty()) {
         match node.get(key) {
@@ -289,28 +255,24 @@ fn place_of(root: &Node, path: &str) -> Place {
             None => break,
         }
     }
-    node.place
+    node
 }
 
-fn first_line(text: &str) -> &str {
-    text.lines().next().unwrap_or(text)
-}
-
-/// For each line of `text`, the value of `entry`: where that line stands in `yaml`.
+/// For each line of `text`, the value of `entry`: the offset of that line in `yaml`.
 fn line_offsets(yaml: &str, entry: &Entry, text: &str) -> Option<Vec<usize>> {
-    let key = entry.key_place.offset(yaml);
+    let key = entry.key_span.start;
     let key_line = yaml[key..].lines().next()?;
     let is_literal = key_line.split_once(':').is_some_and(|(_, value)| value.trim_start().starts_with('|'));
     if is_literal {
         return literal_line_offsets(yaml, key + key_line.len(), text);
     }
-    // A plain or quoted scalar on one line, without escapes, stands as it is.
-    let start = entry.value.place.offset(yaml);
+    // A plain or quoted scalar on one line, without escapes, appears verbatim.
+    let start = entry.value.span.start;
     let body = start + usize::from(yaml[start..].starts_with(['"', '\'']));
     (!text.contains('\n') && yaml[body..].starts_with(text)).then(|| vec![body])
 }
 
-/// A literal block (`|`) whose header ends at `header_end`: its lines stand as they are, behind one and the same indentation. Checked
+/// A literal block (`|`) whose header ends at `header_end`: its lines appear verbatim, all with the same indentation. Checked
 /// line by line, never guessed.
 fn literal_line_offsets(yaml: &str, header_end: usize, text: &str) -> Option<Vec<usize>> {
     let mut at = header_end + yaml[header_end..].find('\n')? + 1;
@@ -381,33 +343,33 @@ spec:
         assert_eq!(
             problems(&yaml),
             [
-                (11, 3, "there is no field spec.replicaz".to_owned()),
-                (14, 18, "spec.config.engine.tick must be a text, not a number".to_owned())
+                (11, 3, "unknown field spec.replicaz".to_owned()),
+                (14, 18, "spec.config.engine.tick must be a string, not a number".to_owned())
             ]
         );
     }
 
     #[test]
-    fn every_other_mistake_has_its_place() {
+    fn every_other_error_has_a_position() {
         for (from, to, line, message) in [
             ("kind: StreamingJob", "kind: streamingjob", 2, "kind must be StreamingJob"),
             ("v1alpha1", "v1", 1, "apiVersion must be tiderace.dev/v1alpha1"),
-            ("  name: orders", "  nam: orders", 4, "there is no field metadata.nam"),
-            ("  name: orders", "  name: 7", 4, "metadata.name must be a text"),
+            ("  name: orders", "  nam: orders", 4, "unknown field metadata.nam"),
+            ("  name: orders", "  name: 7", 4, "metadata.name must be a string"),
             ("  name: orders", "  name: Orders", 4, "metadata.name must consist of"),
-            ("cpu: 2", "cpu: 0", 11, "spec.resources.cpu must be 1 or more"),
-            ("cpu: 2", "cpu: 1.5", 11, "spec.resources.cpu must be a whole number"),
+            ("cpu: 2", "cpu: 0", 11, "spec.resources.cpu must be at least 1"),
+            ("cpu: 2", "cpu: 1.5", 11, "spec.resources.cpu must be an integer"),
             ("cpu: 2", "cpu: 500m", 11, "must be a whole number of cores"),
             ("cpu: 2", "cpu: 300", 11, "resources.cpu may not be more than maxParallelism"),
             ("memory: 1Gi", "memory: lots", 11, "must be an amount of memory"),
-            ("  config:", "  maxParallelism: 40000\n  config:", 12, "spec.maxParallelism must be 32768 or less"),
+            ("  config:", "  maxParallelism: 40000\n  config:", 12, "spec.maxParallelism must be at most 32768"),
             (
                 "    inline: |",
                 "    configMapKeyRef: {name: a, key: b}\n    inline: |",
                 7,
                 "exactly one of inline and configMapKeyRef",
             ),
-            ("    inline: |", "    text: |", 7, "there is no field spec.sql.text"),
+            ("    inline: |", "    text: |", 7, "unknown field spec.sql.text"),
             (
                 "    inline: |",
                 "    secrets: [{name: a, secret: s, key: k}]\n    secretRefs: {a: {name: s, key: other}}\n    inline: |",
@@ -418,7 +380,7 @@ spec:
                 "    inline: |",
                 "    secrets:\n    - {name: a, secret: s, key: k}\n    - {name: a, secret: t, key: k}\n    inline: |",
                 9,
-                "has the name a twice",
+                "has a duplicate name: a",
             ),
             (
                 "  config:",
@@ -436,10 +398,10 @@ spec:
     fn a_file_has_exactly_one_job() {
         let other = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\n";
         assert!(Manifest::parse(&format!("{other}---\n{GOOD}---\n{other}")).is_ok());
-        assert!(problems(&format!("{GOOD}---\n{GOOD}"))[0].2.contains("has 2 StreamingJob documents"));
-        assert!(problems(other)[0].2.contains("no StreamingJob, but ConfigMap"));
-        assert!(problems("")[0].2.contains("no StreamingJob"));
-        assert!(problems("a: [1,\n")[0].2.contains("can't be parsed"));
+        assert!(problems(&format!("{GOOD}---\n{GOOD}"))[0].2.contains("expected one StreamingJob, found 2"));
+        assert!(problems(other)[0].2.contains("expected a StreamingJob, found ConfigMap"));
+        assert!(problems("")[0].2.contains("the file is empty"));
+        assert!(problems("a: [1,\n")[0].2.contains("invalid YAML"));
         assert!(problems(&format!("{GOOD}    engine.tick: 1s\n"))[0].2.contains("duplicate"));
     }
 
@@ -462,7 +424,7 @@ spec:
     }
 
     #[test]
-    fn blanks_that_are_none_are_named() {
+    fn invalid_whitespace_is_named() {
         for (from, to, wanted) in [
             ("  config:", "\tconfig:", "line 12 is indented with a tab"),
             ("  config:", "\u{a0}\u{a0}config:", "line 12 has a no-break space"),
@@ -476,7 +438,7 @@ spec:
 
     #[test]
     fn a_manifest_that_is_too_large_is_refused_unread() {
-        assert!(problems(&" ".repeat(MANIFEST_BYTES_MAX + 1))[0].2.contains("may have"));
+        assert!(problems(&" ".repeat(MANIFEST_BYTES_MAX + 1))[0].2.contains("the limit is"));
         let long = GOOD.replace("CREATE TABLE t", &format!("-- {}", "x".repeat(524_288)));
         assert!(problems(&long)[0].2.contains("spec.sql.inline has"), "{:?}", problems(&long));
     }

@@ -1,20 +1,20 @@
-//! Quantities as Kubernetes writes them. An API server gives them back in another form than they were written: `1024Ti` as `1Pi`, `1.5` as `1500m`.
+//! Quantities as Kubernetes writes them. An API server returns them in canonical form: `1024Ti` as `1Pi`, `1.5` as `1500m`.
 
-/// The bytes of a quantity, a part of one counted as a whole; `None` when it is none, or more than fit.
+/// A quantity in bytes, rounded up; `None` if it is malformed or too large.
 #[must_use]
 pub fn bytes(text: &str) -> Option<u64> {
     let (amount, parts) = fraction(text)?;
     u64::try_from(amount.div_ceil(parts)).ok()
 }
 
-/// A quantity in thousandths, as cores are counted; a part of one counts as a whole.
+/// A quantity in thousandths, as cores are counted, rounded up.
 #[must_use]
 pub fn thousandths(text: &str) -> Option<u64> {
     let (amount, parts) = fraction(text)?;
     u64::try_from(amount.checked_mul(1000)?.div_ceil(parts)).ok()
 }
 
-/// Every way to write a number of bytes in a manifest, with up to three digits behind the point.
+/// Every way to write a number of bytes in a manifest, with up to three decimal places.
 #[must_use]
 pub fn texts(bytes: u64) -> Vec<String> {
     let units = [("", 0), ("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40)].map(|(unit, power)| (unit, 1_u128 << power));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::quantity;
 
-/// A whole number of cores: `4` or `"4"`. A part of a core is refused, because each core of the engine is a pinned thread.
+/// A whole number of cores: `4` or `"4"`. Fractions are rejected, because each core of the engine is a pinned thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cores(u16);
 
@@ -16,13 +16,13 @@ impl Cores {
     /// The most cores of one worker.
     pub const MAX: u16 = 1024;
 
-    /// That many; `None` unless `1 <= count <= MAX`.
+    /// Returns `None` unless `1 <= count <= MAX`.
     #[must_use]
     pub fn new(count: u64) -> Option<Self> {
         u16::try_from(count).ok().filter(|n| (1..=Self::MAX).contains(n)).map(Self)
     }
 
-    /// How many.
+    /// The number of cores.
     #[must_use]
     pub fn count(self) -> usize {
         usize::from(self.0)
@@ -39,7 +39,7 @@ pub struct MemorySize {
 impl MemorySize {
     const PATTERN: &'static str = "^[0-9]{1,15}([.][0-9]{1,3})?(k|Ki|M|Mi|G|Gi|T|Ti)?$";
 
-    /// Parses such a text; `None` when it is none, or more than 2⁶³ bytes, or less than one.
+    /// Parses an amount; `None` if it is malformed, more than 2⁶³ bytes, or less than one.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
@@ -84,7 +84,7 @@ impl Serialize for MemorySize {
     }
 }
 
-/// Takes a text or a whole number and hands its text on.
+/// Accepts a string or an integer, and parses its text.
 struct TextOrNumber<T> {
     expected: &'static str,
     parse: fn(&str) -> Option<T>,

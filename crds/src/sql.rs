@@ -1,18 +1,18 @@
-//! Where a job's statements stand, and which secrets they name.
+//! Where a job's statements come from, and the secrets that they use.
 
 use std::collections::BTreeMap;
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// The most secrets of a job, in each of the two forms.
+/// The limit on a job's secrets, in each of the two forms.
 const SECRETS_MAX: u32 = 32;
 
-/// Where the statements stand: in the manifest, or in a ConfigMap beside it.
+/// The job's statements: inline, or in a ConfigMap.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase", from = "SqlFields")]
 pub struct Sql {
-    /// The statements themselves.
+    /// The SQL text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inline: Option<String>,
 
@@ -20,13 +20,13 @@ pub struct Sql {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config_map_key_ref: Option<ConfigMapKey>,
 
-    /// For each secret that the statements name: a key of a Secret in the job's namespace. Those that a manifest has in the list `secrets` are
-    /// among them when it is read.
+    /// Maps each secret name in the statements to a key of a Secret in the job's namespace. After parsing, it includes the
+    /// entries of the list `secrets`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_refs: BTreeMap<String, SecretKey>,
 }
 
-/// What a manifest may say of its statements.
+/// The job's statements, and the secrets that they use.
 #[derive(KubeSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(
@@ -37,24 +37,24 @@ pub struct Sql {
         .message("secrets: a name that is in secretRefs, too, must have the same Secret and key there")
 )]
 struct SqlFields {
-    /// The statements themselves.
+    /// The SQL text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 524_288))]
     inline: Option<String>,
 
-    /// A key of a ConfigMap in the job's namespace.
+    /// The key of a ConfigMap in the job's namespace that holds the SQL text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     config_map_key_ref: Option<ConfigMapKey>,
 
-    /// For each secret that the statements name (`SECRET 'kafka_pw'`): a key of a Secret in the job's namespace. In a cluster its value is
-    /// mounted into the worker and stands in no other object.
+    /// Maps each secret name in the statements (`SECRET 'kafka_pw'`) to a key of a Secret in the job's namespace. The value is
+    /// mounted into the workers and copied to no other object.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "secret_refs_schema")]
     #[x_kube(validation = Rule::new("self.all(name, name.matches('^[A-Za-z_][A-Za-z0-9_.-]{0,62}$'))")
         .message("secretRefs: a name must begin with a letter or '_' and consist of at most 63 letters, digits, '_', '-' and '.'"))]
     secret_refs: BTreeMap<String, SecretKey>,
 
-    /// The same as a list, for tools that find the names of Secrets by their paths, as Kustomize does.
+    /// The same as secretRefs, but as a list, for tools such as Kustomize that rewrite Secret names by path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = SECRETS_MAX))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -69,7 +69,7 @@ impl From<SqlFields> for Sql {
     }
 }
 
-/// A secret that the statements name, and where its value is.
+/// A secret name in the statements, and the Secret that holds its value.
 #[derive(KubeSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct NamedSecret {
@@ -78,10 +78,10 @@ struct NamedSecret {
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z_][A-Za-z0-9_.-]{0,62}$')")
         .message("secrets: a name must begin with a letter or '_' and consist of at most 63 letters, digits, '_', '-' and '.'"))]
     name: String,
-    /// The Secret's name.
+    /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     secret: String,
-    /// The key in its data.
+    /// The key to select.
     #[schemars(length(min = 1, max = 253))]
     key: String,
 }
@@ -90,10 +90,10 @@ struct NamedSecret {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ConfigMapKey {
-    /// The ConfigMap's name.
+    /// Name of the ConfigMap.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// The key in its data.
+    /// The key to select.
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
 }
@@ -102,10 +102,10 @@ pub struct ConfigMapKey {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SecretKey {
-    /// The Secret's name.
+    /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// The key in its data.
+    /// The key to select.
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
 }

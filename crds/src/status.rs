@@ -1,61 +1,64 @@
-//! What the operator says of a job. It is also the operator's write-ahead record: a step stands in [`StreamingJobStatus::operation`] before it is taken.
+//! A job's status. It is also the operator's write-ahead record: each step is written to [`StreamingJobStatus::operation`] before
+//! it is taken.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How many failures are remembered for the restart policy: one more than `maxRestarts` can be.
+use crate::workers_status::WorkersStatus;
+
+/// How many failures the status keeps for the restart policy: one more than the largest `maxRestarts`.
 pub const FAILURES_MAX: usize = 101;
 
-/// What the operator found and did.
+/// The observed state of the job.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
-// Until an operator has seen a job, tools that wait for it must not take it for one that is as asked.
+// Tools that wait for a job must not consider it up to date before an operator has seen it.
 #[schemars(extend("default" = serde_json::json!({"observedGeneration": -1})))]
-#[schemars(transform = crate::workers_status::add_to_schema)]
+#[non_exhaustive]
 pub struct StreamingJobStatus {
-    /// The generation of the manifest that the rest of the status speaks of.
+    /// The generation of the manifest that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// A summary for people; the conditions are for machines.
+    /// A human-readable summary. Tools should use the conditions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<Phase>,
 
-    /// Pods there are.
+    /// Number of worker pods.
     #[serde(default)]
     pub replicas: i32,
 
-    /// Pods that are ready.
+    /// Number of ready worker pods.
     #[serde(default)]
     pub ready_replicas: i32,
 
-    /// Selects the job's workers, as text.
+    /// Label selector of the worker pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
 
-    /// The highest deploy epoch that was ever ordered. It never goes back.
+    /// The highest deploy epoch so far. It never decreases.
     #[serde(default)]
     pub epoch: u64,
 
-    /// What was started last.
+    /// The most recently started revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployed: Option<Deployed>,
 
-    /// The revision that was last seen ready: what a rollback returns to.
+    /// The last revision that ran successfully. A rollback returns to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stable_revision: Option<String>,
 
-    /// The image that this revision ran with.
+    /// The image of stableRevision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stable_image: Option<String>,
 
-    /// What is being done. Written before anything is done.
+    /// The operation in progress. It is recorded before any action is taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
 
-    /// What planning the newest manifest said.
+    /// The result of the latest plan check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<Plan>,
 
@@ -63,15 +66,15 @@ pub struct StreamingJobStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checking: Option<String>,
 
-    /// How the deployed job ended, when it did.
+    /// How the deployed job ended, if it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
 
-    /// Failures of workers.
+    /// Worker failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarts: Option<Restarts>,
 
-    /// Rows of the running epoch, as its worker last said.
+    /// Row counts of the current epoch, as last reported by the workers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<Rows>,
 
@@ -79,247 +82,311 @@ pub struct StreamingJobStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<Lag>,
 
-    /// The value of the annotation `tiderace.dev/restart` that was last acted on.
+    /// The last value of the annotation `tiderace.dev/restart` that was handled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_nonce: Option<String>,
 
-    /// Ready, Running and PlanValid always; Reconciling and Stalled only while they are True.
+    /// The job's workers and their volumes.
+    #[serde(default, skip_serializing_if = "WorkersStatus::is_empty")]
+    pub workers: WorkersStatus,
+
+    /// Ready, Running and PlanValid are always present. The others, such as Reconciling and Stalled, are present only while True.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
 }
 
-/// A summary of where a job is in its life.
+/// A summary of the job's lifecycle state.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Phase {
-    /// Not started: being planned, or waiting for something it needs.
+    /// Not started yet: the plan is being checked, or a prerequisite is missing.
     Pending,
-    /// A worker is being started.
+    /// The workers are starting.
     Starting,
-    /// Rows flow.
+    /// The job is processing rows.
     Running,
-    /// A changed job replaces the running one.
+    /// A changed job is replacing the running one.
     Upgrading,
-    /// A worker failed and is started again.
+    /// A failed worker is being restarted.
     Recovering,
-    /// Being suspended.
+    /// The job is being suspended.
     Suspending,
-    /// Has no pod, as asked.
+    /// The job is suspended and has no pods.
     Suspended,
-    /// Came to its end.
+    /// The job has processed all of its input.
     Finished,
-    /// Won't run without a change by a person.
+    /// The job cannot run without intervention.
     Failed,
-    /// Being deleted.
+    /// The job is being deleted.
     Deleting,
 }
 
-/// What was started last.
+/// The most recently started revision.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Deployed {
-    /// Generation of the manifest it was made from.
+    /// Generation of the manifest that was deployed.
     pub generation: i64,
-    /// Its deploy epoch.
+    /// The deploy epoch.
     pub epoch: u64,
-    /// Name of the ConfigMap with the manifest that the worker reads.
+    /// Name of the ConfigMap with the manifest that the workers read.
     pub revision: String,
-    /// The image, the operator's default put in.
+    /// The image, with the operator's default applied.
     pub image: String,
-    /// Which version of the operator's templates its objects were made by; it stays while the job isn't changed, so that a new operator restarts nothing.
+    /// Version of the operator's templates that rendered the job's objects. It changes only with the job, so upgrading the
+    /// operator restarts nothing.
     pub renderer_version: u32,
-    /// SHA-256 of the plan, as its worker said.
+    /// SHA-256 of the plan, as reported by the worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_hash: Option<String>,
-    /// Version of the engine, as its worker said.
+    /// Version of the engine, as reported by the worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine_version: Option<String>,
-    /// When it was ordered.
+    /// When this epoch was started.
     pub at: Time,
-    /// When the first worker of this run was ordered; a restart doesn't set it anew, a change and a resume do. `activeDeadlineSeconds` counts from here.
+    /// When this run was started. A change or a resume resets it, a restart after a failure does not. `activeDeadlineSeconds`
+    /// counts from here.
     pub started_at: Time,
-    /// Whether it was suspended since.
+    /// Whether the job has been suspended since.
     #[serde(default)]
     pub suspended: bool,
-    /// Whether its worker was ready in this epoch.
+    /// Whether the workers have been ready in this epoch.
     #[serde(default)]
     pub was_ready: bool,
 }
 
-/// What is being done.
+impl Deployed {
+    /// A run of `revision` that starts at `at`. All numbers are zero.
+    #[must_use]
+    pub fn new(revision: String, image: String, at: Time) -> Self {
+        Self {
+            generation: 0,
+            epoch: 0,
+            revision,
+            image,
+            renderer_version: 0,
+            plan_hash: None,
+            engine_version: None,
+            started_at: at.clone(),
+            at,
+            suspended: false,
+            was_ready: false,
+        }
+    }
+}
+
+/// The operation in progress.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Operation {
-    /// Its name in every order to a worker: orders that carry the same one are the same.
+    /// Identifies the operation in requests to workers, which makes them idempotent.
     pub id: String,
-    /// What.
+    /// The type of the operation.
     #[serde(rename = "type")]
     pub kind: OperationKind,
-    /// How far it is.
+    /// The current step.
     pub step: Step,
-    /// The generation it brings about.
+    /// The generation being rolled out.
     pub target_generation: i64,
-    /// The revision it brings about, where it starts workers.
+    /// The revision being rolled out, if the operation starts workers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_revision: Option<String>,
-    /// The image of that revision, the operator's default put in.
+    /// The image of that revision, with the operator's default applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// The version of the operator's templates that the objects are made by, where it starts workers.
+    /// Version of the operator's templates to render with, if the operation starts workers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renderer_version: Option<u32>,
-    /// The epoch that ends.
+    /// The epoch being stopped.
     pub from_epoch: u64,
-    /// The epoch that begins; the same as `fromEpoch` where none does.
+    /// The epoch being started. Equal to `fromEpoch` if there is none.
     pub to_epoch: u64,
-    /// When it began.
+    /// When the operation began.
     pub started_at: Time,
-    /// When the step began.
+    /// When the current step began.
     pub step_at: Time,
-    /// How often the step failed.
+    /// Number of failed attempts.
     #[serde(default)]
     pub attempts: u32,
-    /// Fencing token of the operator that began it: how often the lease had changed hands.
+    /// Fencing token of the operator that began the operation: the transition count of its Lease.
     #[serde(default)]
     pub token: u64,
-    /// Why it is done, for people.
+    /// Why the operation was started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What went wrong last.
+    /// The most recent error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
 }
 
-/// What an operation does.
+impl Operation {
+    /// An operation that begins with `step` at `at`. It has no target, and all numbers are zero.
+    #[must_use]
+    pub fn new(id: String, kind: OperationKind, step: Step, at: Time) -> Self {
+        Self {
+            id,
+            kind,
+            step,
+            target_generation: 0,
+            target_revision: None,
+            image: None,
+            renderer_version: None,
+            from_epoch: 0,
+            to_epoch: 0,
+            started_at: at.clone(),
+            step_at: at,
+            attempts: 0,
+            token: 0,
+            reason: None,
+            last_error: None,
+        }
+    }
+}
+
+/// The type of an operation.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum OperationKind {
-    /// The first start.
+    /// Starts the job for the first time.
     Deploy,
-    /// A changed job replaces the running one.
+    /// Replaces the running job with a changed one.
     Upgrade,
-    /// The job that ran before replaces one that doesn't come up.
+    /// Returns to the previous revision because the changed one did not become ready.
     Rollback,
-    /// The same job is started again: it failed, its objects were taken away, or a restart was asked for.
+    /// Restarts the same revision, after a failure, after its objects were deleted, or on request.
     Restart,
-    /// The job is stopped and keeps its objects.
+    /// Stops the job and keeps its objects.
     Suspend,
-    /// A suspended job is started.
+    /// Starts a suspended job.
     Resume,
-    /// The workers of a job that came to its end, or won't run on, are taken away.
+    /// Removes the workers of a job that has finished or failed.
     Finish,
-    /// The volumes grow.
+    /// Expands the volumes.
     ResizeVolumes,
-    /// The job goes.
+    /// Deletes the job.
     Delete,
 }
 
-/// How far an operation is.
+/// The current step of an operation.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Step {
-    /// The worker brings what it took in to the sinks.
+    /// The workers are flushing rows to the sinks.
     Draining,
-    /// Pods go away.
+    /// The pods are terminating.
     Stopping,
-    /// Waiting before the next try.
+    /// Waiting before the next attempt.
     BackingOff,
-    /// Objects are written and a worker comes up.
+    /// Objects are being written and the workers are starting.
     Starting,
-    /// Volumes grow.
+    /// The volumes are being expanded.
     ResizingVolumes,
-    /// The StatefulSet is made anew around its pods, with claims of the new size.
+    /// The StatefulSet is being recreated with the new volume size. Its pods keep running.
     RecreatingStatefulSet,
-    /// Volumes are deleted, where that was asked for.
+    /// The volumes are being deleted, if that was requested.
     DeletingVolumes,
 }
 
-/// What planning a manifest said.
+/// The result of a plan check.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Plan {
-    /// The revision that was planned.
+    /// The revision that was checked.
     pub revision: String,
-    /// The image that planned it.
+    /// The image that checked it.
     pub image: String,
-    /// Whether it can be run.
+    /// Whether the revision can run.
     pub valid: bool,
-    /// One word for why not: `PlanInvalid`, or `RolledBack` where it planned and didn't come up.
+    /// Why it cannot run: `PlanInvalid`, or `RolledBack` if the plan was valid but the job did not become ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Why not: a code, a place and a sentence for each of the first errors.
+    /// The first errors, each with its code, position and message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// SHA-256 of the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_hash: Option<String>,
-    /// Version of the engine that planned.
+    /// Version of the engine that checked the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine_version: Option<String>,
+}
+
+impl Plan {
+    /// The result of checking `revision` with `image`, without details.
+    #[must_use]
+    pub fn new(revision: String, image: String, valid: bool) -> Self {
+        Self { revision, image, valid, reason: None, message: None, plan_hash: None, engine_version: None }
+    }
 }
 
 /// How a job ended.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {
-    /// How.
+    /// Whether the job finished or failed.
     pub kind: OutcomeKind,
-    /// When.
+    /// When the job ended.
     pub at: Time,
     /// Generation of the manifest that ended.
     pub generation: i64,
-    /// `Finished`, `RestartsExhausted`, `DeadlineExceeded`, `StateLost`.
+    /// One of `Finished`, `RestartsExhausted`, `DeadlineExceeded` and `StateLost`.
     pub reason: String,
-    /// For people.
+    /// A human-readable explanation.
     pub message: String,
 }
 
 /// How a job ended.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OutcomeKind {
-    /// All of its input is at the sinks.
+    /// The job has processed all of its input.
     Finished,
-    /// It was given up.
+    /// The job failed and is not restarted.
     Failed,
 }
 
-/// Failures of workers.
+/// Worker failures.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Restarts {
-    /// All since the job was created.
+    /// Number of failures since the job was created.
     #[serde(default)]
     pub count: u64,
-    /// Those that the restart policy counts: within its window, since the job was last changed.
+    /// Number of failures that count against the restart policy: those within its window and since the last change to the job.
     #[serde(default)]
     pub window_count: u32,
-    /// Their times, the newest last.
+    /// The times of those failures, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub window: Vec<Time>,
-    /// Why the last one: what the worker said as it ended, or what became of its pod.
+    /// Cause of the last failure: the worker's termination message, or what happened to its pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_reason: Option<String>,
-    /// When.
+    /// Time of the last failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_time: Option<Time>,
-    /// Until when the next start waits.
+    /// Earliest time of the next start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff_until: Option<Time>,
-    /// The pod whose container restarts are counted.
+    /// UID of the pod whose container restarts are counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_uid: Option<String>,
-    /// How many of them are in `count`.
+    /// Number of that pod's container restarts that are included in `count`.
     #[serde(default)]
     pub pod_restarts: i32,
 }
 
-/// Rows of the running epoch.
+/// Row counts of the current epoch.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Rows {
-    /// Taken in.
+    /// Rows read from sources.
     pub read: u64,
-    /// Given to sinks.
+    /// Rows written to sinks.
     pub written: u64,
-    /// Dropped, for whatever cause.
+    /// Rows dropped for any reason.
     pub dropped: u64,
 }
 
@@ -327,6 +394,6 @@ pub struct Rows {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Lag {
-    /// Seconds between the newest event time that was read and the clock.
+    /// Seconds between the latest event time that was read and the current time.
     pub seconds: i64,
 }

@@ -1,24 +1,26 @@
 //! `StreamingJob`: one job, `tiderace.dev/v1alpha1`.
+#![allow(dead_code, reason = "`KubeSchema` copies the spec, and never reads the copy's `unknown`")]
 
 use std::collections::BTreeMap;
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
+use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use crate::job_spec::MonitoringFields;
 use crate::resources::{Cores, MemorySize};
 use crate::sql::Sql;
 use crate::status::StreamingJobStatus;
 
-/// Annotation whose changed value makes the operator restart the job: `kubectl tiderace restart` writes the time into it.
+/// Annotation that makes the operator restart the job when its value changes. `kubectl tiderace restart` sets it to the current
+/// time.
 pub const RESTART_ANNOTATION: &str = "tiderace.dev/restart";
 
-/// What runs, and with what.
-///
-/// Each field says whether it changes what `tiderace run` does on a laptop, or only what a cluster does with the job.
+/// The desired state of a job. Fields marked "Cluster only" have no effect on `tiderace run`.
 //
-// Programs build this struct and those that it holds field by field, and so they gain no fields: new ones stand in `job_spec`.
+// A new field must have no default in the schema: the API server would write it into every job, and older operators reject
+// fields that they do not know.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "tiderace.dev",
@@ -38,7 +40,7 @@ pub const RESTART_ANNOTATION: &str = "tiderace.dev/restart";
     ),
     selectable = ".spec.state",
     selectable = ".status.phase",
-    doc = "A streaming SQL job: its statements and what they may use.",
+    doc = "A streaming SQL job: its statements and its resources.",
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status"),
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason"),
@@ -62,7 +64,6 @@ pub const RESTART_ANNOTATION: &str = "tiderace.dev/restart";
         .message("metadata.name must consist of a-z, 0-9 and '-', begin with a letter and not end with '-'")
 )]
 #[serde(rename_all = "camelCase")]
-#[schemars(transform = crate::job_spec::add_later_fields)]
 #[x_kube(
     validation = Rule::new("!has(self.resources) || !has(self.resources.cpu) || !quantity(string(self.resources.cpu)).isInteger() || \
         int(self.resources.cpu) <= self.maxParallelism")
@@ -72,114 +73,231 @@ pub const RESTART_ANNOTATION: &str = "tiderace.dev/restart";
     validation = Rule::new("has(self.storage) == has(oldSelf.storage)")
         .message("storage can't be added or removed: the volumes of a job are made with it; make a new job")
 )]
+#[non_exhaustive]
 pub struct StreamingJobSpec {
-    /// The statements.
+    /// The job's SQL statements.
     pub sql: Sql,
 
-    /// The worker's image; the operator's default when left out. Only in a cluster.
+    /// Container image of the workers. Defaults to the operator's default image. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub image: Option<String>,
 
-    /// Secrets in the job's namespace that the image is pulled with. Only in a cluster.
+    /// Secrets in the job's namespace for pulling the image. Cluster only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub image_pull_secrets: Vec<ObjectName>,
 
-    /// Whether the job runs. A suspended job keeps its objects and volumes, and has no pod. Only in a cluster.
+    /// Whether the job runs. A suspended job has no pods, but keeps its other objects and its volumes. Cluster only.
     #[serde(default)]
     pub state: DesiredState,
 
-    /// The number of workers, 1 to 32. More than one requires `storage`. It cannot change once the job is deployed. Only in a cluster.
+    /// Number of workers, from 1 to 32. More than one requires `storage`. Cannot be changed once the job is deployed. Cluster
+    /// only.
     #[serde(default = "replicas_default")]
     #[schemars(schema_with = "replicas_schema")]
     #[x_kube(validation = Rule::new("self >= 1").message("replicas must be 1 or more: a job is stopped by `state: Suspended`"))]
     pub replicas: u32,
 
-    /// Settings of the engine, as SET would make them: `engine.tick: 100ms`.
+    /// Engine settings, as with SET. For example `engine.tick: 100ms`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = CONFIG_KEYS_MAX), schema_with = "config_schema")]
     pub config: BTreeMap<String, String>,
 
-    /// Cores and memory of each worker.
+    /// CPU cores and memory of each worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
-    /// Into how many partitions the state is cut; fixed when the job is created. More cores than this can't be used.
+    /// Number of partitions of the state, and so the most cores that the job can use. Cannot be changed.
     #[serde(default = "max_parallelism_default")]
     #[schemars(schema_with = "max_parallelism_schema")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("maxParallelism can't change: the state is cut by it"))]
     pub max_parallelism: u32,
 
-    /// The worker's volume; an emptyDir when left out. Only in a cluster.
+    /// A persistent volume for each worker. Defaults to an emptyDir. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
-    /// How a changed job replaces the running one. Only in a cluster.
+    /// How a changed job replaces the running one. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
 
-    /// How often, and how soon, a worker that failed is started again. Only in a cluster.
+    /// How often and how soon a failed worker is restarted. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_policy: Option<RestartPolicy>,
 
-    /// Seconds after its start at which a job that hasn't finished is stopped and counts as failed. Only in a cluster.
+    /// Maximum run time in seconds. A job that has not finished by then is stopped and marked as failed. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 315_360_000))]
     pub active_deadline_seconds: Option<u32>,
 
-    /// Seconds after its end at which a finished job is deleted. Only in a cluster.
+    /// Seconds after which a finished job is deleted. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 315_360_000))]
     pub ttl_seconds_after_finished: Option<u32>,
 
-    /// What happens when the job is deleted. Only in a cluster.
+    /// How the job is stopped when it is deleted. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<Deletion>,
 
-    /// Who may open connections to the worker. Only in a cluster.
+    /// NetworkPolicy for the worker pods. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkPolicySettings>,
 
-    /// Whether a PodDisruptionBudget stands over the workers. Only in a cluster.
+    /// PodDisruptionBudget for the worker pods. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_disruption_budget: Option<DisruptionBudgetSettings>,
 
-    /// Objects for Prometheus. Only in a cluster.
+    /// Prometheus monitoring. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitoring: Option<Monitoring>,
 
-    /// The pod's seccomp profile; the container runtime's default when left out. Only in a cluster.
+    /// Seccomp profile of the pods. Defaults to the container runtime's profile. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seccomp: Option<Seccomp>,
 
-    /// A PodTemplateSpec that is merged over the operator's: maps by key, lists of named things by name. It can't change what the operator
-    /// needs to run the job (the worker's image, command, ports, resources, and the mounts of its own volumes). Only in a cluster.
+    /// A PodTemplateSpec that is merged over the operator's: maps by key, and lists of named items by name. It cannot override
+    /// the worker's image, command, ports, resources, or the mounts of the operator's volumes. Cluster only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "template_schema")]
-    pub template: Option<serde_json::Value>,
+    pub template: Option<Value>,
+
+    /// Seconds for which the pod of a finished job is kept, so that its log and files can be read. Defaults to 600; 0 removes the
+    /// pod at once. Cluster only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 31_536_000))]
+    pub pod_ttl_seconds_after_finished: Option<u32>,
+
+    /// ServiceAccount of the job's pods. By default the operator creates one without permissions. Cluster only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<ServiceAccount>,
+
+    /// Fields of a newer version. Clients that only list jobs ignore them; `from_json` rejects them.
+    #[serde(flatten, skip_serializing)]
+    #[schemars(skip)]
+    pub(crate) unknown: BTreeMap<String, Value>,
 }
 
-/// The name of an object in the job's namespace.
+impl StreamingJobSpec {
+    /// A spec with these statements and the default of every other field.
+    #[must_use]
+    pub fn new(sql: Sql) -> Self {
+        Self {
+            sql,
+            image: None,
+            image_pull_secrets: Vec::new(),
+            state: DesiredState::default(),
+            replicas: replicas_default(),
+            config: BTreeMap::new(),
+            resources: None,
+            max_parallelism: max_parallelism_default(),
+            storage: None,
+            upgrade: None,
+            restart_policy: None,
+            active_deadline_seconds: None,
+            ttl_seconds_after_finished: None,
+            deletion: None,
+            network_policy: None,
+            pod_disruption_budget: None,
+            monitoring: None,
+            seccomp: None,
+            template: None,
+            pod_ttl_seconds_after_finished: None,
+            service_account: None,
+            unknown: BTreeMap::new(),
+        }
+    }
+
+    /// Parses a spec in order to run it. An unknown field is an error, because it would be ignored.
+    pub fn from_json(spec: &Value) -> Result<Self, serde_json::Error> {
+        let spec = Self::deserialize(spec)?;
+        match spec.unknown.keys().next() {
+            Some(name) => Err(serde_json::Error::custom(format_args!("unknown field `{name}`"))),
+            None => Ok(spec),
+        }
+    }
+
+    /// `podTtlSecondsAfterFinished`, or its default.
+    #[must_use]
+    pub fn pod_ttl_seconds(&self) -> u32 {
+        self.pod_ttl_seconds_after_finished.unwrap_or(POD_TTL_SECONDS_DEFAULT)
+    }
+
+    /// The user's own ServiceAccount, whether `serviceAccount` or `template` names it.
+    #[must_use]
+    pub fn service_account_name(&self) -> Option<&str> {
+        let named = self.service_account.as_ref().and_then(|account| account.name.as_deref());
+        named.or_else(|| self.template.as_ref()?.pointer("/spec/serviceAccountName")?.as_str())
+    }
+
+    /// Annotations for the ServiceAccount that the operator creates.
+    #[must_use]
+    pub fn service_account_annotations(&self) -> &BTreeMap<String, String> {
+        self.service_account.as_ref().map_or(&EMPTY, |account| &account.annotations)
+    }
+
+    /// Additional labels for the job's PodMonitor.
+    #[must_use]
+    pub fn pod_monitor_labels(&self) -> &BTreeMap<String, String> {
+        self.monitoring.as_ref().map_or(&EMPTY, |monitoring| &monitoring.pod_monitor_labels)
+    }
+
+    /// `template`, with `serviceAccount.name` written into it: everything that the user adds to the pod.
+    #[must_use]
+    pub fn pod_template(&self) -> Option<Value> {
+        let Some(name) = self.service_account.as_ref().and_then(|account| account.name.as_ref()) else {
+            return self.template.clone();
+        };
+        let mut template = self.template.clone().unwrap_or_else(|| json!({}));
+        // A template whose parts are not maps stays as it is, and is rejected later.
+        if let Some(pod) = template.as_object_mut().and_then(|map| map.entry("spec").or_insert_with(|| json!({})).as_object_mut())
+        {
+            pod.insert("serviceAccountName".to_owned(), json!(name));
+        }
+        Some(template)
+    }
+}
+
+/// The ServiceAccount of a job's pods.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[x_kube(
+    validation = Rule::new("!has(self.name) || !has(self.annotations)")
+        .message("annotations are for the account that the operator makes: put them on the one that name stands for yourself")
+)]
+#[non_exhaustive]
+pub struct ServiceAccount {
+    /// Name of an existing ServiceAccount in the job's namespace. Its token is mounted only if `template` asks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub name: Option<String>,
+
+    /// Annotations for the ServiceAccount that the operator creates, such as a cloud role.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "annotations_schema")]
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// A reference to an object in the job's namespace.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ObjectName {
-    /// The name.
+    /// Name of the object.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 }
 
-/// Whether a job is wanted to run.
+/// Whether a job should run.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum DesiredState {
-    /// It runs.
+    /// The job runs.
     #[default]
     Running,
-    /// It has no pod; its objects and volumes stay.
+    /// The job has no pods, but keeps its other objects and its volumes.
     Suspended,
 }
 
-/// Cores and memory of a worker.
+/// CPU cores and memory of a worker.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(
@@ -187,11 +305,11 @@ pub enum DesiredState {
         .message("cpu must be whole cores, such as 2: each is a thread of its own")
 )]
 pub struct Resources {
-    /// Pinned cores, a whole number; in a cluster 1 when left out.
+    /// Number of cores, an integer. Defaults to 1 in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Cores>,
-    /// `8Gi`, `512Mi`. For `tiderace run` the bound on the state in memory; in a cluster the memory of the worker's container, at least 128Mi, 1Gi when left out,
-    /// of which the state gets a part.
+    /// An amount such as `8Gi` or `512Mi`. For `tiderace run`, the limit on state in memory. In a cluster, the memory of the
+    /// worker's container, part of which holds state: at least 128Mi, and 1Gi by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemorySize>,
 }
@@ -203,73 +321,94 @@ pub struct Resources {
     validation = Rule::new("has(self.storageClassName) == has(oldSelf.storageClassName)")
         .message("storage.storageClassName can't change: volumes don't move between classes")
 )]
+#[non_exhaustive]
 pub struct Storage {
-    /// Size of the volume. A volume only grows: one that has more stays as it is, so a size that its class can't give may be taken back.
+    /// Size of each volume. Volumes never shrink, but a size that the StorageClass cannot provide can be reverted.
     pub size: MemorySize,
 
-    /// The StorageClass; the cluster's default when left out.
+    /// Name of the StorageClass. Defaults to the cluster's default class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self == oldSelf").message("storage.storageClassName can't change: volumes don't move between classes"))]
     pub storage_class_name: Option<String>,
 
-    /// What becomes of the volumes when the job is deleted.
+    /// What happens to the volumes when the job is deleted.
     #[serde(default)]
     pub retention: Retention,
 }
 
-/// What becomes of a job's volumes when it is deleted.
+impl Storage {
+    /// Volumes of this size and the default class, which outlive the job.
+    #[must_use]
+    pub fn new(size: MemorySize) -> Self {
+        Self { size, storage_class_name: None, retention: Retention::default() }
+    }
+}
+
+/// What happens to a job's volumes when it is deleted.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Retention {
-    /// They stay, and a job of the same name takes them up again.
+    /// The volumes are kept, and a new job of the same name uses them.
     #[default]
     Retain,
-    /// They are deleted with the job.
+    /// The volumes are deleted with the job.
     Delete,
 }
 
 /// How a changed job replaces the running one.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Upgrade {
-    /// What the new job begins with; Stateless when left out.
+    /// Which state the changed job starts from. Defaults to Stateless.
     #[serde(default)]
     #[schemars(transform = without_default)]
     pub mode: UpgradeMode,
 
-    /// Seconds within which a start must lead to a ready worker; after that the condition Stalled says what holds it up. It is still tried.
+    /// Seconds within which the workers must become ready. After that the Stalled condition reports the cause, and the operator
+    /// keeps trying.
     #[serde(default = "progress_deadline_default")]
     #[schemars(range(min = 10, max = 86_400))]
     pub progress_deadline_seconds: u32,
 
-    /// What happens when a changed job isn't ready within progressDeadlineSeconds.
+    /// Whether to roll back a changed job that is not ready within progressDeadlineSeconds.
     #[serde(default)]
     pub rollback: Rollback,
 }
 
-/// What a changed job begins with.
+impl Default for Upgrade {
+    fn default() -> Self {
+        Self {
+            mode: UpgradeMode::default(),
+            progress_deadline_seconds: progress_deadline_default(),
+            rollback: Rollback::default(),
+        }
+    }
+}
+
+/// Which state a changed job starts from.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum UpgradeMode {
-    /// A savepoint of the running job. Not yet available: refused by the condition PlanValid.
+    /// A savepoint of the running job. Not yet supported: the PlanValid condition rejects it.
     Savepoint,
-    /// The last checkpoint. Not yet available: refused by the condition PlanValid.
+    /// The latest checkpoint. Not yet supported: the PlanValid condition rejects it.
     LastState,
-    /// Nothing: sources are read as on the first start.
+    /// Empty state: sources are read as on the first start.
     #[default]
     Stateless,
 }
 
-/// What happens when a changed job doesn't come up.
+/// Whether to roll back a changed job that does not become ready.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Rollback {
-    /// The job that ran before is started again, and the condition Stalled says so until the manifest changes.
+    /// Restart the previous revision. The Stalled condition reports this until the manifest changes.
     Automatic,
-    /// The changed job is tried on.
+    /// Keep trying the changed job.
     #[default]
     Never,
 }
 
-/// How often, and how soon, a worker that failed is started again.
+/// How often and how soon a failed worker is restarted.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(
@@ -277,23 +416,23 @@ pub enum Rollback {
         .message("restartPolicy.initialBackoffSeconds may not be more than maxBackoffSeconds")
 )]
 pub struct RestartPolicy {
-    /// That many failures within windowSeconds are mended by a restart; with the next one the job stays down until the manifest changes or a
-    /// restart is asked for.
+    /// Maximum restarts within windowSeconds. After one more failure the job stays down until the manifest changes or a restart
+    /// is requested.
     #[serde(default = "max_restarts_default")]
     #[schemars(range(min = 0, max = 100))]
     pub max_restarts: u32,
 
-    /// Seconds for which a failure counts.
+    /// Length in seconds of the window in which failures are counted.
     #[serde(default = "restart_window_default")]
     #[schemars(range(min = 1, max = 86_400))]
     pub window_seconds: u32,
 
-    /// Seconds of waiting before the restart that follows an immediate one; doubled with each failure in the window.
+    /// Delay in seconds before the second restart; the first is immediate. Doubles with each failure in the window.
     #[serde(default = "initial_backoff_default")]
     #[schemars(range(min = 1, max = 3_600))]
     pub initial_backoff_seconds: u32,
 
-    /// The longest wait.
+    /// Maximum delay in seconds before a restart.
     #[serde(default = "max_backoff_default")]
     #[schemars(range(min = 1, max = 3_600))]
     pub max_backoff_seconds: u32,
@@ -310,11 +449,12 @@ impl Default for RestartPolicy {
     }
 }
 
-/// What happens when the job is deleted.
+/// How a job is stopped when it is deleted.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Deletion {
-    /// Seconds that the worker gets to bring what it took in to the sinks. Then the job goes, whatever the worker does.
+    /// Drain timeout in seconds: how long the workers may flush rows to the sinks before the job is removed.
     #[serde(default = "deletion_timeout_default")]
     #[schemars(range(min = 0, max = 3_600))]
     pub timeout_seconds: u32,
@@ -326,54 +466,76 @@ impl Default for Deletion {
     }
 }
 
-/// Who may open connections to the worker.
+/// NetworkPolicy for the worker pods.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NetworkPolicySettings {
-    /// Whether there is a NetworkPolicy.
+    /// Whether to create a NetworkPolicy.
     #[serde(default)]
     pub mode: NetworkPolicyMode,
 }
 
-/// Whether there is a NetworkPolicy over the workers.
+/// Whether to create a NetworkPolicy for the worker pods.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum NetworkPolicyMode {
-    /// The admin API is open to the operator and the job's own pods, the port of probes and metrics to all. What the worker itself connects to
-    /// is not limited.
+    /// Only the operator and the job's own pods can reach the admin API. Probes and metrics are open to all, and outgoing
+    /// connections are not restricted.
     #[default]
     Restricted,
     /// No NetworkPolicy.
     Disabled,
 }
 
-/// Whether a PodDisruptionBudget stands over the workers.
+/// PodDisruptionBudget for the worker pods.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DisruptionBudgetSettings {
-    /// Whether there is one. It lets one worker go at a time, so a drain of a node is never blocked by a healthy job.
+    /// Whether to create one. It allows one worker to be unavailable, so a healthy job never blocks a node drain.
     #[serde(default = "enabled_default")]
     pub enabled: bool,
 }
 
-/// Objects for Prometheus.
+/// Prometheus monitoring.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
-#[serde(rename_all = "camelCase", from = "MonitoringFields")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Monitoring {
-    /// Whether a PodMonitor of the Prometheus operator is made.
+    /// Whether to create a PodMonitor. Requires the CRD of the Prometheus Operator.
+    #[serde(default)]
     pub pod_monitor: bool,
+
+    /// Additional labels for the PodMonitor. Prometheus often selects only those with a certain label, such as `release:
+    /// prometheus`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "labels_schema")]
+    pub pod_monitor_labels: BTreeMap<String, String>,
 }
 
 /// The pod's seccomp profile.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Seccomp {
-    /// A profile in the kubelet's seccomp folder on every node, such as one that allows io_uring: `profiles/tiderace-io-uring.json`. Where the
-    /// file is missing no worker starts.
+    /// Path of a profile in the kubelet's seccomp directory, such as `profiles/tiderace-io-uring.json`, which allows io_uring.
+    /// Workers cannot start on a node that lacks the file.
     #[schemars(length(min = 1, max = 253))]
     pub localhost_profile: String,
 }
 
 const CONFIG_KEYS_MAX: u32 = 64;
+const POD_TTL_SECONDS_DEFAULT: u32 = 600;
+static EMPTY: BTreeMap<String, String> = BTreeMap::new();
+
+fn annotations_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({
+        "type": "object", "maxProperties": 32, "additionalProperties": {"type": "string", "maxLength": 2048},
+    })
+}
+
+fn labels_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({
+        "type": "object", "maxProperties": 32, "additionalProperties": {"type": "string", "maxLength": 63},
+    })
+}
 
 fn config_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({
@@ -382,7 +544,7 @@ fn config_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     })
 }
 
-/// For a field whose default may change one day: an API server would write today's into every job, where it would stay.
+/// For a field whose default may change: the API server would store today's default in every job.
 fn without_default(schema: &mut schemars::Schema) {
     schema.remove("default");
 }
@@ -436,113 +598,4 @@ fn enabled_default() -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    fn job() -> Value {
-        json!({
-            "apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob",
-            "metadata": {"name": "orders"},
-            "spec": {"sql": {"inline": "SELECT 1"}, "resources": {"cpu": "4", "memory": "8Gi"}},
-        })
-    }
-
-    fn with(pointer: &str, value: Value) -> StreamingJob {
-        let mut job = job();
-        let (parent, key) = pointer.rsplit_once('/').unwrap();
-        job.pointer_mut(parent).unwrap()[key] = value;
-        serde_json::from_value(job).unwrap()
-    }
-
-    /// The messages of the rules that refuse `job`.
-    fn verdict(job: &StreamingJob) -> Vec<String> {
-        job.validate_cel().err().map(|e| e.into_vec().into_iter().map(|e| e.message).collect()).unwrap_or_default()
-    }
-
-    #[test]
-    fn a_good_job_passes_every_rule() {
-        assert_eq!(verdict(&serde_json::from_value(job()).unwrap()), Vec::<String>::new());
-        assert_eq!(verdict(&with("/metadata/name", json!("a".repeat(45)))), Vec::<String>::new());
-        assert_eq!(verdict(&with("/spec/resources/cpu", json!(256))), Vec::<String>::new());
-        assert_eq!(verdict(&with("/spec/sql", json!({"configMapKeyRef": {"name": "m", "key": "k"}}))), Vec::<String>::new());
-    }
-
-    #[test]
-    fn each_rule_refuses_what_it_is_for() {
-        for (pointer, value, message) in [
-            ("/metadata/name", json!("a".repeat(46)), "at most 45 characters"),
-            ("/metadata/name", json!("Orders"), "begin with a letter"),
-            ("/metadata/name", json!("1orders"), "begin with a letter"),
-            ("/metadata/name", json!("orders-"), "not end with '-'"),
-            ("/spec/sql", json!({}), "exactly one of"),
-            ("/spec/sql", json!({"inline": "SELECT 1", "configMapKeyRef": {"name": "m", "key": "k"}}), "exactly one of"),
-            ("/spec/resources/cpu", json!("257"), "more than maxParallelism"),
-            ("/spec/maxParallelism", json!(3), "more than maxParallelism"),
-            ("/spec/replicas", json!(257), "replicas may not be more than maxParallelism"),
-            ("/spec/replicas", json!(0), "`state: Suspended`"),
-            (
-                "/spec/restartPolicy",
-                json!({"initialBackoffSeconds": 9, "maxBackoffSeconds": 8}),
-                "may not be more than maxBackoffSeconds",
-            ),
-            ("/spec/sql", json!({"inline": "SELECT 1", "secretRefs": {"../a": {"name": "n", "key": "k"}}}), "secretRefs: a name"),
-        ] {
-            let messages = verdict(&with(pointer, value.clone()));
-            assert!(messages.len() == 1 && messages[0].contains(message), "{pointer} = {value}: {messages:?}");
-        }
-    }
-
-    #[test]
-    fn max_parallelism_can_not_change() {
-        let old = with("/spec/maxParallelism", json!(128));
-        let new = with("/spec/maxParallelism", json!(256));
-        assert!(old.validate_cel_update(&old).is_ok());
-        let errors = new.validate_cel_update(&old).unwrap_err().into_vec();
-        assert!(errors.len() == 1 && errors[0].message.contains("can't change"), "{errors:?}");
-    }
-
-    #[test]
-    fn storage_stays_where_it_is() {
-        let storage = |json: Value| with("/spec/storage", json);
-        let old = storage(json!({"size": "2Gi", "storageClassName": "fast"}));
-        for good in [
-            json!({"size": "2Gi", "storageClassName": "fast"}),
-            json!({"size": "2.5Gi", "storageClassName": "fast", "retention": "Delete"}),
-            json!({"size": "1Gi", "storageClassName": "fast"}),
-        ] {
-            assert!(storage(good.clone()).validate_cel_update(&old).is_ok(), "{good}");
-        }
-        for (new, message) in [
-            (storage(json!({"size": "2Gi", "storageClassName": "slow"})), "don't move between classes"),
-            (storage(json!({"size": "2Gi"})), "don't move between classes"),
-            (with("/spec/replicas", json!(1)), "can't be added or removed"),
-        ] {
-            let errors = new.validate_cel_update(&old).unwrap_err().into_vec();
-            assert!(errors.len() == 1 && errors[0].message.contains(message), "{message}: {errors:?}");
-        }
-        let errors = old.validate_cel_update(&with("/spec/replicas", json!(1))).unwrap_err().into_vec();
-        assert!(errors.len() == 1 && errors[0].message.contains("can't be added or removed"), "{errors:?}");
-    }
-
-    /// A status that an operator wrote is read again as it was, and one by a newer operator as far as it is known.
-    #[test]
-    fn a_status_of_a_newer_operator_is_read() {
-        let mut job = job();
-        job["status"] = json!({"phase": "Running", "epoch": 3, "tomorrow": {"a": 1}});
-        let job: StreamingJob = serde_json::from_value(job).unwrap();
-        assert_eq!(job.status.unwrap().epoch, 3);
-    }
-
-    #[test]
-    fn defaults_are_those_of_the_schema() {
-        let job: StreamingJob = serde_json::from_value(job()).unwrap();
-        assert_eq!((job.spec.state, job.spec.replicas), (DesiredState::Running, 1));
-        assert_eq!(job.spec.max_parallelism, 256);
-        let schema = serde_json::to_value(crate::definition::streaming_job()).unwrap();
-        let path = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/maxParallelism/default";
-        assert_eq!(schema.pointer(path), Some(&json!(256)));
-    }
-}
+mod tests;

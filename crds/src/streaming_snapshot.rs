@@ -1,6 +1,6 @@
-//! `StreamingSnapshot`: a picture of a job's state that outlives the job, `tiderace.dev/v1alpha1`.
+//! `StreamingSnapshot`: a copy of a job's state that outlives the job, `tiderace.dev/v1alpha1`.
 //!
-//! The kind has its place so that tools and access rules can be written for it. No snapshot can be taken yet, and every object says so in its conditions.
+//! The kind exists so that tools and RBAC rules can be written for it. Snapshots are not yet supported.
 #![allow(clippy::duplicated_attributes, reason = "each column is an attribute, and strings are columns of the same type")]
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::streaming_job::ObjectName;
 
-/// Which job a snapshot is of. It can't change.
+/// The job to take a snapshot of. Cannot be changed.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "tiderace.dev",
@@ -23,7 +23,7 @@ use crate::streaming_job::ObjectName;
     category = "streaming",
     status = "StreamingSnapshotStatus",
     selectable = ".spec.jobRef.name",
-    doc = "A snapshot of a streaming job's state. Snapshots are not yet available: each object says so in its conditions.",
+    doc = "A snapshot of a streaming job's state. Snapshots are not yet supported, which each object reports in its conditions.",
     printcolumn(name = "Job", type_ = "string", json_path = ".spec.jobRef.name"),
     printcolumn(name = "Complete", type_ = "string", json_path = ".status.conditions[?(@.type==\"Complete\")].status"),
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Complete\")].reason"),
@@ -31,21 +31,31 @@ use crate::streaming_job::ObjectName;
 )]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(validation = Rule::new("self == oldSelf").message("spec can't change: take another snapshot"))]
+#[non_exhaustive]
 pub struct StreamingSnapshotSpec {
-    /// The job, in the same namespace.
+    /// The StreamingJob, in the same namespace.
     pub job_ref: ObjectName,
 }
 
-/// What the operator says of a snapshot.
+impl StreamingSnapshotSpec {
+    /// A snapshot of the job with this name.
+    #[must_use]
+    pub fn new(job: impl Into<String>) -> Self {
+        Self { job_ref: ObjectName { name: job.into() } }
+    }
+}
+
+/// The observed state of the snapshot.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("default" = serde_json::json!({"observedGeneration": -1})))]
+#[non_exhaustive]
 pub struct StreamingSnapshotStatus {
-    /// The generation that the rest of the status speaks of.
+    /// The generation that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Complete; Stalled while nothing can be done.
+    /// Complete, and Stalled while the snapshot cannot be taken.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
