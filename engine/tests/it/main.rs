@@ -4,6 +4,7 @@
 mod aggregates;
 mod checkpoint_folders;
 mod clocks;
+mod constant_arguments;
 mod data;
 mod embed;
 mod explain;
