@@ -10,8 +10,8 @@ use tiderace_connect::format::columns::{FieldSet, Kind};
 use tiderace_connect::format::rejected;
 
 use super::ROWS;
+use super::offset::Table;
 use super::options::{Origin, Settings};
-use super::place::Table;
 use crate::message::Cell;
 use crate::values::append;
 

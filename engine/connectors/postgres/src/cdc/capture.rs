@@ -9,8 +9,8 @@ use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::SourceBatch;
 
+use super::offset::{LogPlace, Phase, Place};
 use super::options::{Settings, Start};
-use super::place::{LogPlace, Phase, Place};
 use super::{Shared, log, pgoutput, setup, snapshot};
 use crate::connection::{Connection, parsed};
 use crate::fault::{Fault, PgResult, Stop, TICK, pause};

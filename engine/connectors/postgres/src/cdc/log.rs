@@ -8,9 +8,9 @@ use tiderace_base::error::{Code, Diagnostic};
 
 use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
 use super::capture::Capture;
+use super::offset::{Phase, Place, Table, lsn_text};
 use super::options::Settings;
 use super::pgoutput::{Change, Message, Transaction, Tuple};
-use super::place::{Phase, Place, Table, lsn_text};
 use super::setup::{self, NEW_SNAPSHOT};
 use super::snapshot::ranges_of;
 use crate::connection::{Connection, Row, identifier};

@@ -3,9 +3,10 @@
 mod batch;
 mod capture;
 mod log;
+mod offset;
 mod options;
 mod pgoutput;
-mod place;
+
 mod setup;
 mod slot;
 mod snapshot;
@@ -25,9 +26,9 @@ use tiderace_connect::connect::{
 
 use crate::fault::{TICK, Waiting};
 use capture::{Capture, Delivery};
+use offset::{LogPlace, Phase, Place};
 pub use options::{RUNTIME_OPTIONS, is_upsert};
 use options::{Settings, Start};
-use place::{LogPlace, Phase, Place};
 
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "postgres-cdc",

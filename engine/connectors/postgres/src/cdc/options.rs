@@ -7,7 +7,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::OptionType::{self, Choice, Integer, Text};
 use tiderace_connect::connect::{OptionSpec, Options, TableSpec};
 
-use super::place::Table;
+use super::offset::Table;
 use crate::catalog::Attribute;
 use crate::server::{CONNECT_TIMEOUT, PORT, Server};
 use crate::tls::{MODES, Mode, Tls};

@@ -2,8 +2,8 @@
 
 use tiderace_base::error::{Code, Diagnostic};
 
+use super::offset::{Table, lsn_text};
 use super::options::{Settings, Start};
-use super::place::{Table, lsn_text};
 use super::slot::CREATED_HERE;
 use crate::catalog::{attributes, find};
 use crate::connection::{Connection, identifier, list, literal, parsed};

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::batch::{BATCH_BYTES_MAX, BATCH_ROWS, Batch};
 use super::capture::Capture;
+use super::offset::{KeyRange, Phase, Place, Table, Visibility};
 use super::options::Start;
-use super::place::{KeyRange, Phase, Place, Table, Visibility};
 use crate::catalog::Attribute;
 use crate::connection::{Connection, identifier, list, literal, parsed};
 use crate::fault::{Fault, PgResult};

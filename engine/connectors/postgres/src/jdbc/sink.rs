@@ -208,6 +208,10 @@ impl JdbcSink {
 }
 
 impl Sink for JdbcSink {
+    fn stores_by_key(&self) -> bool {
+        true
+    }
+
     fn accepts(&self, mode: ChangelogMode) -> bool {
         mode == ChangelogMode::Append || mode == ChangelogMode::Upsert && !self.settings.key.is_empty()
     }
