@@ -11,7 +11,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper::{StatusCode, header};
 use hyper_util::rt::TokioIo;
 use tiderace_protocol::{LinkError, Receiver};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -104,7 +104,8 @@ impl Link {
             sleep(self.context.timeout).await;
         };
         tokio::select! {
-            error = self.read(BufReader::with_capacity(BUFFER_BYTES, Cursor::new(parts.read_buf).chain(reader))) => Err(error),
+            // TLS already buffers what it has decrypted.
+            error = self.read(Cursor::new(parts.read_buf).chain(reader)) => Err(error),
             result = write => result,
             () = deadline => Ok(()),
         }

@@ -43,6 +43,27 @@ impl Graph {
         sinks
     }
 
+    /// Lets the sources find each other ([`crate::connect::Source::link`]); returns their warnings.
+    #[must_use]
+    pub fn link_sources(&self) -> Vec<Diagnostic> {
+        let sources: Vec<_> = self.sources().map(|(_, source)| &**source).collect();
+        let sinks: Vec<_> = self.sinks().into_iter().map(|(name, _)| name.split('#').next().unwrap_or(name)).collect();
+        sources.iter().flat_map(|source| source.link(&sources, &sinks)).collect()
+    }
+
+    /// The indexes of the source nodes of each [lockstep group](crate::connect::Source::lockstep_group).
+    pub(crate) fn lockstep_groups(&self) -> Vec<Vec<usize>> {
+        let mut groups = std::collections::BTreeMap::<usize, Vec<usize>>::new();
+        for (at, node) in self.nodes.iter().enumerate() {
+            if let Role::Source(spec) = &node.role
+                && let Some(group) = spec.source.lockstep_group()
+            {
+                groups.entry(group).or_default().push(at);
+            }
+        }
+        groups.into_values().collect()
+    }
+
     /// Refuses a job with a source or sink that cannot run on several workers.
     pub fn check_workers(&self) -> Result<()> {
         let sources = self.sources().filter(|(_, source)| !source.supports_workers()).map(|(name, _)| ("source", name));

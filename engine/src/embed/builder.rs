@@ -256,6 +256,6 @@ fn shift_to_user_sql(errors: Diagnostics, made: usize) -> Diagnostics {
 
 /// The error for requesting a checkpoint from a pipeline without a checkpoint directory.
 pub(super) fn no_checkpoint_directory() -> Diagnostic {
-    Diagnostic::new(Code::InvalidConfig, "the pipeline keeps no checkpoints")
-        .hint("name a directory: builder(…).checkpoints(directory)")
+    Diagnostic::new(Code::InvalidConfig, "the pipeline has no checkpoint directory")
+        .hint("set one: builder(…).checkpoints(directory)")
 }

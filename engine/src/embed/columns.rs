@@ -20,11 +20,11 @@ pub(super) fn fit(table: &str, columns: &SchemaRef, rows: &RecordBatch) -> Resul
     for column in columns.fields() {
         let Some((_, found)) = given.fields().find(column.name()) else {
             return refuse(format!("table `{table}`: the rows have no column `{}`", column.name()))
-                .map_err(|e| e.hint(format!("the table has the columns {}, and the rows {}", names(columns), names(given))));
+                .map_err(|e| e.hint(format!("the table has columns {}; the rows have {}", names(columns), names(given))));
         };
         if !may_be(found.data_type(), column.data_type()) {
             return refuse(format!(
-                "table `{table}`: column `{}` is {}, and the rows have {} ({})",
+                "table `{table}`: column `{}` is {}, but the rows have {} ({})",
                 column.name(),
                 data_type_name(column.data_type()),
                 data_type_name(found.data_type()),
@@ -35,12 +35,12 @@ pub(super) fn fit(table: &str, columns: &SchemaRef, rows: &RecordBatch) -> Resul
             && let Some(nulls) = rows.column_by_name(column.name()).and_then(arrow::array::Array::logical_nulls)
             && let Some(row) = (0..nulls.len()).find(|row| nulls.is_null(*row))
         {
-            return refuse(format!("table `{table}`: column `{}` is NOT NULL, and row {row} has no value", column.name()));
+            return refuse(format!("table `{table}`: column `{}` is NOT NULL, but row {row} has no value", column.name()));
         }
     }
     if let Some(extra) = given.fields().iter().find(|field| columns.fields().find(field.name()).is_none()) {
-        return refuse(format!("table `{table}`: the rows have a column `{}`, and the table has none", extra.name()))
-            .map_err(|e| e.hint(format!("the table has the columns {}", names(columns))));
+        return refuse(format!("table `{table}`: the rows have a column `{}` that the table lacks", extra.name()))
+            .map_err(|e| e.hint(format!("the table has columns {}", names(columns))));
     }
     project(rows, columns)
 }
@@ -65,7 +65,7 @@ pub(super) fn from_serde<T: Serialize>(table: &str, columns: &SchemaRef, rows: &
         let why = text.strip_prefix("Json error: ").unwrap_or(&text);
         let columns: Vec<String> =
             columns.fields().iter().map(|f| format!("{} {}", f.name(), data_type_name(f.data_type()))).collect();
-        Diagnostic::new(Code::UnsupportedSchema, format!("table `{table}`: the values don't fit: {why}"))
+        Diagnostic::new(Code::UnsupportedSchema, format!("table `{table}`: cannot convert the values: {why}"))
             .hint(format!("the table has {}", columns.join(", ")))
     };
     let mut decoder = ReaderBuilder::new(columns.clone()).with_strict_mode(true).build_decoder().map_err(refused)?;
@@ -91,7 +91,8 @@ pub fn to_serde<T: DeserializeOwned>(rows: &RecordBatch) -> Result<Vec<T>> {
     if rows.num_rows() == 0 {
         return Ok(Vec::new());
     }
-    let refused = |why: String| Diagnostic::new(Code::UnsupportedSchema, format!("the rows don't fit the type asked for: {why}"));
+    let refused =
+        |why: String| Diagnostic::new(Code::UnsupportedSchema, format!("cannot convert the rows to the requested type: {why}"));
     let mut writer =
         arrow::json::WriterBuilder::new().with_explicit_nulls(true).build::<_, arrow::json::writer::JsonArray>(Vec::new());
     writer.write(rows).and_then(|()| writer.finish()).map_err(|e| refused(e.to_string()))?;

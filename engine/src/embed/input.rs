@@ -43,6 +43,8 @@ pub(super) struct Feed {
     pub(super) queue: Queue<FeedItem>,
     /// Rows that were put into the queue in this run.
     pub(super) pushed: AtomicU64,
+    /// Reports of event time that were put into the queue in this run.
+    pub(super) time_reports: AtomicU64,
     pub(super) has_watermark: AtomicBool,
     /// Fires when everything has been read and no more rows will arrive.
     pub(super) end: End,
@@ -144,7 +146,7 @@ pub enum TryPushError {
 impl std::fmt::Display for TryPushError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Full(_) => f.write_str("the input is full: try again when the job has read some"),
+            Self::Full(_) => f.write_str("the input buffer is full; retry when the job has read some rows"),
             Self::Refused(why) => why.fmt(f),
         }
     }
@@ -263,7 +265,7 @@ impl Input {
 
     fn say(&self, time: EventTime) -> Result<()> {
         if !self.feed.has_watermark.load(Ordering::Relaxed) {
-            let message = format!("table `{}` has no WATERMARK, so there is no event time to speak of", self.feed.table);
+            let message = format!("table `{}` has no WATERMARK, so it has no event time", self.feed.table);
             return Err(Diagnostic::new(Code::NoTimeAttribute, message)
                 .hint("declare one: WATERMARK FOR column AS column - INTERVAL '5' SECOND"));
         }
@@ -311,7 +313,7 @@ pub(super) fn read_position<P: DeserializeOwned>(table: &str, start: Start) -> R
     };
     let text = value.to_string();
     serde_json::from_value(value).map(Some).map_err(|e| {
-        let message = format!("table `{table}`: the position {text} in the checkpoint is not of the type asked for: {e}");
+        let message = format!("table `{table}`: cannot convert the stored position {text} to the requested type: {e}");
         Diagnostic::new(Code::InvalidArgument, message)
     })
 }
@@ -322,14 +324,17 @@ impl Feed {
         let rows = columns::fit(&self.table, &self.columns, &batch.rows)?;
         let weights = self.weights_of(&rows, batch.weights)?;
         let refuse = |why: String| {
-            let message = format!("table `{}`: a position can't be kept: {why}", self.table);
+            let message = format!("table `{}`: cannot store the position: {why}", self.table);
             Err(Diagnostic::new(Code::InvalidArgument, message))
         };
         let at = match batch.at {
             Some(Ok(at)) => {
                 let bytes = at.to_string().len();
                 if bytes > InputBatch::POSITION_BYTES_MAX {
-                    return refuse(format!("it has {bytes} bytes, and {} is the most", InputBatch::POSITION_BYTES_MAX));
+                    return refuse(format!(
+                        "it has {bytes} bytes, which exceeds the limit of {}",
+                        InputBatch::POSITION_BYTES_MAX
+                    ));
                 }
                 Some(at)
             }
@@ -344,14 +349,15 @@ impl Feed {
         let Some(weights) = weights else { return Ok(Weights::Ones(rows.num_rows())) };
         let refuse = |why: String| Err(Diagnostic::new(Code::InvalidArgument, format!("table `{}`: {why}", self.table)));
         if weights.len() != rows.num_rows() {
-            return refuse(format!("{} rows have {} weights", rows.num_rows(), weights.len()));
+            return refuse(format!("got {} rows but {} weights", rows.num_rows(), weights.len()));
         }
         if let Some(row) = weights.iter().position(|weight| *weight == 0) {
-            return refuse(format!("row {row} has the weight 0: leave it out"));
+            return refuse(format!("row {row} has weight 0; omit it"));
         }
         if !self.is_changelog && weights.iter().any(|weight| *weight < 0) {
-            return refuse("rows are retracted, and the table only takes new ones".to_owned())
-                .map_err(|e| e.hint(format!("name it when you build the pipeline: .changelog(\"{}\")", self.table)));
+            return refuse("cannot retract rows, because the table is append-only".to_owned()).map_err(|e| {
+                e.hint(format!("declare it as a changelog when you build the pipeline: .changelog(\"{}\")", self.table))
+            });
         }
         Ok(Weights::from_vec(weights))
     }
@@ -365,9 +371,10 @@ impl Feed {
         if !waiting.has_capacity(bytes_max) {
             return Ok(OfferOutcome::Full(fed));
         }
-        if let FeedItem::Rows(rows, _) = &fed {
-            self.pushed.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
-        }
+        match &fed {
+            FeedItem::Rows(rows, _) => self.pushed.fetch_add(rows.num_rows() as u64, Ordering::Relaxed),
+            FeedItem::Time(_) => self.time_reports.fetch_add(1, Ordering::Relaxed),
+        };
         waiting.put(fed, bytes);
         self.queue.tell(waiting);
         Ok(OfferOutcome::Taken)
@@ -395,8 +402,8 @@ impl Feed {
     /// The error explaining why rows are no longer accepted.
     fn over(&self) -> Diagnostic {
         self.life.failure().unwrap_or_else(|| {
-            Diagnostic::new(Code::InputClosed, format!("table `{}` takes no more rows: its input was closed, or the job has ended", self.table))
-                .hint("push before close(), finish() and stop(); a job whose checkpoint says that its input has ended takes no more either")
+            Diagnostic::new(Code::InputClosed, format!("table `{}` accepts no more rows: its input was closed, or the job has ended", self.table))
+                .hint("push before close(), finish() and stop(); a job that resumes from a checkpoint of finished input accepts no rows either")
         })
     }
 }

@@ -107,9 +107,9 @@ impl Outlet {
         let since = Instant::now();
         while !is_ready(&waiting) && !waiting.is_abandoned && !self.life.is_aborted() {
             if !self.is_taken.load(Ordering::Acquire) && since.elapsed() > SUBSCRIBER_TIMEOUT {
-                let message = format!("nobody reads the changes of `{}`, and the job can't go on without", self.name);
+                let message = format!("the job is blocked, because nothing reads the changes of `{}`", self.name);
                 return Err(Diagnostic::new(Code::SinkUnavailable, message).hint(format!(
-                    "call subscribe(\"{}\") behind start(), and drop the subscription if you don't want them; or keep the result as a MATERIALIZED VIEW",
+                    "call subscribe(\"{}\") after start(), and drop the subscription if you don't want them; or keep the result as a MATERIALIZED VIEW",
                     self.name
                 )));
             }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tiderace_storage::{PressureOptions, PressureWorker};
 
 use super::builder::{PipelineBuilder, no_checkpoint_directory};
-use super::input::{Input, Start, read_position};
+use super::input::{Feed, Input, Start, read_position};
 use super::subscription::Subscription;
 use super::tables::Tables;
 use crate::connect::Position;
@@ -131,8 +131,8 @@ impl Pipeline {
     pub fn subscribe(&self, output: &str) -> Result<Subscription> {
         let outlet = self.tables.outlet(output)?;
         if !outlet.subscribe() {
-            return Err(Diagnostic::new(Code::OutputTaken, format!("`{}` has a subscription already", outlet.name))
-                .hint("share that one, or SELECT the same once more in the SQL"));
+            return Err(Diagnostic::new(Code::OutputTaken, format!("`{}` already has a subscription", outlet.name))
+                .hint("share that subscription, or repeat the SELECT in the SQL"));
         }
         Ok(Subscription::new(outlet))
     }
@@ -160,7 +160,7 @@ impl Pipeline {
                 if names.is_empty() {
                     "the job has none: CREATE MATERIALIZED VIEW … AS SELECT … keeps a result".to_owned()
                 } else {
-                    format!("there is: {names}")
+                    format!("available: {names}")
                 },
             ));
         };
@@ -181,23 +181,28 @@ impl Pipeline {
         on_own_thread(|| query.run(self.patience))
     }
 
-    /// Waits until everything pushed before the call has been processed: its changes are in the subscriptions and views.
+    /// Waits until all rows and watermarks pushed before the call have been processed: its changes are in the subscriptions and views.
     ///
     /// # Errors
     /// When the job has failed, or doesn't catch up within [`patience`](PipelineBuilder::patience).
     pub fn flush(&self) -> Result<()> {
-        let pushed: Vec<_> = self.tables.feeds().into_iter().map(|feed| (feed.pushed.load(Ordering::Relaxed), feed)).collect();
+        // Each core that doesn't read a table reports once that it is idle.
+        let other_cores = self.job.progress().cores.len() as u64 - 1;
+        let counts = |feed: &Feed| (feed.pushed.load(Ordering::Relaxed), feed.time_reports.load(Ordering::Relaxed) + other_cores);
+        let pushed: Vec<_> = self.tables.feeds().into_iter().map(|feed| (counts(&feed), feed)).collect();
         let deadline = Instant::now() + self.patience;
         let mut epoch = Epoch(0);
-        for (rows, feed) in pushed {
-            self.wait_for(deadline, "take in what was pushed", || {
+        for ((rows, time_reports), feed) in pushed {
+            self.wait_for(deadline, "read the pushed rows", || {
+                // Read before the epoch, which then includes them.
+                let has_times = self.job.time_reports(&feed.table).is_none_or(|taken| taken >= time_reports);
                 let (taken, last) = self.job.taken_in(&feed.table);
                 epoch = epoch.max(last);
-                taken >= rows
+                has_times && taken >= rows
             })?;
         }
         let outlets = self.tables.outlets();
-        self.wait_for(deadline, "come through with what was pushed", || {
+        self.wait_for(deadline, "process the pushed rows", || {
             self.job.has_come_to(epoch) && outlets.iter().all(|outlet| outlet.has_reached(epoch))
         })
     }
@@ -208,7 +213,7 @@ impl Pipeline {
     /// meanwhile.
     ///
     /// # Errors
-    /// When the pipeline keeps no checkpoints, the job has failed, or no checkpoint completes within
+    /// When the pipeline has no checkpoint directory, the job has failed, or no checkpoint completes within
     /// [`patience`](PipelineBuilder::patience).
     pub fn checkpoint(&self) -> Result<()> {
         let Some(checkpoints) = &self.checkpoints else { return Err(no_checkpoint_directory()) };
@@ -251,7 +256,7 @@ impl Pipeline {
     /// [`Input::resumed_from`] would return after a crash right now.
     ///
     /// # Errors
-    /// When the pipeline keeps no checkpoints, they can't be read, or the position can't be deserialized as `P`.
+    /// When the pipeline has no checkpoint directory, they can't be read, or the position can't be deserialized as `P`.
     pub fn committed<P: DeserializeOwned>(&self, table: &str) -> Result<Option<P>> {
         let Some(checkpoints) = &self.checkpoints else { return Err(no_checkpoint_directory()) };
         let feed = self.tables.feed(table)?;
@@ -367,7 +372,7 @@ impl Pipeline {
                 if is_so() {
                     return Ok(());
                 }
-                return Err(Diagnostic::new(Code::SourceUnavailable, format!("the pipeline was ended before it could {what}")));
+                return Err(Diagnostic::new(Code::SourceUnavailable, format!("the pipeline ended before it could {what}")));
             }
             if Instant::now() >= deadline {
                 let full = self.tables.outlets().into_iter().find(|outlet| outlet.is_full());
@@ -375,7 +380,7 @@ impl Pipeline {
                 let error = Diagnostic::new(Code::SourceUnavailable, message);
                 return Err(match full {
                     Some(full) => {
-                        error.hint(format!("it waits for its reader: read the subscription to `{}`, or drop it", full.name))
+                        error.hint(format!("it is waiting for a reader: read the subscription to `{}`, or drop it", full.name))
                     }
                     None => error.hint("it may be behind: try again, or give it more cores"),
                 });
@@ -397,7 +402,7 @@ pub(super) fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) ->
     thread::scope(|scope| {
         match thread::Builder::new().name("pipeline".to_owned()).stack_size(STACK_BYTES).spawn_scoped(scope, work) {
             Ok(thread) => thread.join().unwrap_or_else(|panic| Err(panicked(&*panic))),
-            Err(error) => Err(Diagnostic::new(Code::Internal, format!("no thread can be started: {error}"))),
+            Err(error) => Err(Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}"))),
         }
     })
 }

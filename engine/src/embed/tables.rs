@@ -42,7 +42,7 @@ fn find<T: Clone>(map: &BTreeMap<String, T>, name: &str) -> Option<T> {
 fn unknown<T>(what: &str, name: &str, map: &BTreeMap<String, T>) -> Diagnostic {
     let error = Diagnostic::new(Code::UnknownTable, format!("the job has no {what} `{name}`"));
     let names = map.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-    if names.is_empty() { error } else { error.hint(format!("there is: {names}")) }
+    if names.is_empty() { error } else { error.hint(format!("available: {names}")) }
 }
 
 impl Tables {
@@ -98,7 +98,7 @@ impl Tables {
         let first = lock(&self.results).get("result1").cloned();
         first.ok_or_else(|| {
             Diagnostic::new(Code::UnknownTable, "the job has no bare SELECT")
-                .hint("subscribe to a table in memory that it writes")
+                .hint("subscribe to a 'memory' table that the job writes")
         })
     }
 
@@ -139,6 +139,7 @@ impl Program for Tables {
                 bytes_max: self.input_bytes,
                 queue: Queue::default(),
                 pushed: 0.into(),
+                time_reports: 0.into(),
                 has_watermark: AtomicBool::new(false),
                 end: End::default(),
                 start: OnceLock::new(),

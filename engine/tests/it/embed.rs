@@ -124,13 +124,13 @@ fn batches_are_taken_by_name_and_refused_with_both_types() {
     let small: ArrayRef = Arc::new(Int32Array::from(vec![1]));
     let none: ArrayRef = Arc::new(Int64Array::from(vec![None]));
     let text = refused(&[("id", &small), ("name", &names), ("at", &times)]);
-    assert!(text.contains("column `id` is BIGINT, and the rows have INT"), "{text}");
+    assert!(text.contains("column `id` is BIGINT, but the rows have INT"), "{text}");
     let text = refused(&[("id", &ids), ("nam", &names), ("at", &times)]);
     assert!(text.contains("no column `name`") && text.contains("id, nam, at"), "{text}");
     let text = refused(&[("id", &ids), ("name", &names), ("at", &times), ("more", &ids)]);
     assert!(text.contains("have a column `more`"), "{text}");
     let text = refused(&[("id", &none), ("name", &names), ("at", &times)]);
-    assert!(text.contains("`id` is NOT NULL, and row 0"), "{text}");
+    assert!(text.contains("`id` is NOT NULL, but row 0"), "{text}");
     let text = t.push_rows(&[BTreeMap::from([("id", "x")])]).unwrap_err().to_string();
     assert!(text.contains("table `t`") && text.contains("id BIGINT"), "{text}");
     let text = t.push_rows(&[BTreeMap::from([("id", 1), ("typo", 2)])]).unwrap_err().to_string();
@@ -144,9 +144,9 @@ fn names_that_are_not_there_are_told_with_those_that_are() {
     let pipeline =
         start("CREATE TABLE out (n BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT amount FROM orders", 1);
     let error = pipeline.input("order").unwrap_err();
-    assert!(error.code == Code::UnknownTable && error.to_string().contains("there is: orders"), "{error}");
+    assert!(error.code == Code::UnknownTable && error.to_string().contains("registered names: orders"), "{error}");
     let error = pipeline.subscribe("result1").unwrap_err();
-    assert!(error.code == Code::UnknownTable && error.to_string().contains("there is: out"), "{error}");
+    assert!(error.code == Code::UnknownTable && error.to_string().contains("registered names: out"), "{error}");
     assert_eq!(pipeline.results().unwrap_err().code, Code::UnknownTable);
     let _first = pipeline.subscribe("out").unwrap();
     assert_eq!(pipeline.subscribe("out").unwrap_err().code, Code::OutputTaken);

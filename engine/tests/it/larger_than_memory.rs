@@ -134,7 +134,7 @@ fn a_directory_that_is_in_use_or_somebody_elses_is_refused() {
     std::fs::write(folder.join("thesis.txt"), "years of work").unwrap();
     let run = || run_with(&tables, vec![cut(&tables[0], &mut Rng::new(20))], sql, 20, options(1, Some(directory.path())));
     let error = run().unwrap_err();
-    assert!(error.contains("TR-4001") && error.contains("that no job put there"), "{error}");
+    assert!(error.contains("TR-4001") && error.contains("unrelated files"), "{error}");
     assert!(folder.join("thesis.txt").exists());
     std::fs::remove_dir_all(&folder).unwrap();
     let device = tiderace_storage::FileDevice::open(&folder).unwrap();

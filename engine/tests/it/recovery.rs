@@ -288,7 +288,7 @@ fn a_checkpoint_is_only_taken_up_by_the_job_that_made_it() {
     // A folder that is not the job's.
     let foreign = CheckpointOptions { directory: folder.path().join("in"), ..of };
     let (code, message) = refused(&sql, 1, foreign);
-    assert!(code == Code::CheckpointFailed && message.contains("no job put there"), "{message}");
+    assert!(code == Code::CheckpointFailed && message.contains("unrelated files"), "{message}");
 }
 
 #[test]

@@ -118,10 +118,13 @@ impl Catalog {
             let refuse = |role: &str, how: &str| Err(mismatch(&format!("the table '{role}' of `{}` {how}", state.name)));
             for old in &stored.tables {
                 let Some(new) = declared.iter().find(|new| new.role == old.role) else {
-                    return refuse(&old.role, "is unknown to this build");
+                    return refuse(&old.role, "is unknown to this version of Tiderace");
                 };
                 if old.form() != new.form() {
-                    return refuse(&old.role, &format!("has {}, and this build reads {}", old.form(), new.form()));
+                    return refuse(
+                        &old.role,
+                        &format!("has {}, but this version of Tiderace expects {}", old.form(), new.form()),
+                    );
                 }
                 if old.ids.start != new.ids.start {
                     moves.extend(within(&present, &old.ids).map(|id| (TableId(id), TableId(id - old.ids.start + new.ids.start))));
@@ -132,7 +135,7 @@ impl Catalog {
             }
             let planned = entry.as_ref().and_then(|entry| entry.columns.as_ref());
             if let Some(how) = stored.columns.as_ref().zip(planned).and_then(|(old, new)| old.difference(new)) {
-                return Err(mismatch(&format!("the state of `{}` has other columns than this plan: {how}", state.name)));
+                return Err(mismatch(&format!("the state of `{}` has different columns in this plan: {how}", state.name)));
             }
         }
         for (spare, (from, _)) in (SPARE_IDS..).zip(&moves) {
@@ -166,30 +169,30 @@ impl Catalog {
 
     /// Pairs the nodes of another plan with those of the current plan.
     fn by_uid(&self, graph: &Graph, saved: Vec<NodeState>, present: &BTreeSet<u64>) -> Result<Vec<NodeState>> {
-        let other = |because: &str| mismatch(&format!("the checkpoint is of a job with another plan: {because}"));
+        let other = |because: &str| mismatch(&format!("the checkpoint was written by a job with a different plan: {because}"));
         let tables = saved.iter().filter_map(|state| state.catalog.as_ref()).flat_map(|entry| &entry.tables);
         let declared: usize = tables.map(|table| within(present, &table.ids).count()).sum();
         if declared < present.len() || saved.iter().any(|state| state.catalog.is_none() && !state.numbers.is_empty()) {
-            return Err(other("it has state that is known by its place alone"));
+            return Err(other("its state is identified only by position in the plan"));
         }
         let mut by_uid = HashMap::new();
         for state in saved {
             if let Some(uid) = state.catalog.as_ref().map(|entry| entry.uid.clone())
                 && let Some(twin) = by_uid.insert(uid, state)
             {
-                return Err(other(&format!("its `{}` can't be told from another node", twin.name)));
+                return Err(other(&format!("its node `{}` matches more than one node of this plan", twin.name)));
             }
         }
         let mut paired: Vec<NodeState> = Vec::with_capacity(graph.nodes.len());
         for (node, entry) in graph.nodes.iter().zip(&self.entries) {
             paired.push(match entry {
-                Some(entry) => by_uid.remove(&entry.uid).ok_or_else(|| other(&format!("it has nothing for `{}`", node.name)))?,
+                Some(entry) => by_uid.remove(&entry.uid).ok_or_else(|| other(&format!("it has no state for `{}`", node.name)))?,
                 // Its watermark comes with the first mark.
                 None => NodeState::default(),
             });
         }
         match by_uid.values().map(|state| &state.name).min() {
-            Some(name) => Err(other(&format!("nothing takes the place of its `{name}`"))),
+            Some(name) => Err(other(&format!("no node of this plan matches its `{name}`"))),
             None => Ok(paired),
         }
     }
@@ -201,7 +204,7 @@ fn within(present: &BTreeSet<u64>, ids: &Range<u64>) -> impl Iterator<Item = u64
 
 fn mismatch(message: &str) -> Diagnostic {
     Diagnostic::new(Code::CheckpointMismatch, message)
-        .hint("the job may have had other hints (STATE_TTL, LOOKUP, BROADCAST) or another build of Tiderace: go on with those, or begin anew with another directory")
+        .hint("resume with the original hints (STATE_TTL, LOOKUP, BROADCAST) and version of Tiderace. A new checkpoint directory starts the job without its state")
 }
 
 /// Copies a table and drops it, so that the next checkpoint sees both as changes. Temporarily doubles the table's memory.

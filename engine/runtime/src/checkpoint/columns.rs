@@ -67,7 +67,7 @@ impl OperatorColumns {
         let of_input = |(number, (old, new)): (usize, (&InputColumns, &InputColumns))| {
             let has_other_key = old.key.is_some() && new.key.is_some() && old.key != new.key;
             difference(&format!("input {number}"), &old.columns, &new.columns)
-                .or_else(|| has_other_key.then(|| format!("its input {number} had another key")))
+                .or_else(|| has_other_key.then(|| format!("its input {number} had a different key")))
         };
         difference("output", &self.output, &planned.output)
             .or_else(|| (1..).zip(self.inputs.iter().zip(&planned.inputs)).find_map(of_input))

@@ -11,10 +11,11 @@ use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, State};
 
 use super::Directory;
 use super::directory::table_folder;
-use super::manifest::CoreNote;
+use super::manifest::{CoreNote, fingerprint};
 use super::revisions::{Revisions, table_of};
 use crate::cluster::Seat;
 use crate::connect::{JobRun, Position, RunCheckpoints, SinkRef, SourceRef};
+use crate::cores::undo::UndoLog;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
@@ -87,6 +88,13 @@ impl SinkShare {
     /// Whether its rows become visible with checkpoints.
     pub(crate) fn is_committed(&self) -> bool {
         self.coordinator.committed.get().is_some_and(|committed| committed[self.sink])
+    }
+
+    /// The undo log of its writer.
+    pub(crate) fn undo_log(&self) -> UndoLog {
+        let Coordinator { directory, sinks, .. } = &*self.coordinator;
+        let writer = format!("{}-{}", fingerprint(&sinks[self.sink].0), self.core);
+        UndoLog::new(directory.path().join("undo"), writer, directory.run, self.coordinator.complete())
     }
 
     /// The sink's part of checkpoint `version` is durable.
@@ -274,10 +282,22 @@ impl Coordinator {
     /// Has the sinks publish this worker's pieces of the stored checkpoint.
     pub(crate) fn publish(&self) -> Result<()> {
         let Some(version) = self.collected().stored.as_ref().map(|stored| stored.version) else { return Ok(()) };
+        let is_consistent = {
+            let collected = self.collected();
+            self.followers.iter().zip(&collected.positions).all(|((_, source), positions)| source.is_consistent(positions))
+        };
+        let mut is_complete = true;
         for ((name, table), pieces) in self.tables.iter().zip(self.pieces_by_table()?) {
-            table.commit_version(version, &pieces).map_err(|failure| at_node(failure, "sink", name))?;
+            let named = |failure| at_node(failure, "sink", name);
+            if is_consistent || !table.holds_back(&pieces).map_err(named)? {
+                table.commit_version(version, &pieces).map_err(named)?;
+            } else if let Some(sink) = self.sinks.iter().position(|(of, _)| of == name) {
+                // No writer has prepared the next checkpoint yet, so these come first in it.
+                self.collected().pieces.insert(sink, pieces);
+                is_complete = false;
+            }
         }
-        self.directory.mark_published(version)
+        if is_complete { self.directory.mark_published(version) } else { Ok(()) }
     }
 
     /// All workers have published the stored checkpoint: earlier input and files are no longer needed.
@@ -320,7 +340,9 @@ impl Coordinator {
                     self.directory.path().display(),
                     table_of(node)
                 );
-                return Err(Diagnostic::new(Code::CheckpointMismatch, message).hint("resume with the job as it was"));
+                return Err(
+                    Diagnostic::new(Code::CheckpointMismatch, message).hint("resume with the job's original SQL and settings")
+                );
             };
             by_table[table].extend_from_slice(pieces);
         }

@@ -229,7 +229,7 @@ impl CoreCheckpoints {
         let base = self.base.filter(|_| !wants_whole);
         let kind = shard
             .begin_capture(self.version, base)
-            .map_err(|e| Diagnostic::new(Code::Internal, format!("a checkpoint can't be cut: {e}")))?;
+            .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot take a checkpoint: {e}")))?;
         self.waiting.push_back(ToWriter::Begin(self.version, kind));
         self.cut = Some(Box::new(Cut { note, time_us, ending, is_large }));
         self.has_cut_last = ending.is_some();
@@ -319,7 +319,7 @@ impl Writer {
         let failed = |e: CheckpointError| failed(&folder, &e);
         while let Some(first) = self.captured.next(control) {
             let ToWriter::Begin(version, kind) = first else {
-                return Err(Diagnostic::new(Code::Internal, "a block of a checkpoint that was not begun"));
+                return Err(Diagnostic::new(Code::Internal, "received a block outside a checkpoint"));
             };
             control.checkpoints.add(0);
             let mut writer = self.checkpoints.begin(version, self.vnodes).map_err(failed)?;
@@ -328,7 +328,9 @@ impl Writer {
                 match self.captured.next(control) {
                     Some(ToWriter::Block(block)) => writer.push(&block).map_err(failed)?,
                     Some(ToWriter::End(cut)) => break cut,
-                    Some(ToWriter::Begin(..)) => return Err(Diagnostic::new(Code::Internal, "a checkpoint in another one")),
+                    Some(ToWriter::Begin(..)) => {
+                        return Err(Diagnostic::new(Code::Internal, "a checkpoint began before the previous one ended"));
+                    }
                     None => return Ok(()),
                 }
             };
@@ -337,7 +339,7 @@ impl Writer {
             let is_damaged = match compacted {
                 Ok(()) => false,
                 Err(error @ CheckpointError::Damaged { .. }) => {
-                    tracing::warn!(folder = %folder.display(), %error, "the next checkpoint replaces what can't be read");
+                    tracing::warn!(folder = %folder.display(), %error, "the next checkpoint will replace the unreadable data");
                     true
                 }
                 Err(error) => return Err(failed(error)),
@@ -374,7 +376,7 @@ fn next_of(blocks: &Receiver<ToWriter>, control: &Control) -> Option<ToWriter> {
 
 fn failed(folder: &Path, error: &CheckpointError) -> Diagnostic {
     match error {
-        CheckpointError::NoSuchVersion { version } => damaged(folder, &format!("manifest-{version:020}"), "it is not there"),
+        CheckpointError::NoSuchVersion { version } => damaged(folder, &format!("manifest-{version:020}"), "the file is missing"),
         CheckpointError::Damaged { .. } | CheckpointError::Device(DeviceError::NotFound { .. }) => {
             damaged(folder, "", error.to_string().as_str())
         }

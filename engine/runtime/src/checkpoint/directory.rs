@@ -120,12 +120,11 @@ impl Directory {
             .open(path.join(LOCK_FILE))
             .map_err(|e| unusable(&path, &e))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|e| match e {
-            rustix::io::Errno::WOULDBLOCK => {
-                unusable(&path, &"another process uses it").hint("a job runs once at a time: end the other one first")
-            }
+            rustix::io::Errno::WOULDBLOCK => unusable(&path, &"the directory is in use by another process")
+                .hint("stop the other process first: only one can run a job at a time"),
             rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOLCK => {
-                unusable(&path, &format!("its file system can't lock files: {e}"))
-                    .hint("name a directory on a file system with locks: without them two processes could run the same job")
+                unusable(&path, &format!("the file system does not support file locks: {e}"))
+                    .hint("use a file system that supports locks; without them, two processes could run the same job")
             }
             e => unusable(&path, &e),
         })?;
@@ -214,7 +213,7 @@ impl Directory {
         };
         let bytes = block_on(self.store.read(&file, FILE_BYTES_MAX)).map_err(|e| match e {
             CheckpointStoreError::NotFound { .. } if self.placement.workers > 1 => lost(),
-            CheckpointStoreError::NotFound { .. } => damaged(&self.path, file.as_str(), "it is not there"),
+            CheckpointStoreError::NotFound { .. } => damaged(&self.path, file.as_str(), "the file is missing"),
             e => failed(&self.path, &e),
         })?;
         let note = decode(&bytes).map_err(|because| damaged(&self.path, file.as_str(), &because))?;
@@ -241,7 +240,7 @@ impl Directory {
             let length = |node: &&NodeNote| encode(node, Form::Dense).map_or(0, |bytes| bytes.len());
             let longest = note.nodes.iter().max_by_key(length);
             longest.map_or_else(String::new, |node| {
-                format!("; most of it is where `{}` is: the files that it has yet to read", node.name)
+                format!("; most of it is the list of files that `{}` has yet to read", node.name)
             })
         })?;
         // A leftover of a run that wrote no manifest for it.
@@ -256,14 +255,13 @@ impl Directory {
             return Ok(());
         }
         let message = format!(
-            "checkpoints in {}: {file} would have {bytes} bytes, and {} is the most{}",
+            "checkpoints in {}: {file} would have {bytes} bytes, which exceeds the limit of {}{}",
             self.path.display(),
             self.file_bytes_max,
             what()
         );
-        Err(Diagnostic::new(Code::CheckpointTooLarge, message).hint(
-            "read a part of the files at a time (a narrower 'path'), or take checkpoints more often ('checkpoint.interval')",
-        ))
+        Err(Diagnostic::new(Code::CheckpointTooLarge, message)
+            .hint("read fewer files at a time (a narrower 'path'), or take checkpoints more often ('checkpoint.interval')"))
     }
 
     /// Writes the manifest of a checkpoint: every later run resumes from it, or from a newer one.
@@ -271,7 +269,7 @@ impl Directory {
         let bytes = encode(&Manifest::new(checkpoint), Form::Readable).map_err(|because| unusable(&self.path, &because))?;
         let pieces = checkpoint.parts.iter().flat_map(|part| &part.pieces).map(|(_, pieces)| pieces.len()).sum::<usize>();
         let file = manifest_name(checkpoint.version);
-        self.check_length(&file, bytes.len(), || format!("; it names {pieces} files of sinks"))?;
+        self.check_length(&file, bytes.len(), || format!("; it lists {pieces} files written by sinks"))?;
         block_on(self.store.create(&file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
     }
 
@@ -295,7 +293,7 @@ impl Directory {
             if version + (KEPT as u64) <= oldest
                 && let Err(error) = block_on(self.store.remove(&file))
             {
-                tracing::warn!(%file, %error, "an old checkpoint's file can't be removed");
+                tracing::warn!(%file, %error, "cannot remove a file of an old checkpoint");
             }
         }
     }
@@ -319,12 +317,12 @@ impl Manifest {
     /// Refuses the checkpoint of another job.
     fn check(&self, options: &CheckpointOptions, cores: usize, max_parallelism: u32) -> Result<()> {
         let differs = |what: &str| {
-            let message = format!("the checkpoint in {} is of another job: {what}", options.directory.display());
+            let message = format!("the checkpoint in {} belongs to a different job: {what}", options.directory.display());
             Err(Diagnostic::new(Code::CheckpointMismatch, message)
-                .hint("go on with the job as it was, or name another directory and begin from the start of its input"))
+                .hint("resume with the job's original SQL and settings. A new checkpoint directory starts the job from the beginning, without its state"))
         };
         if self.definition != fingerprint(&options.definition) {
-            return differs("its statements, variables or settings are not the same");
+            return differs("its statements, variables or settings differ");
         }
         let had = self.cores.len();
         if had != cores {
@@ -345,13 +343,11 @@ pub(super) fn job_name(path: &Path, store: &DirectoryStore) -> Result<String> {
             let names = fs::read_dir(path).map_err(|e| unusable(path, &e))?.flatten().map(|entry| entry.file_name());
             let foreign = names.filter(|name| !is_of_system(name)).min();
             if !block_on(store.list("v")).map_err(|e| failed(path, &e))?.is_empty() {
-                return Err(damaged(path, JOB_FILE, "it is not there"));
+                return Err(damaged(path, JOB_FILE, "the file is missing"));
             }
             if let Some(foreign) = foreign {
-                let because = format!("it has files that no job put there, as `{}`", foreign.display());
-                return Err(
-                    unusable(path, &because).hint("name a directory of the job's own: an empty one, or one that isn't there yet")
-                );
+                let because = format!("the directory contains unrelated files, such as `{}`", foreign.display());
+                return Err(unusable(path, &because).hint("use a new or empty directory for the job"));
             }
             let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
             let job = format!("{:x}{:x}", since_1970.as_micros(), std::process::id());
@@ -375,14 +371,21 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
         }
     }
     if manifest.map_or(0, |(version, _)| version) < shown {
-        return Err(damaged(path, manifest_name(shown).as_str(), "it is not there, and sinks have shown what was in it"));
+        return Err(damaged(
+            path,
+            manifest_name(shown).as_str(),
+            "the file is missing, but sinks have already published its output",
+        ));
     }
     let Some((version, file)) = manifest else { return Ok(None) };
     let bytes = block_on(store.read(file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
     // A newer format may have fields that this build would take for damage.
     let Format { format } = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
     if format > FORMAT {
-        let message = format!("the checkpoint in {} is of format {format}, and this build reads up to {FORMAT}", path.display());
+        let message = format!(
+            "the checkpoint in {} has format {format}, but this version of Tiderace supports only formats up to {FORMAT}",
+            path.display()
+        );
         return Err(Diagnostic::new(Code::CheckpointMismatch, message)
             .hint("resume with the version of Tiderace that wrote it, or a later one"));
     }
@@ -394,7 +397,7 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
         return Err(damaged(
             path,
             file.as_str(),
-            &format!("it is of format {} and version {}", manifest.format, manifest.version),
+            &format!("it unexpectedly has format {} and version {}", manifest.format, manifest.version),
         ));
     }
     Ok(Some(manifest))
@@ -443,14 +446,16 @@ fn parse_name(file: &str) -> Option<(u64, Kind)> {
     Some((version.parse().ok()?, kind))
 }
 
-pub(super) fn damaged(path: &Path, file: &str, because: &str) -> Diagnostic {
-    Diagnostic::new(Code::CheckpointDamaged, format!("the checkpoint {} can't be read: {because}", path.join(file).display()))
-        .hint("nothing was changed; bring the directory back from a copy, or begin anew with another directory")
+pub(crate) fn damaged(path: &Path, file: &str, because: &str) -> Diagnostic {
+    let path = if file.is_empty() { path.to_owned() } else { path.join(file) };
+    Diagnostic::new(Code::CheckpointDamaged, format!("cannot read the checkpoint {}: {because}", path.display())).hint(
+        "nothing was changed; restore the directory from a backup. A new checkpoint directory starts the job without its state",
+    )
 }
 
-pub(super) fn unusable(path: &Path, because: &dyn std::fmt::Display) -> Diagnostic {
+pub(crate) fn unusable(path: &Path, because: &dyn std::fmt::Display) -> Diagnostic {
     Diagnostic::new(Code::CheckpointFailed, format!("checkpoints in {}: {because}", path.display()))
-        .hint("look at the disk of the directory (space, rights, who else uses it), then start the job again: it goes on from the last checkpoint")
+        .hint("check the directory's free space and permissions, and that no other process uses it; then restart the job, which resumes from its last checkpoint")
 }
 
 pub(super) fn failed(path: &Path, error: &CheckpointStoreError) -> Diagnostic {

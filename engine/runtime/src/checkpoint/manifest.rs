@@ -205,9 +205,9 @@ pub(super) fn encode(value: &impl Serialize, form: Form) -> Result<Vec<u8>, Stri
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())?;
     let (head, json) = text.split_once('\n').ok_or("it has no checksum")?;
-    let json = json.strip_suffix('\n').ok_or("its end is missing")?;
+    let json = json.strip_suffix('\n').ok_or("it is truncated")?;
     if head != format!("xxh3 {:016x}", XxHash3_64::oneshot(json.as_bytes())) {
-        return Err("its checksum is not that of its content".to_owned());
+        return Err("checksum mismatch".to_owned());
     }
     serde_json::from_str(json).map_err(|e| e.to_string())
 }

@@ -24,6 +24,7 @@
 //!           core-0/ …             a local core's tables (storage's checkpoints)
 //!           v<version>-core-0.json   other state of the core: positions, watermarks, numbers, the catalog of tables
 //!           table-<hash>/         a sink's own files: its outbox
+//!           undo/                 what at-least-once sinks have overwritten since the checkpoint
 //!           v<version>.json       the manifest
 //!           v<version>-shown.json    sinks have published its output, which consumers may now remove
 //! ```
@@ -44,9 +45,9 @@ use std::path::PathBuf;
 pub(crate) use self::core::{CoreCheckpoints, NodeState};
 pub(crate) use catalog::Catalog;
 pub(crate) use coordinator::{Coordinator, SinkShare};
-pub(crate) use directory::Directory;
 pub use directory::find_checkpoint;
 pub use directory::positions;
+pub(crate) use directory::{Directory, damaged, unusable};
 pub use manifest::Found;
 pub(crate) use manifest::{CoreNote, NodeNote};
 pub use revisions::remove_finished;

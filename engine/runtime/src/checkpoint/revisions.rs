@@ -101,7 +101,7 @@ impl Revisions {
                 }
                 let rows = Outbox::records_in(&earlier.folder, &pieces);
                 if rows > 0 {
-                    tracing::warn!(folder = %other.folder.display(), sink = table, rows, "an earlier revision has rows that no sink of this one can send: they are kept until it runs again");
+                    tracing::warn!(folder = %other.folder.display(), sink = table, rows, "an earlier revision has unsent rows for a sink that this revision lacks; they are kept until that revision runs again");
                 }
             }
         }
@@ -123,7 +123,7 @@ impl Revisions {
         let mut others = match self.others() {
             Ok(others) => others,
             Err(error) => {
-                tracing::warn!(folder = %self.all.display(), %error, "earlier revisions of the job can't be looked for");
+                tracing::warn!(folder = %self.all.display(), %error, "cannot list earlier revisions of the job");
                 return;
             }
         };
@@ -132,11 +132,11 @@ impl Revisions {
         for other in others.drain(kept.min(complete)..) {
             match remove(&self.all, &other.folder, self.worker, sinks) {
                 Ok(true) => {
-                    tracing::info!(folder = %other.folder.display(), "checkpoints of an earlier revision of the job are removed")
+                    tracing::info!(folder = %other.folder.display(), "removing the checkpoints of an earlier revision")
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(folder = %other.folder.display(), %error, "checkpoints of an earlier revision can't be removed");
+                    tracing::warn!(folder = %other.folder.display(), %error, "cannot remove the checkpoints of an earlier revision");
                 }
             }
         }
@@ -178,7 +178,7 @@ pub fn remove_finished(all: &Path) -> io::Result<()> {
         }
         // Nothing is unpublished, so the worker doesn't matter.
         if has_ended(&folder) && remove(all, &folder, 0, &[])? {
-            tracing::info!(folder = %folder.display(), "checkpoints of an earlier job that had come to its end are removed");
+            tracing::info!(folder = %folder.display(), "removing the checkpoints of an earlier job that has finished");
         }
     }
     Ok(())

@@ -8,6 +8,7 @@
 
 mod loopback;
 mod monitor;
+mod packing;
 mod peers;
 mod placement;
 mod seat;

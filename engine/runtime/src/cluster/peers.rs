@@ -13,6 +13,7 @@ use super::Placement;
 use super::seat::interrupted;
 use super::wire::{self, EncodedRows, Gossip, Lane, Message};
 use crate::batch::DeltaBatch;
+use crate::connect::SourceRef;
 use crate::cores::alignment::Alignment;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::Credits;
@@ -53,6 +54,7 @@ struct Inbound {
     control: Arc<Control>,
     credits: Arc<Credits>,
     alignment: Arc<Alignment>,
+    sources: Vec<SourceRef>,
     /// Whether each edge connects cores.
     exchanges: Vec<bool>,
     /// For each local core, its queue and the queue's length.
@@ -103,6 +105,7 @@ impl Peers {
             control,
             credits,
             alignment,
+            sources: graph.sources().map(|(_, source)| source.clone()).collect(),
             exchanges: inputs.map(|input| !matches!(input.route, Route::Local)).collect(),
             queues: senders.into_iter().map(|sender| (sender, AtomicUsize::new(0))).collect(),
             peers: (0..placement.workers).map(|_| Peer::default()).collect(),
@@ -195,9 +198,15 @@ impl Peers {
         self.send(self.inbound.placement.worker_of(from), wire::credit(Lane { edge, from, to }, taken_bytes));
     }
 
-    /// Tells the peers about this worker's watermarks and fan-out, if they differ from `last`.
+    /// Tells the peers about this worker's watermarks and fan-out, if they differ from `last`, and sends the
+    /// messages of its sources.
     pub(super) fn gossip(&self, last: &mut Option<Gossip>) {
-        let Inbound { control, alignment, peers, .. } = &*self.inbound;
+        let Inbound { control, alignment, peers, sources, .. } = &*self.inbound;
+        for (index, source) in sources.iter().enumerate() {
+            for (worker, message) in source.take_peer_messages() {
+                self.send(worker, wire::source(index, &message));
+            }
+        }
         // Peers are counted in `Control` too, and must not echo each other.
         let remote = peers.iter().filter(|peer| peer.multiplies.load(Ordering::Relaxed)).count();
         let now =
@@ -244,6 +253,9 @@ impl Inbound {
                     (true, false) => drop(self.control.multiplying.fetch_sub(1, Ordering::Relaxed)),
                     _ => {}
                 }
+            }
+            Message::Source(index, message) if index < self.sources.len() => {
+                self.sources[index].receive_peer_message(worker, &message).map_err(|error| error.message)?;
             }
             Message::Goodbye => self.peers[worker].said_goodbye.store(true, Ordering::Relaxed),
             _ => return Err("it names an edge, core or alignment group that this plan lacks".to_owned()),

@@ -54,7 +54,8 @@ impl Seat {
         let outcome = match self.step(state) {
             Step::Wait | Step::Work(_) => return None,
             Step::Superseded => {
-                let message = format!("the other workers know a later start of worker {} than its volume does", self.worker);
+                let message =
+                    format!("the volume of worker {} is outdated: the other workers know of a later start", self.worker);
                 return Some(Err(state_lost(&message)));
             }
             Step::End(outcome) => outcome,

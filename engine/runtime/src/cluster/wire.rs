@@ -2,23 +2,28 @@
 //!
 //! ```text
 //! header   kind u8 · flags u8 · from core u16 · to core u16 · 0 u16 · edge u32 · count u32 · value u64 · 0 u64
-//! rows     header (value: the charge) · count weights i64, padded to 16 bytes · an Arrow IPC stream of one batch
+//! rows     header (value: the charge; flag: the last column has weights) · an Arrow IPC stream of one packed batch
 //! mark     header (value: the epoch) · time i64 · watermark i64            for all cores of the receiver
 //! credit   header (value: bytes taken from the lane so far)
 //! gossip   header · count watermarks i64
+//! source   header (value: the index of the source) · a message of its connector
 //! goodbye  header
 //! ```
 //! Only workers of one build talk to each other, so the layout has no version.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::buffer::Buffer;
+use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use arrow::error::ArrowError;
 use arrow::ipc::MetadataVersion;
 use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 
-use crate::batch::{DeltaBatch, Weights};
+use super::packing::{pack, unpack};
+use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::exchange::compact::compact;
 use crate::exchange::inbox::LaneMark;
 use crate::ids::Epoch;
@@ -35,6 +40,7 @@ const MARK: u8 = 2;
 const CREDIT: u8 = 3;
 const GOSSIP: u8 = 4;
 const GOODBYE: u8 = 5;
+const SOURCE: u8 = 6;
 
 /// An edge between two cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +66,8 @@ pub(super) enum Message {
     Mark(Lane, LaneMark),
     Credit(Lane, u64),
     Gossip(Gossip),
+    /// For the source with this index, from the same source on the sending worker.
+    Source(usize, Vec<u8>),
     /// The run is over, so the end of the link is no failure.
     Goodbye,
 }
@@ -69,7 +77,7 @@ pub(super) enum Message {
 pub(super) struct EncodedRows {
     /// What the sender has charged to the lane.
     pub charge: usize,
-    weights: usize,
+    has_weights: bool,
     frame: Vec<u8>,
 }
 
@@ -83,20 +91,26 @@ fn header(kind: u8, flags: u8, lane: Lane, count: usize, value: u64, capacity: u
 }
 
 pub(super) fn rows(lane: Lane, batch: &DeltaBatch, charge: usize) -> Result<Vec<u8>, ArrowError> {
-    // IPC writes every buffer that a view column refers to.
-    let rows = compact(batch.rows.clone(), 1)?;
-    let weights: &[i64] = match &batch.weights {
-        Weights::Ones(_) => &[],
-        Weights::Signed(weights) => weights,
+    let rows = match &batch.weights {
+        Weights::Ones(_) => batch.rows.clone(),
+        Weights::Signed(weights) => with_weights(&batch.rows, Arc::new(Int64Array::new(weights.clone(), None)))?,
     };
-    let capacity = size_of_val(weights) + charge + charge / 8 + (rows.num_columns() + 1) * COLUMN_BYTES;
-    let mut frame = header(ROWS, 0, lane, weights.len(), charge as u64, capacity);
-    frame.extend(weights.iter().flat_map(|weight| weight.to_le_bytes()));
-    frame.resize(frame.len().next_multiple_of(ALIGNMENT), 0);
+    let has_weights = rows.num_columns() > batch.rows.num_columns();
+    // IPC writes every buffer that a view column refers to.
+    let rows = compact(pack(rows)?, 1)?;
+    let bytes = rows_bytes(&rows);
+    let capacity = bytes + bytes / 8 + (rows.num_columns() + 1) * COLUMN_BYTES;
+    let frame = header(ROWS, u8::from(has_weights), lane, 0, charge as u64, capacity);
     let options = IpcWriteOptions::try_new(ALIGNMENT, false, MetadataVersion::V5)?;
     let mut writer = StreamWriter::try_new_with_options(frame, &rows.schema(), options)?;
     writer.write(&rows)?;
     writer.into_inner()
+}
+
+fn with_weights(rows: &RecordBatch, weights: ArrayRef) -> Result<RecordBatch, ArrowError> {
+    let fields = rows.schema_ref().fields().iter().cloned().chain([Arc::new(Field::new("", DataType::Int64, false))]);
+    let schema = Schema::new_with_metadata(fields.collect::<Vec<_>>(), rows.schema_ref().metadata().clone());
+    RecordBatch::try_new(schema.into(), rows.columns().iter().cloned().chain([weights]).collect())
 }
 
 pub(super) fn mark(lane: Lane, LaneMark { mark, idle }: LaneMark) -> Vec<u8> {
@@ -112,6 +126,12 @@ pub(super) fn credit(lane: Lane, taken_bytes: u64) -> Vec<u8> {
 pub(super) fn gossip(Gossip { multiplies, watermarks }: &Gossip) -> Vec<u8> {
     let mut frame = header(GOSSIP, u8::from(*multiplies), Lane::default(), watermarks.len(), 0, 8 * watermarks.len());
     frame.extend(watermarks.iter().flat_map(|us| us.to_le_bytes()));
+    frame
+}
+
+pub(super) fn source(index: usize, message: &[u8]) -> Vec<u8> {
+    let mut frame = header(SOURCE, 0, Lane::default(), 0, index as u64, message.len());
+    frame.extend(message);
     frame
 }
 
@@ -131,11 +151,13 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
     let field = |at: usize, bytes: usize| head[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let lane = Lane { from: field(2, 2) as usize, to: field(4, 2) as usize, edge: field(8, 4) as usize };
     let (kind, flags, count, value) = (head[0], head[1], field(12, 4) as usize, field(16, 8));
-    let fits = if kind == ROWS { (8 * count).next_multiple_of(ALIGNMENT) <= body.len() } else { 8 * count == body.len() };
     match (kind, count) {
-        _ if !fits => Err(format!("a frame with a body of {} bytes claims {count} numbers", body.len())),
         // Far above any real batch, and low enough for sums of charges not to overflow.
-        (ROWS, _) if value >> 40 == 0 => Ok(Message::Rows(lane, EncodedRows { charge: value as usize, weights: count, frame })),
+        (ROWS, 0) if value >> 40 == 0 => {
+            Ok(Message::Rows(lane, EncodedRows { charge: value as usize, has_weights: flags != 0, frame }))
+        }
+        (SOURCE, 0) => Ok(Message::Source(value as usize, body.to_vec())),
+        _ if 8 * count != body.len() => Err(format!("a frame with a body of {} bytes claims {count} numbers", body.len())),
         (MARK, 2) => {
             let mut numbers = numbers(body);
             let (time_us, watermark) = (numbers.next().unwrap_or(0), Watermark(numbers.next().unwrap_or(0)));
@@ -150,20 +172,21 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
 }
 
 impl EncodedRows {
-    /// Decodes and validates the rows. Their buffers stay in the frame.
+    /// Decodes and validates the rows. Their text stays in the frame.
     pub(super) fn decode(self) -> Result<DeltaBatch, String> {
-        let end = HEADER_BYTES + 8 * self.weights;
-        let weights: Vec<i64> = numbers(&self.frame[HEADER_BYTES..end]).collect();
-        let mut stream = Buffer::from_vec(self.frame).slice(end.next_multiple_of(ALIGNMENT));
+        let mut stream = Buffer::from_vec(self.frame).slice(HEADER_BYTES);
         // Arrow panics on some invalid offsets. Its messages may quote values, so they are left out.
-        let decoded = catch_unwind(AssertUnwindSafe(|| StreamDecoder::new().decode(&mut stream)));
-        let Ok(Ok(Some(rows))) = decoded else { return Err("cannot decode its rows".to_owned()) };
-        match weights.len() {
-            0 => Ok(DeltaBatch::append(rows)),
-            count if count == rows.num_rows() && !weights.contains(&0) => {
-                Ok(DeltaBatch::new(rows, Weights::Signed(weights.into())))
+        let decoded = catch_unwind(AssertUnwindSafe(|| StreamDecoder::new().decode(&mut stream)?.map(unpack).transpose()));
+        let Ok(Ok(Some(mut rows))) = decoded else { return Err("cannot decode its rows".to_owned()) };
+        if !self.has_weights {
+            return Ok(DeltaBatch::append(rows));
+        }
+        let last = rows.num_columns().checked_sub(1).map(|last| rows.remove_column(last));
+        match last.as_ref().and_then(AsArray::as_primitive_opt::<Int64Type>) {
+            Some(weights) if weights.null_count() == 0 && !weights.values().contains(&0) => {
+                Ok(DeltaBatch::new(rows, Weights::Signed(weights.values().clone())))
             }
-            count => Err(format!("its {count} weights don't fit its {} rows", rows.num_rows())),
+            _ => Err("its weights are invalid".to_owned()),
         }
     }
 }
@@ -171,11 +194,8 @@ impl EncodedRows {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use std::sync::Arc;
-
     use arrow::array::builder::{ListBuilder, StringViewBuilder};
-    use arrow::array::{ArrayRef, Decimal128Array, RecordBatch, RecordBatchOptions, StringViewArray};
-    use arrow::datatypes::Schema;
+    use arrow::array::{Decimal128Array, RecordBatchOptions, StringViewArray};
 
     use super::*;
     use crate::exchange::scatter::gather;
@@ -208,7 +228,9 @@ mod tests {
         let no_columns = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).unwrap();
         let mut sliced = batch(9);
         drop(sliced.take_front(4));
-        for sent in [batch(7), DeltaBatch::append(batch(2).rows), DeltaBatch::append(no_columns), sliced] {
+        let only_weights = DeltaBatch::new(no_columns.clone(), batch(5).weights);
+        for sent in [batch(7), batch(99), DeltaBatch::append(batch(2).rows), DeltaBatch::append(no_columns), only_weights, sliced]
+        {
             let Message::Rows(LANE, encoded) = parse(rows(LANE, &sent, 1234).unwrap()).unwrap() else { panic!("expected rows") };
             assert_eq!(encoded.charge, 1234);
             let decoded = encoded.decode().unwrap();
@@ -234,7 +256,12 @@ mod tests {
 
     #[test]
     fn damaged_frames_are_errors_or_valid_rows() {
-        let frame = rows(LANE, &batch(3), 0).unwrap();
+        let packed = DeltaBatch::new(batch(32).rows.project(&[2]).unwrap(), batch(32).weights);
+        [batch(3), packed].iter().for_each(damage);
+    }
+
+    fn damage(batch: &DeltaBatch) {
+        let frame = rows(LANE, batch, 0).unwrap();
         // The last 8 bytes only end the stream.
         for length in 0..frame.len() - 8 {
             assert!(received(frame[..length].to_vec()).is_err(), "cut at {length}");

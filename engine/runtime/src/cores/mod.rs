@@ -15,10 +15,12 @@ pub(crate) mod sink;
 pub(crate) mod source;
 pub(crate) mod state;
 pub(crate) mod thread;
+pub(crate) mod undo;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
+use std::time::Duration;
 
 use arrow::array::{Int64Array, RecordBatch, StringArray};
 use tiderace_protocol::Ending;
@@ -27,7 +29,7 @@ use self::alignment::Alignment;
 use self::env::{Env, EnvFactory};
 use self::fan_out::FanOut;
 use self::sink::SinkStage;
-use self::source::{Polled, Reading, Resume, SourceStage};
+use self::source::{Polled, Reading, Resume, SourceStage, Step};
 use self::state::CoreState;
 use crate::batch::DeltaBatch;
 use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreNote, NodeNote, NodeState, SharedPosition};
@@ -184,6 +186,8 @@ pub(crate) struct Core {
     control: Arc<Control>,
     env: Box<dyn Env>,
     nodes: Vec<Node>,
+    /// The source nodes of each lockstep group.
+    lockstep_groups: Vec<Vec<usize>>,
     inboxes: Vec<Inbox>,
     exchange: Exchange,
     state: CoreState,
@@ -227,7 +231,8 @@ impl Core {
                         (Some(_), None) => Resume::Start,
                         (Some(_), Some(saved)) => Resume::From(saved),
                     };
-                    let reading = Reading { poll_rows: options.poll_rows, resume };
+                    let tick = Duration::from_millis(options.interval_ms);
+                    let reading = Reading { poll_rows: options.poll_rows, tick, resume };
                     SourceStage::open(node, spec, init, drift, &plan.control, reading).map(Stage::Source)
                 }
                 Role::Operator(factory) => operators[at].take().map_or_else(|| factory(id), Ok).and_then(|mut operator| {
@@ -280,11 +285,15 @@ impl Core {
                 inbox.resume(Watermark(us));
             }
         }
+        for (node, bytes) in nodes.iter_mut().zip(state.bytes_by_node(graph.nodes.len())) {
+            node.state_bytes = node.state_bytes.max(bytes);
+        }
         Ok(Self {
             id,
             control: plan.control.clone(),
             env: (plan.env)(id),
             nodes,
+            lockstep_groups: graph.lockstep_groups(),
             inboxes,
             exchange,
             state,
@@ -548,7 +557,10 @@ impl Core {
             self.hold(at, held);
         } else if held.rest.num_rows() > 0 {
             let node = &self.nodes[at].name;
-            return Err(Diagnostic::new(Code::Internal, format!("operator `{node}` is done with a batch of which it left rows")));
+            return Err(Diagnostic::new(
+                Code::Internal,
+                format!("operator `{node}` reported a batch as done, but left rows unprocessed"),
+            ));
         }
         Ok(if progress == Progress::Waiting { Stepped::Nothing } else { Stepped::Worked })
     }
@@ -660,10 +672,12 @@ impl Core {
         let (name, bytes) = most.map_or(("?", 0), |node| (node.name.as_str(), node.state_bytes));
         Diagnostic::new(
             Code::MemoryExceeded,
-            format!("operator `{name}` holds {bytes} of the {used} bytes of state on core {}, which may hold {budget}", self.id),
+            format!("operator `{name}` holds {bytes} of the {used} bytes of state on core {}, whose limit is {budget} bytes", self.id),
         )
         .hint(if self.state.shard.has_device() {
-            "give the job more memory (`--memory`): the index of its keys, about 13 bytes each, stays there, and so do a batch and its groups"
+            "give the job more memory (`--memory`): the key index (about 13 bytes per key), the current batch and its groups are always in memory"
+        } else if self.checkpoints.is_some() {
+            "give the job more memory (`--memory`); it then resumes from its last checkpoint"
         } else {
             "give the job more memory (`--memory`) or a directory for what doesn't fit (`--state-dir`), or bound the state by a window or a shorter key"
         })
@@ -671,7 +685,8 @@ impl Core {
 
     /// When state is loaded and evicted between calls, the growth during calls says nothing about a node's memory.
     fn count_state(&mut self) {
-        if let Some(bytes) = self.state.bytes_by_node(self.nodes.len()) {
+        if self.state.shard.has_device() {
+            let bytes = self.state.bytes_by_node(self.nodes.len());
             let operators = self.nodes.iter_mut().zip(bytes).filter(|(node, _)| !matches!(node.stage, Stage::Sink(_)));
             operators.for_each(|(node, bytes)| node.state_bytes = bytes);
         }
@@ -690,11 +705,35 @@ impl Core {
         self.used_bytes() / 100 * 100 > self.state.shard.budget_bytes() / 100 * PRESSURE_PERCENT
     }
 
+    /// Has the sources of each lockstep group take one message each, or none. Their marks are due together, so they cut between
+    /// the same messages.
+    fn agree_on_steps(&mut self, lane_bytes_max: usize) {
+        for group in &self.lockstep_groups {
+            let mut step = Step::Take;
+            for &at in group {
+                if let Stage::Source(source) = &mut self.nodes[at].stage {
+                    step = step.min(source.next_step());
+                }
+            }
+            let has_room = group.iter().all(|at| self.exchange.has_room(*at, &self.inboxes, lane_bytes_max));
+            for &at in group {
+                if let Stage::Source(source) = &mut self.nodes[at].stage {
+                    source.set_step(if has_room { step } else { Step::Wait });
+                    if !has_room {
+                        source.hold_back();
+                    }
+                }
+            }
+        }
+    }
+
     fn poll_sources(&mut self, now_us: i64) -> Result<bool> {
         let mut worked = false;
         let stopped = self.control.is_stopped();
         let share = if self.is_under_pressure() { 4 } else { 1 };
         let poll_rows = if self.multiplies() { self.poll_rows.min(fan_out::POLL_ROWS) } else { self.poll_rows };
+        let lane_bytes_max = (self.lane_bytes_max / share).max(1);
+        self.agree_on_steps(lane_bytes_max);
         for at in 0..self.nodes.len() {
             let Node { stage: Stage::Source(source), .. } = &mut self.nodes[at] else { continue };
             if source.is_closed() {
@@ -707,7 +746,7 @@ impl Core {
             if stopped {
                 source.stop();
             }
-            if !self.exchange.has_room(at, &self.inboxes, (self.lane_bytes_max / share).max(1)) {
+            if !source.must_poll() && !self.exchange.has_room(at, &self.inboxes, lane_bytes_max) {
                 source.hold_back();
                 continue;
             }
@@ -815,6 +854,7 @@ impl Core {
         snapshot.queue.budget_bytes = (self.lane_bytes_max * self.exchange.lane_count()) as u64;
         snapshot.silent.clear();
         snapshot.idle.clear();
+        snapshot.time_reports.clear();
         self.count_state();
         snapshot.core.clone_from(&self.progress);
         if snapshot.nodes.is_empty() {
@@ -858,6 +898,7 @@ impl Core {
                 if let Some((split, us)) = source.silence().filter(|_| node.waits_for_time) {
                     snapshot.silent.push(SilentSource::new(&node.name, split, self.id, micros(us), source.watermark()));
                 }
+                snapshot.time_reports.push((at, source.time_reports()));
                 snapshot.idle.extend(source.is_idle().then_some(at));
                 // A source with nothing to read has no lag.
                 to.lag_us = to.lag_us.map(|us| if source.is_quiet() { 0 } else { us });
@@ -879,8 +920,8 @@ fn make_operators(graph: &Graph, core: CoreId) -> Result<(Vec<Option<Box<dyn Ope
     Ok((operators, Catalog::new(graph, &tables)))
 }
 
-fn micros(us: i64) -> std::time::Duration {
-    std::time::Duration::from_micros(u64::try_from(us).unwrap_or(0))
+fn micros(us: i64) -> Duration {
+    Duration::from_micros(u64::try_from(us).unwrap_or(0))
 }
 
 fn stage_name(stage: &Stage) -> &'static str {
@@ -921,5 +962,6 @@ fn rejected_batch(letters: &[Rejected]) -> Result<DeltaBatch> {
             Arc::new(letters.iter().map(|bad| Some(bad.raw.as_str())).collect::<StringArray>()),
         ],
     );
-    rows.map(DeltaBatch::append).map_err(|e| Diagnostic::new(Code::Internal, format!("rejected rows can't be put together: {e}")))
+    rows.map(DeltaBatch::append)
+        .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot build a batch of rejected rows: {e}")))
 }

@@ -15,6 +15,7 @@ use tiderace_storage::key_order;
 
 use crate::batch::DeltaBatch;
 use crate::connect::{ChangelogMode, Changes, Rejected, RowKind};
+use crate::cores::undo::UndoRows;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::chain::render_row;
@@ -63,6 +64,8 @@ pub struct Netting {
     /// For the keys of one slice that changed more than once: their distinct changes, and each key's end offset.
     resolved: Vec<Change>,
     resolved_ends: Vec<usize>,
+    /// For each key of the last slice, its old row, or its new one and `true` if it had none. `None` unless that is needed.
+    overwritten: Option<Vec<((usize, usize), bool)>>,
 }
 
 /// Rows to write: where each is, and what happened to it.
@@ -70,6 +73,7 @@ pub struct Netting {
 struct Picked {
     at: Vec<(usize, usize)>,
     kinds: Vec<RowKind>,
+    overwritten: Vec<((usize, usize), bool)>,
 }
 
 impl Picked {
@@ -105,7 +109,21 @@ impl Netting {
             drained: 0,
             resolved: Vec::new(),
             resolved_ends: Vec::new(),
+            overwritten: None,
         })
+    }
+
+    /// Enables [`Self::undo_rows`].
+    pub fn keep_overwritten(&mut self) {
+        self.overwritten = Some(Vec::new());
+    }
+
+    /// What the keys of the slice that was just drained held before.
+    pub fn undo_rows(&self) -> Result<Option<UndoRows>> {
+        let Some(overwritten) = &self.overwritten else { return Ok(None) };
+        let (at, was_absent): (Vec<_>, _) = overwritten.iter().copied().unzip();
+        let rows = interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), &at).map_err(Diagnostic::internal)?;
+        UndoRows::new(&rows, was_absent).map(Some)
     }
 
     /// Bytes held for the current epoch.
@@ -181,6 +199,9 @@ impl Netting {
             self.drained = to;
             let picked = if self.keyed { self.pick_keyed(from..to, rows)? } else { self.pick_rows(from..to)? };
             if !picked.at.is_empty() {
+                if let Some(overwritten) = &mut self.overwritten {
+                    overwritten.clone_from(&picked.overwritten);
+                }
                 return self.assemble(&picked).map(Some);
             }
         }
@@ -209,7 +230,7 @@ impl Netting {
     fn assemble(&self, picked: &Picked) -> Result<Changes> {
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         let rows = interleave_record_batch(&batches, &picked.at)
-            .map_err(|e| Diagnostic::new(Code::Internal, format!("the changes of an epoch can't be put together: {e}")))?;
+            .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot combine the changes of an epoch: {e}")))?;
         let inserts_only = picked.kinds.iter().all(|kind| *kind == RowKind::Insert);
         Ok(Changes { rows, kinds: (!inserts_only).then(|| picked.kinds.clone()) })
     }
@@ -303,6 +324,9 @@ impl Netting {
         let mut gone = group.iter().filter(|change| change.weight < 0);
         let mut came = group.iter().filter(|change| change.weight > 0);
         let (old, new) = (gone.next(), came.next());
+        if let Some(row) = old.or(new).filter(|_| self.overwritten.is_some()) {
+            picked.overwritten.push(((row.batch as usize, row.row as usize), old.is_none()));
+        }
         let update = self.mode == ChangelogMode::Retract;
         match (old, new) {
             (Some(old), Some(new)) => {
@@ -345,7 +369,7 @@ fn comparators(rows: &RecordBatch) -> Result<Vec<DynComparator>> {
 }
 
 fn not_comparable(error: &ArrowError) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("the changes of an epoch can't be compared: {error}"))
+    Diagnostic::new(Code::Internal, format!("cannot compare the changes of an epoch: {error}"))
 }
 
 /// How often a row of that weight appears in the output.
@@ -353,7 +377,7 @@ fn multiplicity(weight: i64) -> Result<u64> {
     const MULTIPLICITY_MAX: u64 = 1 << 32;
     let n = weight.unsigned_abs();
     if n > MULTIPLICITY_MAX {
-        return Err(Diagnostic::new(Code::Internal, format!("a row has the multiplicity {weight}")));
+        return Err(Diagnostic::new(Code::Internal, format!("a row has multiplicity {weight}")));
     }
     Ok(n)
 }

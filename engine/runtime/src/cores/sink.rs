@@ -15,13 +15,14 @@ use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::checkpoint::SinkShare;
 use crate::connect::{ChangelogMode, Changes, CoreInit, Rejected, Ring, SinkWriter};
 use crate::cores::netting::Netting;
+use crate::cores::undo::{Corrector, UndoLog, UndoRows};
 use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::compact;
 use crate::graph::{NodeSpec, SinkSpec};
 use crate::ids::Epoch;
 use crate::job::control::{Control, IoThread};
-use crate::operators::{EpochMark, Progress, RowAccounts, RowPolicy, Watermark};
+use crate::operators::{EpochMark, Progress, RowAccounts, RowPolicy};
 use crate::wake::Wake;
 
 /// Maximum commands queued for a writer's thread.
@@ -30,8 +31,9 @@ const COMMANDS_MAX: usize = 64;
 const QUEUED_BYTES_MAX: usize = 8 << 20;
 
 enum Command {
-    Write(Epoch, Changes, usize),
-    EndEpoch(Epoch, Watermark),
+    /// With the bytes that it holds.
+    Write(Epoch, Changes, Option<UndoRows>, usize),
+    EndEpoch(EpochMark),
     /// The checkpoint's version, and whether it is the last.
     Prepare(u64, bool),
     Finish,
@@ -68,16 +70,21 @@ impl SinkStage {
         control: &Arc<Control>,
         share: Option<SinkShare>,
     ) -> Result<Self> {
-        let netting = match spec.mode {
+        let mut netting = match spec.mode {
             ChangelogMode::Append => None,
             mode @ (ChangelogMode::Upsert | ChangelogMode::Retract) => Some(Netting::new(schema, mode, &spec.key)?),
         };
+        let is_committed = share.as_ref().is_some_and(SinkShare::is_committed);
+        let needs_undo = spec.sink.stores_by_key() && spec.sink.ring() == Ring::Io && !spec.key.is_empty() && !is_committed;
+        let undo_log = netting.as_mut().zip(share.as_ref()).filter(|_| needs_undo).map(|(netting, share)| {
+            netting.keep_overwritten();
+            share.undo_log()
+        });
         let writer = spec.sink.open(init, schema.clone(), spec.mode)?;
         let writer = match spec.sink.ring() {
             Ring::Core => Writer::Core(writer),
-            Ring::Io => Writer::Io(IoWriter::spawn(node, writer, init, control, share.clone())?),
+            Ring::Io => Writer::Io(IoWriter::spawn(node, spec, writer, init, control, share.clone(), undo_log)?),
         };
-        let is_committed = share.as_ref().is_some_and(SinkShare::is_committed);
         let is_lenient = spec.sink.rejects_rows() && node.policy != RowPolicy::Fail;
         Ok(Self { mode: spec.mode, netting, writer, share, is_committed, is_lenient, written_rows: 0, written_bytes: 0 })
     }
@@ -112,7 +119,7 @@ impl SinkStage {
                 if weights.iter().any(|weight| *weight < 0) {
                     return Err(Diagnostic::new(
                         Code::NegativeWeight,
-                        format!("sink `{name}` takes only inserts, but a row was retracted"),
+                        format!("sink `{name}` accepts only inserts, but a row was retracted"),
                     ));
                 }
                 let times = weights.iter().enumerate().flat_map(|(row, n)| std::iter::repeat_n(row as u32, *n as usize));
@@ -120,7 +127,7 @@ impl SinkStage {
                 take_record_batch(&batch.rows, &rows).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?
             }
         };
-        self.write(epoch, Changes { rows, kinds: None })
+        self.write(epoch, Changes { rows, kinds: None }, None)
     }
 
     /// Ends the epoch of `mark`. Returns `More` if the writer is full or the slice is used up.
@@ -129,7 +136,8 @@ impl SinkStage {
         if let Some(netting) = &mut self.netting
             && let Some(changes) = netting.drain(rows)?
         {
-            self.write(mark.epoch, changes)?;
+            let undo = netting.undo_rows()?;
+            self.write(mark.epoch, changes, undo)?;
             return Ok(Progress::More);
         }
         match &mut self.writer {
@@ -146,7 +154,7 @@ impl SinkStage {
                 if io.awaits_writes {
                     return Ok(Progress::More);
                 }
-                io.push(Command::EndEpoch(mark.epoch, mark.watermark));
+                io.push(Command::EndEpoch(*mark));
                 // With checkpoints, the last checkpoint finishes the writer.
                 if mark.last && self.share.is_none() {
                     io.push(Command::Finish);
@@ -175,7 +183,7 @@ impl SinkStage {
         }
     }
 
-    fn write(&mut self, epoch: Epoch, changes: Changes) -> Result<()> {
+    fn write(&mut self, epoch: Epoch, changes: Changes, undo: Option<UndoRows>) -> Result<()> {
         let bytes = rows_bytes(&changes.rows);
         self.written_rows += changes.rows.num_rows() as u64;
         self.written_bytes += bytes as u64;
@@ -183,7 +191,8 @@ impl SinkStage {
             Writer::Core(writer) => writer.write(epoch, &changes),
             Writer::Io(io) => {
                 let rows = if io.has_written() { changes.rows } else { compact::for_queue(changes.rows)? };
-                io.push(Command::Write(epoch, Changes { rows, ..changes }, bytes));
+                let bytes = bytes + undo.as_ref().map_or(0, UndoRows::bytes);
+                io.push(Command::Write(epoch, Changes { rows, ..changes }, undo, bytes));
                 Ok(())
             }
         }
@@ -244,20 +253,27 @@ struct IoWriter {
 impl IoWriter {
     fn spawn(
         node: &NodeSpec,
+        spec: &SinkSpec,
         mut writer: Box<dyn SinkWriter>,
         init: CoreInit,
         control: &Arc<Control>,
         share: Option<SinkShare>,
+        undo_log: Option<UndoLog>,
     ) -> Result<Self> {
+        let (schema, mode, key) = (node.schema.clone(), spec.mode, spec.key.clone());
         let (ring, mut commands) = RingBuffer::new(COMMANDS_MAX);
         let shared = Arc::new(IoShared::default());
         let (io, core) = (shared.clone(), init.core);
         let ((rejects, rejected), policy) = (channel(), node.policy);
         control.clone().spawn_io(IoThread { node: node.name.clone(), kind: "sink", core }, move |control| {
             io.wake.attach();
+            let mut corrector = undo_log.map(|log| Corrector::open(log, schema, mode, &key, &mut *writer)).transpose()?;
             loop {
                 match next_command(&mut commands, &io, control) {
-                    Some(Command::Write(epoch, changes, bytes)) => {
+                    Some(Command::Write(epoch, changes, undo, bytes)) => {
+                        if let Some((corrector, undo)) = corrector.as_mut().zip(undo) {
+                            corrector.log(&undo)?;
+                        }
                         writer.write(epoch, &changes)?;
                         drop(changes);
                         for bad in writer.take_rejected() {
@@ -270,13 +286,19 @@ impl IoWriter {
                         io.queued_writes.fetch_sub(1, Ordering::Release);
                         io.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                     }
-                    Some(Command::EndEpoch(epoch, watermark)) => {
+                    Some(Command::EndEpoch(EpochMark { epoch, watermark, last, .. })) => {
+                        if let Some(corrector) = &mut corrector {
+                            corrector.end_epoch(epoch, last, &mut *writer)?;
+                        }
                         writer.watermark(watermark)?;
                         writer.end_epoch(epoch)?;
                     }
                     Some(Command::Prepare(version, last)) => {
                         let Some(share) = &share else { continue };
                         let pieces = writer.prepare()?;
+                        if let Some(corrector) = &mut corrector {
+                            corrector.prepared(version)?;
+                        }
                         if last && !share.is_committed() {
                             writer.finish()?;
                         }
@@ -311,7 +333,7 @@ impl IoWriter {
     }
 
     fn push(&mut self, command: Command) {
-        if let Command::Write(_, _, bytes) = &command {
+        if let Command::Write(.., bytes) = &command {
             self.shared.queued_writes.fetch_add(1, Ordering::Relaxed);
             self.shared.queued_bytes.fetch_add(*bytes, Ordering::Relaxed);
         }

@@ -34,6 +34,9 @@ const HOLDS_MAX: usize = 4;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// The first and the longest pause before an idle reader on the core is polled again, µs.
 const RETRY_US: (i64, i64) = (500, 10_000);
+/// The shortest and the longest pause before an idle reader on its own thread is polled again. In between, the pause is a
+/// twentieth of the time since its last rows.
+const IDLE_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 /// A source or split without rows for this long counts as silent, µs of epoch time.
 const SILENT_US: i64 = 5_000_000;
 /// How long a source waits for others of its `max_drift` group before it checks again, µs.
@@ -53,6 +56,16 @@ enum Ending {
     Stopped,
 }
 
+/// What a source of a lockstep group can do next. The group does the least of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// A reader was stopped. What the others have read beyond that point is in no position, and is read again.
+    Stop,
+    Wait,
+    /// Take one message from the reader's thread.
+    Take,
+}
+
 /// The outcome of a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Polled {
@@ -65,6 +78,8 @@ pub enum Polled {
 /// A source on one core.
 pub struct SourceStage {
     input: Input,
+    /// What its lockstep group does in this turn; `None` outside of a group.
+    step: Option<Step>,
     chain: Option<FusedChain>,
     watermark_spec: Option<WatermarkSpec>,
     splits: SplitWatermarks,
@@ -114,7 +129,7 @@ impl SourceStage {
         init: CoreInit,
         drift: Option<DriftSlot>,
         control: &Arc<Control>,
-        Reading { poll_rows, resume }: Reading<'_>,
+        Reading { poll_rows, tick, resume }: Reading<'_>,
     ) -> Result<Self> {
         if let Some(watermark) = &spec.watermark {
             let column = node.schema.fields().get(watermark.column).map(|field| field.data_type());
@@ -122,7 +137,7 @@ impl SourceStage {
                 let found = column.map_or_else(|| "no column".to_owned(), ToString::to_string);
                 return Err(Diagnostic::new(
                     Code::Internal,
-                    format!("the time column is not a TIMESTAMP in microseconds but {found}"),
+                    format!("expected a time column of TIMESTAMP in microseconds, found {found}"),
                 ));
             }
         }
@@ -130,6 +145,9 @@ impl SourceStage {
             Resume::From(from) => spec.source.reopen(init, &from.position)?,
             Resume::Never | Resume::Start => spec.source.open(init)?,
         };
+        if spec.watermark.is_none() {
+            reader.ignore_event_time();
+        }
         let mut position = None;
         if resume != Resume::Never {
             let mut start = match resume {
@@ -145,10 +163,17 @@ impl SourceStage {
         let input = match spec.source.ring() {
             Ring::Core => Input::Core(reader),
             Ring::Io => {
-                let positions = position.is_some().then(|| spec.source.follows_checkpoints());
+                let polls = PollOptions {
+                    is_in_lockstep: spec.source.lockstep_group().is_some(),
+                    core: init.core,
+                    rows: poll_rows,
+                    pause_max: tick.clamp(IDLE_PAUSE.0, IDLE_PAUSE.1),
+                    keeps_position: position.is_some(),
+                    follows_checkpoints: position.is_some() && spec.source.follows_checkpoints(),
+                };
                 // Aligned splits must not be decoded far ahead.
                 let polls_max = if drift.is_some() { POLLS_OF_ALIGNED_MAX } else { POLLS_MAX };
-                Input::Io(IoReader::spawn(node, reader, init.core, poll_rows, polls_max, control, positions)?)
+                Input::Io(IoReader::spawn(node, reader, polls, polls_max, control)?)
             }
         };
         let idle_timeout_us = spec.watermark.as_ref().and_then(|watermark| watermark.idle_timeout_us);
@@ -163,6 +188,7 @@ impl SourceStage {
         }
         Ok(Self {
             input,
+            step: None,
             chain: spec.chain.clone(),
             watermark_spec: spec.watermark.clone(),
             splits,
@@ -258,6 +284,14 @@ impl SourceStage {
         }
     }
 
+    /// How many reports of event time were taken from a reader's thread.
+    pub fn time_reports(&self) -> u64 {
+        match &self.input {
+            Input::Core(_) => 0,
+            Input::Io(io) => io.time_reports,
+        }
+    }
+
     /// Splits opened and finished so far.
     pub fn split_counts(&self) -> (u64, u64) {
         self.splits.counts()
@@ -314,6 +348,28 @@ impl SourceStage {
             Input::Core(_) => false,
             Input::Io(io) => self.ending.is_none() && io.was_empty && !io.ring.is_empty(),
         }
+    }
+
+    /// What it could do next as a member of a lockstep group.
+    pub fn next_step(&mut self) -> Step {
+        let Input::Io(io) = &mut self.input else { return Step::Wait };
+        let next = io.ring.peek();
+        io.was_empty = next.is_err();
+        match next {
+            Ok(IoMessage::End(Ending::Stopped)) => Step::Stop,
+            Ok(_) => Step::Take,
+            Err(_) => Step::Wait,
+        }
+    }
+
+    /// Sets what the next poll does.
+    pub fn set_step(&mut self, step: Step) {
+        self.step = Some(step);
+    }
+
+    /// Whether its group advances in this turn, so that it must be polled even without room downstream.
+    pub fn must_poll(&self) -> bool {
+        self.step.is_some_and(|step| step != Step::Wait)
     }
 
     /// Takes about `rows_max` rows.
@@ -399,8 +455,12 @@ impl SourceStage {
                     SourcePoll::Finished => self.ending = Some(Ending::Finished),
                 }
             }
-            Input::Io(io) => match io.take(rows_max, events, &mut self.reported_times, &mut self.position) {
-                IoTaken::Some => self.awaits_position = false,
+            Input::Io(io) => match io.take(self.step, rows_max, events, &mut self.reported_times, &mut self.position) {
+                IoTaken::Some => {
+                    self.awaits_position = false;
+                    // Only other sources of the group have rows.
+                    self.starved |= self.step.is_some() && events.is_empty();
+                }
                 IoTaken::Nothing => {
                     self.starved |= io.shared.idle.load(Ordering::Relaxed);
                     return Ok(Polled::Nothing);
@@ -417,7 +477,7 @@ impl SourceStage {
             SourceEvent::SplitFinished(split) => self.splits.finish(split),
             SourceEvent::Rows(SourceBatch { split, rows: batch, weights, rejected }) => {
                 if weights.len() != batch.num_rows() {
-                    return Err(Diagnostic::new(Code::Internal, "the reader gave rows and weights of different numbers"));
+                    return Err(Diagnostic::new(Code::Internal, "the reader returned different numbers of rows and weights"));
                 }
                 self.rows_in += batch.num_rows() as u64 + rejected.len() as u64;
                 self.bytes_in += rows_bytes(&batch) as u64;
@@ -493,13 +553,13 @@ fn greatest(spec: &WatermarkSpec, batch: &DeltaBatch) -> Result<Option<i64>> {
     }
     let values = spec.expr.evaluate(&batch.rows).and_then(|value| value.into_array(batch.num_rows())).map_err(|e| {
         let why = classify_without_values(&e).1;
-        Diagnostic::new(Code::RowExpression, format!("the watermark can't be computed: {why}"))
+        Diagnostic::new(Code::RowExpression, format!("cannot compute the watermark: {why}"))
     })?;
     match values.as_primitive_opt::<TimestampMicrosecondType>() {
         Some(values) => Ok(max(values)),
         None => Err(Diagnostic::new(
             Code::Internal,
-            format!("the watermark is not a TIMESTAMP in microseconds but {}", values.data_type()),
+            format!("expected a watermark of TIMESTAMP in microseconds, found {}", values.data_type()),
         )),
     }
 }
@@ -540,6 +600,8 @@ fn refuse_future(
 pub struct Reading<'a> {
     /// Rows requested per poll.
     pub poll_rows: usize,
+    /// The length of an epoch, which an idle reader's pause doesn't exceed.
+    pub tick: Duration,
     /// Where it begins.
     pub resume: Resume<'a>,
 }
@@ -626,33 +688,26 @@ struct IoReader {
     holds: Producer<Vec<SplitId>>,
     shared: Arc<IoShared>,
     was_empty: bool,
+    /// How many reports of event time the core has taken.
+    time_reports: u64,
 }
 
 impl IoReader {
-    /// `positions`: `None` without checkpoints, else whether the source follows them.
     fn spawn(
         node: &NodeSpec,
         reader: Box<dyn SourceReader>,
-        core: CoreId,
-        poll_rows: usize,
+        polls: PollOptions,
         polls_max: usize,
         control: &Arc<Control>,
-        positions: Option<bool>,
     ) -> Result<Self> {
         let (producer, ring) = RingBuffer::new(polls_max);
         let (holds, reader_holds) = RingBuffer::new(HOLDS_MAX);
         let shared = Arc::new(IoShared::default());
         let io = shared.clone();
-        let thread = IoThread { node: node.name.clone(), kind: "source", core };
+        let thread = IoThread { node: node.name.clone(), kind: "source", core: polls.core };
         let ends = ReaderEnds { ring: producer, holds: reader_holds };
-        let polls = PollOptions {
-            core,
-            rows: poll_rows,
-            keeps_position: positions.is_some(),
-            follows_checkpoints: positions == Some(true),
-        };
         control.clone().spawn_io(thread, move |control| read_on(reader, ends, &io, polls, control))?;
-        Ok(Self { ring, holds, shared, was_empty: false })
+        Ok(Self { ring, holds, shared, was_empty: false, time_reports: 0 })
     }
 
     /// Tells the reader which splits are held; `false`: the ring was full, try again.
@@ -664,20 +719,27 @@ impl IoReader {
 
     fn take(
         &mut self,
+        step: Option<Step>,
         rows_max: usize,
         events: &mut Vec<SourceEvent>,
         reported_times: &mut Vec<(SplitId, EventTime)>,
         position: &mut Option<SharedPosition>,
     ) -> IoTaken {
+        match step {
+            Some(Step::Stop) => return IoTaken::End(Ending::Stopped),
+            Some(Step::Wait) => return IoTaken::Nothing,
+            Some(Step::Take) | None => {}
+        }
         let (mut rows, mut bytes, mut any) = (0, 0, false);
         let mut ending = None;
-        while rows < rows_max && ending.is_none() {
+        while rows < rows_max && ending.is_none() && !(any && step.is_some()) {
             match self.ring.pop() {
                 Ok(IoMessage::Events(handed)) => {
                     if handed.rows > 0 {
                         // Rows have arrived since, so the idle report is stale.
                         reported_times.retain(|(_, time)| *time != EventTime::Idle);
                     }
+                    self.time_reports += handed.reported_times.len() as u64;
                     reported_times.extend(handed.reported_times);
                     events.extend(handed.events);
                     rows += handed.rows;
@@ -716,9 +778,12 @@ impl Drop for IoReader {
 struct PollOptions {
     core: CoreId,
     rows: usize,
+    pause_max: Duration,
     keeps_position: bool,
     /// A position that moves without rows is handed over at once, as the external system waits for it.
     follows_checkpoints: bool,
+    /// Exactly the polls that aren't idle become messages.
+    is_in_lockstep: bool,
 }
 
 /// The thread's ends of the rings to and from its core.
@@ -736,7 +801,7 @@ fn read_on(
     control: &Control,
 ) -> Result<()> {
     let core = polls.core;
-    let (mut changed, mut is_first) = (Vec::new(), true);
+    let (mut changed, mut is_first, mut last_rows) = (Vec::new(), true, Instant::now());
     io.wake.attach();
     let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
     loop {
@@ -770,8 +835,13 @@ fn read_on(
             io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
             io.report_split_name(&*reader);
             let has_position = polls.follows_checkpoints && (was_first || !changed.is_empty());
-            let is_empty = events.is_empty() && reported_times.is_empty() && !has_position;
+            let is_empty = if polls.is_in_lockstep {
+                answer == SourcePoll::Idle
+            } else {
+                events.is_empty() && reported_times.is_empty() && !has_position
+            };
             if !is_empty {
+                last_rows = asked;
                 let sizes = events.iter().map(|event| match event {
                     SourceEvent::Rows(batch) => {
                         let rejected_bytes: usize = batch.rejected.iter().map(|bad| bad.raw.len() + size_of::<Rejected>()).sum();
@@ -797,7 +867,8 @@ fn read_on(
                 SourcePoll::Finished => ending = Some(Ending::Finished),
                 SourcePoll::Idle if is_empty && asked.elapsed() < Duration::from_millis(1) => {
                     // A reader that returns at once instead of waiting for input.
-                    io.wake.sleep(Duration::from_millis(5), || is_over() || control.is_stopped() || !holds.is_empty());
+                    let pause = (last_rows.elapsed() / 20).clamp(IDLE_PAUSE.0, polls.pause_max);
+                    io.wake.sleep(pause, || is_over() || control.is_stopped() || !holds.is_empty());
                 }
                 SourcePoll::Idle | SourcePoll::More => {}
             }

@@ -43,7 +43,7 @@ struct Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::warn!(folder = %self.path.display(), %error, "a folder of state that nobody needs any more can't be removed");
+            tracing::warn!(folder = %self.path.display(), %error, "cannot remove an unused state folder");
         }
     }
 }
@@ -104,16 +104,15 @@ impl CoreState {
         Ok(true)
     }
 
-    /// Memory of the tables of each node; `None` without a folder, where the growth during the nodes' calls measures it.
-    pub(crate) fn bytes_by_node(&self, nodes: usize) -> Option<Vec<i64>> {
-        self.folder.as_ref()?;
+    /// Memory of the tables of each node.
+    pub(crate) fn bytes_by_node(&self, nodes: usize) -> Vec<i64> {
         let mut bytes = vec![0; nodes];
         for (table, held) in self.shard.table_bytes() {
             if let Some(sum) = bytes.get_mut(TableIds::node_of(table).0 as usize) {
                 *sum += held as i64;
             }
         }
-        Some(bytes)
+        bytes
     }
 
     /// Statistics of the folder; `None` without one.
@@ -137,23 +136,24 @@ fn refuse_foreign(path: &Path) -> Result<()> {
     if !has_content || path.join(LOCK_FILE).exists() {
         return Ok(());
     }
-    let message = format!("{} has files that no job put there", path.display());
-    Err(Diagnostic::new(Code::StateUnavailable, message).hint("name a directory of the job's own: what is in it is removed"))
+    let message = format!("{} contains unrelated files", path.display());
+    Err(Diagnostic::new(Code::StateUnavailable, message)
+        .hint("use a new or empty directory: the job deletes the contents of its state directory"))
 }
 
 fn failed(path: &Path, error: &StoreError) -> Diagnostic {
     let (code, hint) = match error {
         StoreError::Damaged { .. } => {
-            (Code::StateCorrupt, "a disk or file system has changed what was written: look at it, then start the job again")
+            (Code::StateCorrupt, "the data on disk is corrupt; check the disk and file system, then restart the job")
         }
         StoreError::BudgetShortfall(_) => (
             Code::MemoryExceeded,
-            "give the job more memory (`--memory`): the index of its keys stays there, a larger disk doesn't help",
+            "give the job more memory (`--memory`); the key index is always in memory, so a larger disk doesn't help",
         ),
         StoreError::BudgetTooSmall { .. } => (Code::InvalidConfig, "give the job more memory (`--memory`), or fewer cores"),
         _ => (
             Code::StateUnavailable,
-            "look at the disk of the state directory (space, rights, who else uses it), then start the job again",
+            "check the state directory's free space and permissions, and that no other process uses it; then restart the job",
         ),
     };
     Diagnostic::new(code, format!("state in {}: {error}", path.display())).hint(hint)

@@ -207,7 +207,7 @@ impl Exchange {
             for (port, input) in node.inputs.iter().enumerate() {
                 let from = input.from.0 as usize;
                 if from >= to || node.id.0 as usize != to {
-                    return Err(Diagnostic::new(Code::Internal, format!("node `{}` stands before what it reads", node.name)));
+                    return Err(Diagnostic::new(Code::Internal, format!("node `{}` precedes its input in the graph", node.name)));
                 }
                 let lane = ports.len();
                 let route = match &input.route {
@@ -574,5 +574,5 @@ fn join(pieces: &mut Vec<DeltaBatch>) -> Result<Option<DeltaBatch>, ArrowError> 
 }
 
 fn kernel_failed(error: &ArrowError) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("rows can't be moved between cores: {error}"))
+    Diagnostic::new(Code::Internal, format!("cannot move rows between cores: {error}"))
 }

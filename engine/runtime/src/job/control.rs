@@ -215,9 +215,7 @@ impl Control {
                 }
                 control.wake_core(whose.core);
             })
-            .map_err(|e| {
-                Diagnostic::new(Code::Internal, format!("no thread can be started for {} `{}`: {e}", io.kind, io.node))
-            })?;
+            .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot start a thread for {} `{}`: {e}", io.kind, io.node)))?;
         lock(&self.io_threads).push((io, thread));
         Ok(())
     }
@@ -251,7 +249,7 @@ impl Control {
                 drop(thread.join());
             } else {
                 self.has_stuck_threads.store(true, Ordering::Relaxed);
-                tracing::warn!(job = %self.name, node = %io.node, core = %io.core, "a {} is stuck in a blocking call and was left behind", io.kind);
+                tracing::warn!(job = %self.name, node = %io.node, core = %io.core, "a {} is stuck in a blocking call; its thread was abandoned", io.kind);
             }
         }
     }
@@ -275,7 +273,7 @@ pub fn panicked(panic: &(dyn Any + Send)) -> Diagnostic {
 /// Converts a panic of a thread that processes rows. The message may quote them, so it is kept apart from the error, like a
 /// record.
 pub fn panicked_over_rows(panic: &(dyn Any + Send)) -> (Diagnostic, Option<RefusedRecord>) {
-    const MESSAGE: &str = "panicked while it worked on rows";
+    const MESSAGE: &str = "panicked while processing rows";
     (a_bug(MESSAGE.to_owned()), Some(RefusedRecord::of_panic(MESSAGE, text_of(panic))))
 }
 
@@ -285,7 +283,7 @@ fn text_of(panic: &(dyn Any + Send)) -> &str {
 }
 
 fn a_bug(message: String) -> Diagnostic {
-    Diagnostic::new(Code::Internal, message).hint("this is a bug of Tiderace: please report it with the SQL of the job")
+    Diagnostic::new(Code::Internal, message).hint("this is a bug in Tiderace; please report it, with the job's SQL")
 }
 
 /// Adds the node's name to a diagnostic, unless already present.

@@ -201,9 +201,10 @@ impl Driver {
     fn begin(&mut self, state: &State) -> Result<()> {
         self.set_clock(found_time_us(state));
         let Setup { graph, options, placement, control, seat, .. } = &self.setup;
-        let run = JobRun::new(&options.name, placement.cores(), options.memory_bytes, control.clone())
+        let mut run = JobRun::new(&options.name, placement.cores(), options.memory_bytes, control.clone())
             .shared_by(graph.io_tables())
             .on_worker(placement.worker, placement.workers, state.joined_us);
+        run.has_other_revisions = !state.revisions.is_empty();
         self.run = Some((state.run, run.clone()));
         let Some(directory) = self.directory.take() else {
             return graph.sinks().iter().try_for_each(|(name, sink)| sink.begin(&run).map_err(|e| at_node(e, "sink", name)));
@@ -232,7 +233,7 @@ impl Driver {
         let ahead_us = options.start_us.unwrap_or(now_us).max(found_us).saturating_sub(now_us);
         if found_us.saturating_sub(now_us) >= CLOCK_DIFFERENCE_US {
             let seconds = ahead_us / 1_000_000;
-            tracing::warn!(job = %options.name, seconds, "the last checkpoint is of a later time than this machine's clock shows: the job's time goes on from there, at half speed until the clock has caught up");
+            tracing::warn!(job = %options.name, seconds, "the last checkpoint's time is ahead of this machine's clock; the job's clock resumes from it, and runs at half speed until the two agree");
         }
         if ahead_us > 0 {
             let machine = self.env.clone();
@@ -301,7 +302,7 @@ impl Driver {
             }
             std::thread::park_timeout(POLL_INTERVAL);
         }
-        Err(Diagnostic::new(Code::RunInterrupted, "the run was aborted while it started"))
+        Err(Diagnostic::new(Code::RunInterrupted, "the run was aborted during startup"))
     }
 }
 

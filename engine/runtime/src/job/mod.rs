@@ -169,11 +169,14 @@ impl Job {
         let Some(checkpoints) = &options.checkpoints else { return Ok(None) };
         let unsupported = |what: String| Diagnostic::new(Code::CheckpointUnsupported, what);
         if options.state_directory.is_some() {
-            return Err(unsupported("a job with a state directory can't keep checkpoints yet".to_owned())
-                .hint("leave out the one or the other; give a job with checkpoints the memory for all of its state"));
+            return Err(unsupported("a job cannot have both checkpoints and a state directory yet".to_owned()).hint(
+                "remove the state directory, and give the job enough memory for all of its state; or run it without checkpoints",
+            ));
         }
         if let Some((name, _)) = self.graph.sources().find(|(_, source)| !source.is_resumable()) {
-            return Err(unsupported(format!("source `{name}` can't go on from where it was, so the job can't keep checkpoints")));
+            return Err(unsupported(format!(
+                "source `{name}` cannot resume from a stored position, so the job cannot have checkpoints"
+            )));
         }
         Directory::open(checkpoints, placement, options.max_parallelism).map(Some)
     }
@@ -358,6 +361,15 @@ impl Job {
         })
     }
 
+    /// How many reports of event time a source has taken on all cores; `None` if it has ended or isn't in the graph.
+    #[doc(hidden)]
+    pub fn time_reports(&self, source: &str) -> Option<u64> {
+        self.graph.nodes.iter().find(|node| node.name == source && matches!(node.role, Role::Source(_)))?;
+        let snapshots = self.control.snapshots();
+        let sources = snapshots.iter().flat_map(|core| core.time_reports.iter().map(|(at, count)| (&core.nodes[*at], *count)));
+        sources.filter(|(node, _)| node.name == source).map(|(node, count)| (!node.ended).then_some(count)).sum()
+    }
+
     /// Whether all nodes downstream of sources have completed an epoch, or have nothing more to do.
     #[doc(hidden)]
     pub fn has_come_to(&self, epoch: Epoch) -> bool {
@@ -401,7 +413,7 @@ fn check(options: &JobOptions, placement: Placement) -> Result<()> {
     let budget_bytes = options.memory_bytes / options.cores;
     if options.state_directory.is_some() && budget_bytes < BUDGET_BYTES_MIN {
         let message = format!(
-            "memory is {budget_bytes} bytes a core, but with a state directory a core needs {BUDGET_BYTES_MIN} bytes at least"
+            "a state directory requires at least {BUDGET_BYTES_MIN} bytes of memory per core, but each core has {budget_bytes}"
         );
         return Err(Diagnostic::new(Code::InvalidConfig, message).hint("give the job more memory (`--memory`), or fewer cores"));
     }

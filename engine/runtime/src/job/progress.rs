@@ -187,6 +187,8 @@ pub struct CoreSnapshot {
     pub silent: Vec<SilentSource>,
     /// Its sources that hold no watermark back, as indexes of nodes.
     pub idle: Vec<usize>,
+    /// How many reports of event time each source has taken, with the index of its node.
+    pub time_reports: Vec<(usize, u64)>,
     /// Usage of its nodes' input queues.
     pub queue: QueueUse,
 }

@@ -1,0 +1,173 @@
+//! The files of a writer's undo log: `<writer>-<run>-<version>` has what that run wrote after checkpoint `version`.
+//!
+//! ```text
+//! record   length u32 · CRC-32C u32 · an Arrow IPC stream of one batch          (little-endian)
+//! ```
+//! A run's first file begins with all that earlier runs left to correct, so only the newest run's files count.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Schema};
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::StreamWriter;
+use tiderace_storage::sync_directory;
+
+use crate::checkpoint::{damaged, unusable};
+use crate::error::{Diagnostic, Result};
+use crate::exchange::compact::compact;
+
+const HEADER_BYTES: u64 = 8;
+
+#[derive(Debug)]
+pub(crate) struct UndoLog {
+    folder: PathBuf,
+    writer: String,
+    run: u64,
+    version: u64,
+    /// Created with the version's first record.
+    file: Option<File>,
+}
+
+/// Where a record's payload is.
+#[derive(Debug)]
+pub(super) struct Record {
+    path: PathBuf,
+    offset: u64,
+    bytes: u32,
+    checksum: u32,
+}
+
+impl UndoLog {
+    /// The log of a run that resumes from checkpoint `version`. Touches no file.
+    pub(crate) fn new(folder: PathBuf, writer: String, run: u64, version: u64) -> Self {
+        Self { folder, writer, run, version, file: None }
+    }
+
+    /// The records since the checkpoint, oldest first.
+    pub(super) fn records(&self) -> Result<Vec<Record>> {
+        let files = self.files()?;
+        let newest = files.last().map(|(run, _)| *run);
+        let mut records = Vec::new();
+        for (run, version) in files.into_iter().filter(|(run, version)| Some(*run) == newest && *version >= self.version) {
+            scan(&self.path(run, version), &mut records).map_err(|error| self.failed(&error))?;
+        }
+        Ok(records)
+    }
+
+    /// Reads rows of `schema` with their flag.
+    pub(super) fn read(&self, record: &Record, schema: &Schema) -> Result<RecordBatch> {
+        let damaged = |because| damaged(&record.path, "", because);
+        let payload = record.payload().map_err(|error| self.failed(&error))?.ok_or_else(|| damaged("checksum mismatch"))?;
+        let rows = StreamReader::try_new(payload.as_slice(), None).ok().and_then(|mut stream| stream.next()?.ok());
+        let expected = schema.fields().iter().map(|field| field.data_type()).chain([&DataType::Boolean]);
+        let rows = rows.filter(|rows| rows.schema_ref().fields().iter().map(|field| field.data_type()).eq(expected));
+        rows.ok_or_else(|| damaged("its rows don't match the sink's columns"))
+    }
+
+    /// Atomically replaces the files of earlier runs with `pending`.
+    pub(super) fn replace_earlier_runs(&mut self, pending: &[RecordBatch]) -> Result<()> {
+        if self.files()?.iter().any(|(_, version)| *version >= self.version) {
+            let temporary = self.folder.join(format!("{}.tmp", self.writer));
+            let replace = || {
+                let mut file = File::create(&temporary)?;
+                pending.iter().try_for_each(|rows| write(&mut file, rows))?;
+                file.sync_data()?;
+                fs::rename(&temporary, self.path(self.run, self.version))?;
+                sync_directory(&self.folder).map(|()| file)
+            };
+            self.file = Some(replace().map_err(|error| self.failed(&error))?);
+        }
+        self.remove(|run, _| run != self.run)
+    }
+
+    /// Returns when the record is durable.
+    pub(super) fn append(&mut self, rows: &RecordBatch) -> Result<()> {
+        let file = self.file.take().map_or_else(|| self.create(), Ok);
+        let append = |mut file| write(&mut file, rows).and_then(|()| file.sync_data()).map(|()| file);
+        self.file = Some(file.and_then(append).map_err(|error| self.failed(&error))?);
+        Ok(())
+    }
+
+    /// Checkpoint `version` was cut, so the one before it is complete.
+    pub(super) fn begin(&mut self, version: u64) -> Result<()> {
+        (self.version, self.file) = (version, None);
+        self.remove(|_, old| old + 1 < version)
+    }
+
+    fn create(&self) -> io::Result<File> {
+        fs::create_dir_all(&self.folder)?;
+        let file = File::create_new(self.path(self.run, self.version))?;
+        self.folder.ancestors().take(2).try_for_each(sync_directory).map(|()| file)
+    }
+
+    fn remove(&self, is_obsolete: impl Fn(u64, u64) -> bool) -> Result<()> {
+        let mut obsolete = self.files()?.into_iter().filter(|(run, version)| is_obsolete(*run, *version));
+        obsolete.try_for_each(|(run, version)| fs::remove_file(self.path(run, version)).map_err(|error| self.failed(&error)))
+    }
+
+    /// The runs and versions of this writer's files, ascending.
+    fn files(&self) -> Result<Vec<(u64, u64)>> {
+        let entries = match fs::read_dir(&self.folder).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries.map_err(|error| self.failed(&error))?,
+        };
+        let parse = |name: &str| {
+            let (run, version) = name.strip_prefix(&self.writer)?.strip_prefix('-')?.split_once('-')?;
+            run.parse().ok().zip(version.parse().ok())
+        };
+        let mut files: Vec<_> = entries.iter().filter_map(|entry| parse(entry.file_name().to_str()?)).collect();
+        files.sort_unstable();
+        Ok(files)
+    }
+
+    fn path(&self, run: u64, version: u64) -> PathBuf {
+        self.folder.join(format!("{}-{run}-{version}", self.writer))
+    }
+
+    fn failed(&self, error: &io::Error) -> Diagnostic {
+        unusable(&self.folder, error)
+    }
+}
+
+impl Record {
+    /// `None` if the checksum doesn't match.
+    fn payload(&self) -> io::Result<Option<Vec<u8>>> {
+        let mut payload = vec![0; self.bytes as usize];
+        File::open(&self.path)?.read_exact_at(&mut payload, self.offset)?;
+        Ok((crc32c::crc32c(&payload) == self.checksum).then_some(payload))
+    }
+}
+
+fn write(file: &mut File, rows: &RecordBatch) -> io::Result<()> {
+    let encode = || {
+        let mut stream = StreamWriter::try_new(Vec::new(), rows.schema_ref())?;
+        stream.write(&compact(rows.clone(), 1)?)?;
+        stream.into_inner()
+    };
+    let payload = encode().map_err(io::Error::other)?;
+    let bytes = u32::try_from(payload.len()).map_err(io::Error::other)?;
+    file.write_all([bytes, crc32c::crc32c(&payload)].map(u32::to_le_bytes).as_flattened())?;
+    file.write_all(&payload)
+}
+
+/// Lists a file's records. The last may be torn; its rows were never written, as they wait for it to be durable.
+fn scan(path: &Path, records: &mut Vec<Record>) -> io::Result<()> {
+    let file = File::open(path)?;
+    let (mut offset, length) = (HEADER_BYTES, file.metadata()?.len());
+    while offset <= length {
+        let mut header = [[0; 4]; 2];
+        file.read_exact_at(header.as_flattened_mut(), offset - HEADER_BYTES)?;
+        let [bytes, checksum] = header.map(u32::from_le_bytes);
+        let (record, end) = (Record { path: path.to_owned(), offset, bytes, checksum }, offset + u64::from(bytes));
+        if bytes == 0 || end > length || end == length && record.payload()?.is_none() {
+            break;
+        }
+        records.push(record);
+        offset = end + HEADER_BYTES;
+    }
+    Ok(())
+}
