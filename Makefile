@@ -65,7 +65,7 @@ build-cluster:
 	e2e/run --build-only
 
 test-rust:
-	cargo test --workspace --locked --no-fail-fast -- --quiet
+	.ci/test-rust
 
 check-arm64:
 	.ci/arm64
