@@ -81,22 +81,22 @@ impl Outbox {
     pub fn read(&self, pieces: &[String], each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         pieces.iter().try_for_each(|name| match Piece::parse(name) {
             Some(piece) => self.read_piece(&piece, each),
-            None => Err(self.damaged(name, "that is no name of a piece")),
+            None => Err(self.damaged(name, "invalid outbox file name")),
         })
     }
 
     fn read_piece(&self, piece: &Piece<'_>, each: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let damaged = |because| self.damaged(piece.file, because);
         let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => damaged("it is not there"),
-            io::ErrorKind::UnexpectedEof => damaged("its end is missing"),
+            io::ErrorKind::NotFound => damaged("the file is missing"),
+            io::ErrorKind::UnexpectedEof => damaged("the file is truncated"),
             _ => self.failed(&error),
         };
         let mut file = File::open(self.folder.join(piece.file)).map_err(failed)?;
         let mut magic = [0; MAGIC.len()];
         file.read_exact(&mut magic).map_err(failed)?;
         if magic != MAGIC {
-            return Err(damaged("it is no outbox of this version"));
+            return Err(damaged("unsupported outbox format"));
         }
         let (mut at, mut records) = (MAGIC.len() as u64, 0);
         let (mut stored, mut plain) = (Vec::new(), Vec::new());
@@ -106,7 +106,7 @@ impl Outbox {
             let [stored_bytes, plain_bytes, checksum] = head.map(u32::from_le_bytes);
             at += HEAD_BYTES as u64 + u64::from(stored_bytes);
             if at > piece.bytes || plain_bytes as usize > PLAIN_BYTES_MAX || stored_bytes as usize > 2 * PLAIN_BYTES_MAX {
-                return Err(damaged("a block is longer than it can be"));
+                return Err(damaged("a block exceeds the maximum size"));
             }
             stored.resize(stored_bytes as usize, 0);
             plain.resize(plain_bytes as usize, 0);
@@ -114,7 +114,7 @@ impl Outbox {
             if crc32c::crc32c(&stored) != checksum
                 || lz4_flex::block::decompress_into(&stored, &mut plain).ok() != Some(plain.len())
             {
-                return Err(damaged("a block's checksum is not that of its content"));
+                return Err(damaged("block checksum mismatch"));
             }
             let mut rest = plain.as_slice();
             while let Some((length, behind)) = rest.split_first_chunk() {
@@ -165,13 +165,14 @@ impl Outbox {
     }
 
     fn failed(&self, because: &dyn Display) -> Diagnostic {
-        Diagnostic::new(Code::CheckpointFailed, format!("the outbox {}: {because}", self.folder.display()))
-            .hint("it holds the output of two checkpoint intervals: give it more disk, or set 'checkpoint.interval' lower")
+        Diagnostic::new(Code::CheckpointFailed, format!("outbox {}: {because}", self.folder.display()))
+            .hint("the outbox holds the output of two checkpoint intervals: add disk space, or lower 'checkpoint.interval'")
     }
 
     fn damaged(&self, file: &str, because: &str) -> Diagnostic {
-        let message = format!("the outbox file {} can't be read: {because}", self.folder.join(file).display());
-        Diagnostic::new(Code::CheckpointDamaged, message).hint("bring the file back from a copy: its rows are nowhere else")
+        let message = format!("cannot read outbox file {}: {because}", self.folder.join(file).display());
+        Diagnostic::new(Code::CheckpointDamaged, message)
+            .hint("restore the file from a backup: it holds the only copy of its rows")
     }
 }
 
@@ -200,7 +201,7 @@ impl OutboxWriter {
     pub fn append(&mut self, parts: &[&[u8]]) -> Result<()> {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         if length > RECORD_BYTES_MAX {
-            let message = format!("a record has {length} bytes; an outbox takes at most {RECORD_BYTES_MAX}");
+            let message = format!("a record of {length} bytes exceeds the outbox limit of {RECORD_BYTES_MAX} bytes");
             return Err(Diagnostic::new(Code::RecordTooLong, message));
         }
         self.block.extend_from_slice(&(length as u32).to_le_bytes());
@@ -221,7 +222,7 @@ impl OutboxWriter {
     }
 
     fn guarded<T>(&mut self, work: impl FnOnce(&mut Self) -> io::Result<T>) -> Result<T> {
-        let done = if self.is_poisoned { Err(io::Error::other("an earlier write has failed")) } else { work(self) };
+        let done = if self.is_poisoned { Err(io::Error::other("an earlier write failed")) } else { work(self) };
         self.is_poisoned = done.is_err();
         done.map_err(|e| self.outbox.failed(&e))
     }

@@ -9,14 +9,14 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use tiderace_crds::yaml::{Entry, Node, Value};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::format::{Format, FormatKind, JsonOptions};
 use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::sql::closest_name;
 use tiderace_engine::time::Zone;
 
-use super::document::{Entry, Node, Value, invalid};
-use super::test_file::Row;
+use super::test_file::{Row, invalid};
 
 /// The longest row that a test file may have, in bytes of JSON.
 const ROW_BYTES_MAX: usize = 16 << 20;
@@ -46,14 +46,14 @@ impl Columns<'_> {
     }
 
     /// The error for a name that [`Self::find`] doesn't know.
-    pub fn unknown(&self, name: &str, place: &std::ops::Range<usize>) -> Diagnostic {
+    pub fn unknown(&self, name: &str, span: &std::ops::Range<usize>) -> Diagnostic {
         if self.computed.iter().any(|computed| computed.eq_ignore_ascii_case(name)) {
-            return invalid(format!("`{}` computes its column `{name}`: leave it out", self.of), place);
+            return invalid(format!("cannot set the computed column `{name}` of `{}`", self.of), span);
         }
         let names = || self.schema.fields().iter().map(|field| field.name().as_str());
-        invalid(format!("`{}` has no column `{name}`", self.of), place).hint(match closest_name(name, names()) {
+        invalid(format!("`{}` has no column `{name}`", self.of), span).hint(match closest_name(name, names()) {
             Some(near) => format!("did you mean `{near}`?"),
-            None => format!("there are: {}", names().collect::<Vec<_>>().join(", ")),
+            None => format!("expected one of: {}", names().collect::<Vec<_>>().join(", ")),
         })
     }
 
@@ -66,8 +66,8 @@ impl Columns<'_> {
             for entry in &row.columns {
                 match self.find(&entry.key) {
                     Some(at) if values[at].is_none() => values[at] = Some(entry),
-                    Some(_) => problems.push(invalid(format!("the column `{}` is named twice", entry.key), &entry.key_place)),
-                    None => problems.push(self.unknown(&entry.key, &entry.key_place)),
+                    Some(_) => problems.push(invalid(format!("duplicate column `{}`", entry.key), &entry.key_span)),
+                    None => problems.push(self.unknown(&entry.key, &entry.key_span)),
                 }
             }
             // Name every column: a record with none of them would be mistaken for an envelope around rows.
@@ -99,10 +99,10 @@ impl Columns<'_> {
             let message = bad.message.replace(['\u{2068}', '\u{2069}'], "");
             let row = bad.position.and_then(|line| rows.get(usize::try_from(line).ok()?.checked_sub(1)?));
             let entry = row.and_then(|row| row.columns.iter().find(|entry| message.contains(&format!("'{}'", entry.key))));
-            let place = entry.map(|entry| &entry.value.place).or(row.map(|row| &row.place));
+            let span = entry.map(|entry| &entry.value.span).or(row.map(|row| &row.span));
             let problem = Diagnostic::new(Code::InvalidTest, format!("`{}`: {message}", self.of));
-            match place {
-                Some(place) => Diagnostic { span: invalid("", place).span, ..problem },
+            match span {
+                Some(span) => Diagnostic { span: invalid("", span).span, ..problem },
                 None => problem,
             }
         });
@@ -188,7 +188,7 @@ fn push_text(text: &str, out: &mut String) {
 
 /// Each value of the rows as JSON, row by row.
 pub(super) fn texts(rows: &RecordBatch) -> Result<Vec<Vec<String>>> {
-    let failed = |error: String| Diagnostic::new(Code::Internal, format!("rows can't be shown: {error}"));
+    let failed = |error: String| Diagnostic::new(Code::Internal, format!("cannot format rows: {error}"));
     let rows = with_interval_texts(rows).map_err(|error| failed(error.to_string()))?;
     let mut texts = vec![Vec::with_capacity(rows.num_columns()); rows.num_rows()];
     for (field, column) in rows.schema().fields().iter().zip(rows.columns()) {
@@ -199,7 +199,7 @@ pub(super) fn texts(rows: &RecordBatch) -> Result<Vec<Vec<String>>> {
         let lines = String::from_utf8(lines).map_err(|error| failed(error.to_string()))?;
         for (row, line) in texts.iter_mut().zip(lines.lines()) {
             let value = line.strip_prefix(r#"{"v":"#).and_then(|line| line.strip_suffix('}'));
-            row.push(value.ok_or_else(|| failed(format!("a value is written as {line}")))?.to_owned());
+            row.push(value.ok_or_else(|| failed(format!("unexpected encoding {line}")))?.to_owned());
         }
     }
     Ok(texts)
@@ -222,21 +222,31 @@ pub(super) fn for_yaml(json: &str) -> String {
     match serde_json::from_str(json) {
         _ if json == "null" => "NULL".to_owned(),
         Ok(serde_json::Value::String(text)) if is_plain(&text) => text,
-        _ => json.to_owned(),
+        _ => json.chars().map(|c| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }).collect(),
     }
 }
 
+/// Formats a name as a key in a test file.
+pub(super) fn key_for_yaml(name: &str) -> String {
+    for_yaml(&serde_json::Value::from(name).to_string())
+}
+
+/// JSON allows some characters in strings that YAML rejects, or reads as line breaks.
+fn needs_escape(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
 /// Whether `text` can be written as a plain YAML scalar, also in flow style.
-pub(super) fn is_plain(text: &str) -> bool {
+fn is_plain(text: &str) -> bool {
     let first = text.chars().next();
-    !super::document::is_null_word(text)
+    !tiderace_crds::yaml::is_null_word(text)
         && text.trim() == text
         && first.is_some_and(|first| first.is_alphanumeric() || first == '_' || first == '/')
         && !text.ends_with(':')
         && !text.contains(": ")
         && !text.contains(" #")
         && !text.contains(['[', ']', '{', '}', ','])
-        && text.chars().all(|c| !c.is_control() && !matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}'))
+        && !text.contains(needs_escape)
 }
 
 #[cfg(test)]
@@ -285,7 +295,7 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_told_with_its_column() {
         let told = |rows: &str| read(rows).unwrap_err().remove(0);
-        assert!(told("[{id: one}]").message.contains("'one' is no BIGINT"), "{}", told("[{id: one}]"));
+        assert!(told("[{id: one}]").message.contains("cannot parse 'one' as BIGINT"), "{}", told("[{id: one}]"));
         assert!(told("[{id: 1}, {name: a}]").message.contains("NOT NULL"));
         assert_eq!(told("[{id: 1, nam: a}]").hint.as_deref(), Some("did you mean `name`?"));
     }
@@ -303,6 +313,7 @@ mod tests {
             "ü ß",
             "12",
             "x:",
+            "a\u{fffe}\u{ffff}\u{7f}\u{85}\u{2028}",
             "\"q\"",
             "two\nlines",
             " a",

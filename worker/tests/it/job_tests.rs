@@ -218,7 +218,7 @@ cases:
     jobs.pass();
     jobs.write("job.test.yaml", "cases: [{name: a, given: {accounts: [{-D: {id: 7}}]}, expect: {sizes: []}}]");
     let out = jobs.test(&[]);
-    assert!(out.exit == 1 && out.notes.contains("there is no row with this key"), "{}", out.notes);
+    assert!(out.exit == 1 && out.notes.contains("no row has this key"), "{}", out.notes);
 }
 
 #[test]
@@ -245,12 +245,12 @@ cases:
     let out = jobs.test(&["--junit", report.to_str().unwrap()]);
     assert_eq!(out.exit, 1, "{}", out.notes);
     let table = "\
-        minutes: 1 missing, 1 not wanted, 1 changed (wanted -> came); 1 as wanted
+        minutes: 1 missing, 1 unexpected, 1 changed (expected -> actual); 1 matching
                     | start               | region |    n |        total
         ------------+---------------------+--------+------+--------------
          changed    | 2026-01-01 12:00:00 | south  |    1 | 4.00 -> 3.00
          missing    | NULL                | nobody | NULL |         NULL
-         not wanted | 2026-01-01 12:03:00 | east   |    1 |         1.00
+         unexpected | 2026-01-01 12:03:00 | east   |    1 |         1.00
 ";
     assert!(out.rows.contains(table), "{}", out.rows);
     assert!(out.rows.contains("FAILED  ") && out.rows.contains("job.test.yaml: it goes on ("), "{}", out.rows);
@@ -306,18 +306,18 @@ cases:
     let found: Vec<_> =
         errors.iter().map(|e| format!("{}:{} {}", e["line"], e["column"], e["message"].as_str().unwrap_or_default())).collect();
     for wanted in [
-        "4:7 the job reads no table `ordes`",
+        "4:7 the job does not read a table `ordes`",
         "6:19 `orders` has no column `regin`",
-        "7:19 `orders` computes its column `day`: leave it out",
+        "7:19 cannot set the computed column `day` of `orders`",
         "10:14 the job has no sink or materialized view `minute`",
         "10:43 `minutes` has no column `totl`",
-        "12:38 `orders`: field 'amount': 'much' is no DECIMAL(10, 2)",
+        "12:38 `orders`: field 'amount': cannot parse 'much' as DECIMAL(10, 2)",
     ] {
         assert!(found.iter().any(|one| one.starts_with(wanted)), "{wanted}\n{found:#?}");
     }
     assert_eq!(out.exit, 1);
     let only = |row: &str| format!("cases: [{{name: a, given: {{orders: [{row}]}}, late: 0}}]");
-    for (row, wanted) in [("{region: north}", "is NOT NULL"), ("{+U: {id: 1}}", "only adds rows")] {
+    for (row, wanted) in [("{region: north}", "is NOT NULL"), ("{+U: {id: 1}}", "is append-only")] {
         jobs.write("job.test.yaml", &only(row));
         let out = jobs.test(&[]);
         assert!(out.exit == 1 && out.notes.contains(wanted), "{}", out.notes);
@@ -338,7 +338,7 @@ fn a_first_file_is_written_and_passes() {
     assert!(text.contains("- {start: 2026-01-01 12:00:00, region: b, n: 1, total: 2.00}"), "{text}");
     assert_eq!(tiderace(&["test", &job]).exit, 0);
     let again = tiderace(&["test", "--init", &job]);
-    assert!(again.exit == 1 && again.notes.contains("is there already"), "{}", again.notes);
+    assert!(again.exit == 1 && again.notes.contains("already exists"), "{}", again.notes);
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn a_case_has_limits_and_may_expect_a_failure() {
     let one = jobs.test(&["--filter", "one"]);
     assert!(one.exit == 0 && one.rows.contains("1 passed"), "{}", one.rows);
     let ended = jobs.test(&["--filter", "one", "--timeout", "1us"]);
-    assert!(ended.exit == 1 && ended.rows.contains("the job didn't end within"), "{}", ended.rows);
+    assert!(ended.exit == 1 && ended.rows.contains("timed out after"), "{}", ended.rows);
     for options in [&["--filter", "nothing"][..], &["--cores", "0"], &["--timeout", "soon"]] {
         assert_eq!(jobs.test(options).exit, 2, "{options:?}");
     }
@@ -420,4 +420,74 @@ fn an_update_leaves_rows_that_other_cases_share() {
     jobs.write("job.test.yaml", &cases(2, 1));
     assert_eq!(jobs.test(&["--update"]).exit, 1);
     assert_eq!(jobs.read("job.test.yaml"), cases(2, 1));
+}
+
+#[test]
+fn an_update_that_cannot_be_written_is_a_failure() {
+    let sql = "CREATE TABLE t (a INT) WITH (connector = 'datagen'); SELECT 'x' || chr(65534) AS s FROM t;";
+    let tests = "cases: [{name: x, given: {t: [{a: 1}]}, expect: {result1: []}}]\n";
+    // A file with a byte order mark is not rewritten.
+    let jobs = Jobs::new(sql, &format!("\u{feff}{tests}"));
+    let out = jobs.test(&["--update"]);
+    assert!(out.exit == 1 && out.rows.starts_with("FAILED") && out.notes.contains("cannot update"), "{}{}", out.rows, out.notes);
+    jobs.write("job.test.yaml", tests);
+    assert!(jobs.test(&["--update"]).rows.starts_with("updated"));
+    jobs.pass();
+}
+
+/// A job that looks orders up in a table with these options.
+fn lookup_job(options: &str, join: &str) -> String {
+    format!(
+        "CREATE TABLE orders (id INT, customer BIGINT) WITH (connector = 'datagen');
+         CREATE TABLE customers (id BIGINT, name STRING, shout AS upper(name)) WITH ({options});
+         {join} ON o.customer = c.id;"
+    )
+}
+
+const LOOKUP: &str = "SELECT o.id, c.shout FROM orders o LEFT JOIN customers FOR SYSTEM_TIME AS OF PROCTIME() c";
+const CUSTOMERS: &str = "customers: [{id: 7, name: ada}, {id: 8, name: bo}, {id: 8, name: cy}, {id: 9, name: di}, {name: none}]";
+
+fn lookup_case(customers: &str) -> String {
+    format!(
+        "cases:
+  - name: x
+    given: [{{orders: [{{id: 1, customer: 7}}, {{id: 2, customer: 8}}, {{id: 3, customer: 0}}, {{id: 4}}]}}, {customers}]
+    expect: {{result1: [{{id: 1, shout: ADA}}, {{id: 2, shout: BO}}, {{id: 2, shout: CY}}, {{id: 3}}, {{id: 4}}]}}
+"
+    )
+}
+
+#[test]
+fn a_lookup_file_takes_its_rows_from_the_case() {
+    let options = "connector = 'filesystem', path = 'FOLDER/missing.csv', format = 'csv'";
+    Jobs::new(
+        &lookup_job(options, "SELECT /*+ BROADCAST(c) */ o.id, c.shout FROM orders o LEFT JOIN customers c"),
+        &lookup_case(CUSTOMERS),
+    )
+    .pass();
+    let jobs = Jobs::new(&lookup_job(options, LOOKUP), &lookup_case(CUSTOMERS));
+    jobs.pass();
+    jobs.write("customers.csv", "id,name\n7,ada\n8,bo\n8,cy\n");
+    jobs.write("job.test.yaml", &lookup_case("customers: {file: customers.csv}"));
+    jobs.pass();
+    for (customers, message) in [("", "the lookup table `customers` is empty"), ("customers: [], customers: []", "cannot change")]
+    {
+        jobs.write("job.test.yaml", &lookup_case(customers));
+        let out = jobs.test(&[]);
+        assert!(out.exit == 1 && format!("{}{}", out.rows, out.notes).contains(message), "{}{}", out.rows, out.notes);
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_lookup_database_is_not_connected_to() {
+    let database = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("jdbc:postgresql://{}/shop", database.local_addr().unwrap());
+    for cache in ["NONE", "PARTIAL", "FULL"] {
+        let options =
+            format!("connector = 'jdbc', url = '{url}', username = 'u', 'table-name' = 'c', 'lookup.cache' = '{cache}'");
+        Jobs::new(&lookup_job(&options, LOOKUP), &lookup_case(CUSTOMERS)).pass();
+    }
+    database.set_nonblocking(true).unwrap();
+    assert_eq!(database.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }

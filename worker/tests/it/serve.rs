@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use serde_json::{Value, json};
 
 /// How long anything may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What the operator mounts into a pod.
 pub(crate) struct Pod {
@@ -73,7 +73,7 @@ impl Pod {
                 flag("work-directory", "work"),
                 flag("termination-log", "termination"),
             ])
-            .args(["--listen-address=127.0.0.1", "--admin-port=0", "--health-port=0"])
+            .args(["--listen-address=127.0.0.1", "--admin-port=0", "--health-port=0", "--drain-seconds=120"])
             .arg(format!("--deploy-epoch={epoch}"))
             .args(more)
             .stdin(Stdio::null())
@@ -191,7 +191,13 @@ fn sigterm_drains_every_row_that_was_taken_in_and_the_next_pod_runs_the_job() {
     let health = process.until("message", "listening")["health"].as_str().unwrap().to_owned();
     process.until("state", "Running");
     assert_eq!(get(&health, "/readyz").0, 200);
-    assert!(get(&health, "/metrics").1.contains("tiderace_rows_in_total{source=\"t\"}"));
+    // The first epochs may have no rows.
+    let is_counting = |line: &str| line.strip_prefix("tiderace_rows_in_total{source=\"t\"} ").is_some_and(|rows| rows != "0");
+    let deadline = Instant::now() + PATIENCE;
+    while !get(&health, "/metrics").1.lines().any(is_counting) {
+        assert!(Instant::now() < deadline, "{:#?}", process.log);
+        std::thread::sleep(Duration::from_millis(5));
+    }
     process.signal();
     let (exit, log) = process.end();
     assert_eq!(exit, 0, "{log:#?}");
@@ -346,7 +352,7 @@ fn a_job_that_cannot_run_leaves_its_cause_behind() {
         (
             "CREATE TABLE t (a INT) WITH (connector = 'filesystem', path = '/nowhere/at/all', format = 'csv'); SELECT a FROM t"
                 .to_owned(),
-            "TR-3008: source `t`: there is no file or folder '/nowhere/at/all'",
+            "TR-3008: source `t`: no such file or folder '/nowhere/at/all'",
         ),
     ] {
         let pod = Pod::new(&sql, &[]);
@@ -428,7 +434,7 @@ fn a_secret_reaches_its_option_and_no_message() {
     let (exit, log) = pod.start(1, &["--log-filter=trace"]).end();
     assert_eq!(exit, 3, "the path is none");
     let all = format!("{log:?}{}", pod.termination());
-    assert!(pod.termination().contains("there is no file or folder 'SECRET 'where''"), "{}", pod.termination());
+    assert!(pod.termination().contains("no such file or folder 'SECRET 'where''"), "{}", pod.termination());
     assert!(!all.contains("s3cr3t"), "{all}");
 
     let run = |arguments: &[&str]| {

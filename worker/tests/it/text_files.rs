@@ -72,7 +72,7 @@ fn what_can_not_be_read_says_why_and_what_to_write() {
     let folder = tempfile::tempdir().unwrap();
     for (name, bytes, more, wanted) in [
         ("latin.csv", latin(CLEAN), "", ["TR-3101", "latin.csv, line 3", "'encoding' = 'windows-1252'"]),
-        ("book.csv", b"PK\x03\x04\x14\0\x06\0".to_vec(), "", ["TR-3107", "Excel workbook", "save a sheet as CSV"]),
+        ("book.csv", b"PK\x03\x04\x14\0\x06\0".to_vec(), "", ["TR-3107", "Excel workbook", "save the sheet as CSV"]),
         ("packed.csv", b"\x1F\x8B\x08\0\0\0\0\0".to_vec(), "", ["TR-3107", "packed.csv", "'compression' = 'gzip'"]),
         ("other.csv", b"a,b\n1,2\n".to_vec(), "", ["TR-3103", "which are id, city, weight", "other.csv, line 1"]),
         ("total.csv", format!("{CLEAN}Total,,6\n").into_bytes(), "", ["TR-3105", "total.csv, line 5", "a total"]),
@@ -94,7 +94,10 @@ fn a_job_that_leaves_out_most_of_its_rows_says_so() {
     let out = run(folder.path(), "most.csv", most.as_bytes(), JOB, ", on_error = 'skip'");
     assert_eq!(out.exit, 0, "{}", out.notes);
     let warning = out.notes.split_once("warning: ").unwrap().1;
-    assert!(warning.starts_with("2 of 3 rows were left out at parcels") && warning.contains("2 by TR-3105"), "{warning}");
+    assert!(
+        warning.starts_with("parcels dropped most of its input (2 of 3 rows)") && warning.contains("2 with TR-3105"),
+        "{warning}"
+    );
     assert!(warning.contains("most.csv, line "), "{warning}");
     let few = run(folder.path(), "few.csv", CLEAN.replace("2,", "x,").as_bytes(), JOB, ", on_error = 'skip'");
     assert!(few.exit == 0 && !few.notes.contains("warning"), "{}", few.notes);

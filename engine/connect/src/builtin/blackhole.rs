@@ -16,13 +16,13 @@ use crate::ids::Epoch;
 /// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "blackhole",
-    doc: "Takes all changes and drops them; counts them and can sum them up to a digest",
+    doc: "Discards all changes; counts them and can compute a digest",
     options: &[OptionSpec {
         key: "digest",
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Whether to add up a 128-bit sum over the final rows, which is the same in whatever order changes come.",
+        doc: "Whether to compute a 128-bit digest of the final rows. It does not depend on the order of changes.",
     }],
     takes_format: false,
     takes_partitions: false,
@@ -106,7 +106,7 @@ impl Sink for BlackholeSink {
     fn open(&self, _init: CoreInit, schema: SchemaRef, _mode: ChangelogMode) -> Result<Box<dyn SinkWriter>> {
         let digests = if self.digest && !schema.fields().is_empty() {
             let refused = |e: arrow::error::ArrowError| {
-                Diagnostic::new(Code::UnsupportedSchema, format!("a blackhole has no digest for these columns: {e}"))
+                Diagnostic::new(Code::UnsupportedSchema, format!("cannot compute a digest of these columns: {e}"))
             };
             Some(RowDigests::new(schema.fields().iter().map(|f| f.data_type())).map_err(refused)?)
         } else {
@@ -140,7 +140,7 @@ impl SinkWriter for BlackholeWriter {
             Some(kinds) => kinds.iter().map(|kind| sign(*kind)).sum(),
         };
         let Some(digests) = &mut self.digests else { return Ok(()) };
-        let rows = digests.of(changes.rows.columns(), count).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
+        let rows = digests.of(changes.rows.columns(), count).map_err(Diagnostic::internal)?;
         let wide = |lanes: &[u64; 2]| u128::from(lanes[0]) | u128::from(lanes[1]) << 64;
         let sum = match &changes.kinds {
             None => rows.iter().fold(0u128, |sum, lanes| sum.wrapping_add(wide(lanes))),

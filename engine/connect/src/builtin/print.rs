@@ -26,14 +26,14 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
             kind: OptionType::Text,
             default: None,
             required: false,
-            doc: "What stands before each line, with `> ` behind it.",
+            doc: "Prefix of each line, followed by `> `.",
         },
         OptionSpec {
             key: "standard-error",
             kind: OptionType::Bool,
             default: Some("false"),
             required: false,
-            doc: "Whether lines go to stderr.",
+            doc: "Whether to write to stderr instead of stdout.",
         },
     ],
     takes_format: false,
@@ -151,9 +151,9 @@ impl PrintWriter {
             Ok(()) => {}
             Err(e) if e.kind() == io::ErrorKind::BrokenPipe => {
                 self.closed.store(true, Ordering::Relaxed);
-                tracing::info!(table = self.table, "the reader of the output has gone: the rest is not printed");
+                tracing::info!(table = self.table, "output was closed; the remaining rows are not printed");
             }
-            Err(e) => return Err(Diagnostic::new(Code::SinkUnavailable, format!("table `{}`: can't print: {e}", self.table))),
+            Err(e) => return Err(Diagnostic::new(Code::SinkUnavailable, format!("table `{}`: cannot print: {e}", self.table))),
         }
         self.text.clear();
         Ok(())
@@ -165,7 +165,7 @@ impl SinkWriter for PrintWriter {
         if self.closed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let rows = with_interval_texts(&changes.rows).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
+        let rows = with_interval_texts(&changes.rows).map_err(Diagnostic::internal)?;
         let columns = formatters(&rows)?;
         for row in 0..changes.rows.num_rows() {
             let kind = changes.kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row]);
@@ -177,7 +177,7 @@ impl SinkWriter for PrintWriter {
                 if i > 0 {
                     self.text.extend_from_slice(b", ");
                 }
-                write!(self.text, "{}", column.value(row)).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
+                write!(self.text, "{}", column.value(row)).map_err(Diagnostic::internal)?;
             }
             // Keep each row on one line, even if a string contains a line break.
             for i in (start..self.text.len()).rev() {
@@ -211,10 +211,7 @@ pub fn formatters(rows: &RecordBatch) -> Result<Vec<ArrayFormatter<'_>>> {
         .with_null("null")
         .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
         .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z"));
-    rows.columns()
-        .iter()
-        .map(|column| ArrayFormatter::try_new(column, &FORMAT).map_err(|e| Diagnostic::new(Code::Internal, e.to_string())))
-        .collect()
+    rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &FORMAT).map_err(Diagnostic::internal)).collect()
 }
 
 #[cfg(test)]
@@ -323,7 +320,7 @@ mod tests {
         let (_, mut writer) = writer("", || Box::new(Failing(io::ErrorKind::StorageFull)));
         let error = writer.write(Epoch(1), &changes()).unwrap_err();
         assert_eq!(error.code, Code::SinkUnavailable);
-        assert!(error.message.starts_with("table `out`: can't print:"), "{}", error.message);
+        assert!(error.message.starts_with("table `out`: cannot print:"), "{}", error.message);
     }
 
     #[test]

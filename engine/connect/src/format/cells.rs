@@ -45,9 +45,9 @@ pub fn check_type(field: &Field, nested: bool) -> Result<()> {
     if !nested && field.data_type().is_nested() {
         return Err(Diagnostic::new(
             Code::UnsupportedSchema,
-            format!("column '{}' of type {} does not fit in one cell", field.name(), super::columns::sql_type(field)),
+            format!("column '{}' of type {} cannot be stored in a single cell", field.name(), super::columns::sql_type(field)),
         )
-        .hint("write it as 'json' or 'parquet', or select its parts"));
+        .hint("use the 'json' or 'parquet' format, or select its fields"));
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ pub fn check_type(field: &Field, nested: bool) -> Result<()> {
 impl Cells {
     /// Wraps a column; the type was checked with [`check_type`].
     pub fn new(field: &Field, array: &ArrayRef) -> Result<Self> {
-        let failed = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, format!("column '{}': {e}", field.name()));
+        let failed = |e: arrow::error::ArrowError| Diagnostic::internal(format!("column '{}': {e}", field.name()));
         let cast = |to: &DataType| arrow::compute::cast(array, to).map_err(failed);
         let kind = match field.data_type() {
             DataType::Null => CellsKind::Null,
@@ -92,7 +92,7 @@ impl Cells {
             DataType::Map(entries, _) => {
                 let map = array.as_map();
                 let DataType::Struct(pair) = entries.data_type() else {
-                    return Err(Diagnostic::new(Code::Internal, format!("column '{}' is no map", field.name())));
+                    return Err(Diagnostic::internal(format!("column '{}' is not a map", field.name())));
                 };
                 let (keys, values) = (Self::new(&pair[0], map.keys())?, Self::new(&pair[1], map.values())?);
                 CellsKind::Map(map.offsets().clone(), Box::new(keys), Box::new(values))

@@ -56,7 +56,7 @@ pub(super) fn members<'a, const N: usize>(
     let mut scanner = Scanner::new(text);
     if scanner.peek() != Some(b'{') {
         scanner.skip(0, scratch)?;
-        return flaw(Code::BadRecord, "the record is no JSON object");
+        return flaw(Code::BadRecord, "the record is not a JSON object");
     }
     let mut is_first = scanner.open(b'{', 0)?;
     while scanner.next_item(b'}', &mut is_first)? {
@@ -66,7 +66,7 @@ pub(super) fn members<'a, const N: usize>(
         if let Some(slot) = index.map(|i| &mut found[i])
             && slot.replace(value).is_some()
         {
-            return flaw(Code::BadRecord, "a field of the envelope occurs twice");
+            return flaw(Code::BadRecord, "duplicate field in the envelope");
         }
     }
     scanner.end()?;
@@ -95,10 +95,7 @@ impl LineDecoder for ChangelogLines {
             Some("\"-U\"" | "\"-D\"") => -1,
             Some(op) => {
                 let op: String = op.chars().take(20).collect();
-                return flaw(
-                    Code::BadRecord,
-                    format!("the record's op is {}; known are \"+I\", \"-U\", \"+U\", \"-D\"", value(op)),
-                );
+                return flaw(Code::BadRecord, format!("unknown op {}; expected \"+I\", \"-U\", \"+U\" or \"-D\"", value(op)));
             }
             None => return flaw(Code::BadRecord, "the record has no 'op'"),
         };

@@ -276,8 +276,8 @@ impl Column {
         let shown = value(format_args!("'{shown}{more}'"));
         let advice = advice(&self.field, misfit, text).map(|advice| format!(": {advice}")).unwrap_or_default();
         match misfit {
-            Misfit::Type => flaw(Code::FieldType, format!("field '{name}': {shown} is no {wanted}{advice}")),
-            Misfit::Range => flaw(Code::FieldRange, format!("field '{name}': {shown} is out of the range of {wanted}{advice}")),
+            Misfit::Type => flaw(Code::FieldType, format!("field '{name}': cannot parse {shown} as {wanted}{advice}")),
+            Misfit::Range => flaw(Code::FieldRange, format!("field '{name}': {shown} is out of range for {wanted}{advice}")),
         }
     }
 
@@ -393,7 +393,7 @@ pub fn close_list(end: usize, offsets: &mut Vec<i32>, validity: &mut NullBufferB
 fn unsupported(field: &Field) -> Diagnostic {
     Diagnostic::new(
         Code::UnsupportedSchema,
-        format!("column '{}' of type {} can't be read from or written to text", field.name(), sql_type(field)),
+        format!("column '{}' of type {} is not supported by text formats", field.name(), sql_type(field)),
     )
     .hint("use BOOLEAN, a number, STRING, BYTES, DATE, TIME, TIMESTAMP, ARRAY, ROW or MAP with plain keys")
 }
@@ -503,6 +503,6 @@ impl FieldSet {
                 let options = RecordBatchOptions::new().with_row_count(Some(rows));
                 RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options)
             })
-            .map_err(|e| Diagnostic::new(Code::Internal, format!("a decoded batch does not fit its schema: {e}")))
+            .map_err(|e| Diagnostic::internal(format!("decoded batch does not match its schema: {e}")))
     }
 }

@@ -81,15 +81,15 @@ fn unmarked_utf16(head: &[u8]) -> Option<Charset> {
 /// Recognises a binary file by its first bytes; returns a description and a hint.
 pub(crate) fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
     const KINDS: &[(&[u8], &str, &str)] = &[
-        (b"\x1F\x8B\x08", "is compressed with gzip", "set 'compression' = 'gzip', or name it .gz"),
-        (b"\x28\xB5\x2F\xFD", "is compressed with Zstandard", "set 'compression' = 'zstd', or name it .zst"),
-        (b"\xFD7zXZ\0", "is compressed with xz", "unpack it, or pack it with gzip or zstd"),
-        (b"BZh91AY&SY", "is compressed with bzip2", "unpack it, or pack it with gzip or zstd"),
-        (b"PK\x03\x04", "is a ZIP archive or an Excel workbook", "unpack it; save a sheet as CSV"),
+        (b"\x1F\x8B\x08", "is compressed with gzip", "set 'compression' = 'gzip', or add the extension .gz"),
+        (b"\x28\xB5\x2F\xFD", "is compressed with Zstandard", "set 'compression' = 'zstd', or add the extension .zst"),
+        (b"\xFD7zXZ\0", "is compressed with xz", "decompress it, or recompress it with gzip or zstd"),
+        (b"BZh91AY&SY", "is compressed with bzip2", "decompress it, or recompress it with gzip or zstd"),
+        (b"PK\x03\x04", "is a ZIP archive or an Excel workbook", "extract the archive, or save the sheet as CSV"),
         (b"\xD0\xCF\x11\xE0\xA1\xB1\x1A\xE1", "is an Excel workbook", "save the sheet as CSV"),
         (b"PAR1\x15", "is a Parquet file", "set 'format' = 'parquet'"),
-        (b"ORC\x08", "is an ORC file", "write it as Parquet, JSON or CSV"),
-        (b"Obj\x01", "is an Avro file", "write it as Parquet, JSON or CSV"),
+        (b"ORC\x08", "is an ORC file", "convert it to Parquet, JSON or CSV"),
+        (b"Obj\x01", "is an Avro file", "convert it to Parquet, JSON or CSV"),
         (b"%PDF-", "is a PDF", "export the table as CSV"),
     ];
     KINDS.iter().find(|(magic, ..)| head.starts_with(magic)).map(|(_, what, instead)| (*what, *instead))
@@ -197,13 +197,15 @@ pub(super) fn not_utf8(record: &[u8]) -> String {
     }
     let charset = likely(record);
     if sound > unsound && matches!(charset, Charset::Listed(encoding) if encoding.is_single_byte()) {
-        return format!("{place}, beside letters that are: correct that line, the file is in UTF-8");
+        return format!("{place}; the rest of the line is UTF-8, so correct this line");
     }
     let name = charset.name();
     // One letter is often the same in both.
     let or_else =
-        if charset == Charset::Listed(encoding_rs::WINDOWS_1252) { " (files from Central Europe: 'windows-1250')" } else { "" };
-    format!("{place}; it looks like {name}: if the whole file is so, set 'encoding' = '{name}'{or_else} on the table")
+        if charset == Charset::Listed(encoding_rs::WINDOWS_1252) { " (for Central European files: 'windows-1250')" } else { "" };
+    format!(
+        "{place}; it looks like {name}: if the whole file uses that encoding, set 'encoding' = '{name}'{or_else} on the table"
+    )
 }
 
 /// Why bytes can't be decoded as text.
@@ -219,7 +221,7 @@ pub struct NoText {
 /// the BOM.
 pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
     if let Some((what, _)) = foreign(&bytes) {
-        return Err(NoText { what: what.to_owned(), hint: "give the text itself, in UTF-8".to_owned() });
+        return Err(NoText { what: what.to_owned(), hint: "provide plain text in UTF-8".to_owned() });
     }
     let (charset, mark) = Charset::of_head(&bytes, None);
     let text = if charset == Charset::UTF_8 {
@@ -236,11 +238,11 @@ pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
         let text = error.as_bytes();
         let line = memchr::memchr_iter(b'\n', &text[..good]).count() + 1;
         if charset != Charset::UTF_8 {
-            let what = format!("is marked as {}, and line {line} is not", charset.name());
+            let what = format!("is marked as {}, but line {line} is not valid in that encoding", charset.name());
             return NoText { what, hint: "save the file as UTF-8".to_owned() };
         }
         let what = format!("is not UTF-8: byte 0x{:02X} in line {line}", text[good]);
-        NoText { what, hint: format!("save the file as UTF-8; now it looks like {}", likely(text).name()) }
+        NoText { what, hint: format!("save the file as UTF-8; it appears to be {}", likely(text).name()) }
     })
 }
 
@@ -296,7 +298,7 @@ mod tests {
         assert!(refused.hint.contains("windows-1252"), "{refused:?}");
         assert!(text_of(b"\x1F\x8B\x08\0\0".to_vec()).unwrap_err().what.contains("gzip"));
         let half = wide("\u{feff}ab\n", 2, false).into_iter().chain([0x00, 0xD8, 0x61, 0]).collect();
-        assert!(text_of(half).unwrap_err().what.contains("UTF-16LE, and line 2"));
+        assert!(text_of(half).unwrap_err().what.contains("UTF-16LE, but line 2"));
     }
 
     #[test]
@@ -322,7 +324,7 @@ mod tests {
         assert!(told.contains("byte 0xFC at column 4; it looks like windows-1252") && told.contains("'windows-1250'"), "{told}");
         assert!(
             not_utf8("3,Zürich,Málaga,".as_bytes().iter().copied().chain([0xFC]).collect::<Vec<_>>().as_slice())
-                .contains("correct that line")
+                .contains("correct this line")
         );
     }
 }

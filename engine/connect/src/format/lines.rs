@@ -1,5 +1,9 @@
 //! Cuts bytes into lines and hands each to a decoder of its format; what it can't decode becomes a [`Rejected`].
 
+use std::fmt::Write as _;
+
+use arrow::array::{BooleanArray, RecordBatch};
+
 use crate::batch::Weights;
 use crate::connect::Rejected;
 use crate::error::{Code, Result};
@@ -27,10 +31,14 @@ pub trait LineDecoder: Send {
         record
     }
     /// Decodes the deferred record, if any, now that another one follows.
-    fn go_on(&mut self, _weights: &mut Vec<i64>) {}
+    fn decode_deferred(&mut self, _weights: &mut Vec<i64>) {}
     /// Called at end of file. Returns the deferred record if it is invalid on its own.
     fn end(&mut self) -> Option<(Box<Flaw>, String)> {
         None
+    }
+    /// Appends columns to a finished batch. `alive`: which of the appended rows it has, if some were discarded.
+    fn append_columns(&mut self, rows: RecordBatch, _alive: Option<&BooleanArray>) -> Result<RecordBatch> {
+        Ok(rows)
     }
     /// Whether a line of nothing but white space is a record too.
     fn takes_blank_lines(&self) -> bool {
@@ -103,7 +111,7 @@ impl<D: LineDecoder> LineFramer<D> {
             if self.first == 0 {
                 self.first = self.line;
             } else {
-                self.decoder.go_on(&mut self.weights);
+                self.decoder.decode_deferred(&mut self.weights);
                 self.lines.resize(self.weights.len(), self.first as i64);
             }
             self.decode(line, text);
@@ -131,7 +139,7 @@ impl<D: LineDecoder> LineFramer<D> {
     fn end_carried(&mut self, rest: &[u8]) {
         if self.is_skipping {
             self.is_skipping = false;
-            let message = format!("the record is longer than {} bytes", self.record_bytes_max);
+            let message = format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max);
             let carry = std::mem::take(&mut self.carry);
             self.reject(Flaw { code: Code::RecordTooLong, message }, &carry);
             self.line += 1;
@@ -205,6 +213,7 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
         let fields = self.decoder.fields();
         let alive = fields.alive();
         let rows = fields.finish()?;
+        let rows = self.decoder.append_columns(rows, alive.as_ref())?;
         let (mut weights, mut lines) = (std::mem::take(&mut self.weights), std::mem::take(&mut self.lines));
         if let Some(alive) = alive {
             let mut keep = alive.values().iter();
@@ -251,17 +260,50 @@ impl<D: LineDecoder> super::records::RecordDecoder for LineFramer<D> {
 }
 
 fn too_long(record: &[u8], bytes_max: usize) -> Flaw {
-    Flaw { code: Code::RecordTooLong, message: format!("the record has {} bytes; at most {bytes_max} are allowed", record.len()) }
+    Flaw {
+        code: Code::RecordTooLong,
+        message: format!("the record has {} bytes, but 'max-record-size' is {bytes_max}", record.len()),
+    }
 }
 
 /// A bad record, with as much of it as is kept.
 #[must_use]
 pub fn rejected(flaw: Flaw, origin: &str, line: u64, record: &[u8]) -> Rejected {
     let kept = &record[..record.len().min(Rejected::RAW_BYTES_MAX)];
-    let mut raw = String::from_utf8_lossy(kept).into_owned();
-    if raw.len() > Rejected::RAW_BYTES_MAX {
-        let cut = (0..=Rejected::RAW_BYTES_MAX).rev().find(|i| raw.is_char_boundary(*i)).unwrap_or(0);
-        raw.truncate(cut);
-    }
+    let mut raw = match std::str::from_utf8(kept) {
+        Ok(text) => text.to_owned(),
+        // The limit fell inside a character.
+        Err(error) if error.error_len().is_none() && kept.len() == Rejected::RAW_BYTES_MAX => {
+            String::from_utf8_lossy(&kept[..error.valid_up_to()]).into_owned()
+        }
+        Err(_) => escaped(kept),
+    };
+    raw.truncate(raw.floor_char_boundary(Rejected::RAW_BYTES_MAX));
     Rejected { code: flaw.code, message: flaw.message, origin: origin.to_owned(), position: Some(line), raw }
+}
+
+/// Writes invalid bytes as `\xNN` and doubles backslashes, so that the record can be recovered.
+fn escaped(record: &[u8]) -> String {
+    let mut text = String::with_capacity(record.len());
+    for chunk in record.utf8_chunks() {
+        text.push_str(&chunk.valid().replace('\\', r"\\"));
+        for byte in chunk.invalid() {
+            let _infallible = write!(text, r"\x{byte:02X}");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_record_keeps_bytes_that_are_not_utf8() {
+        let raw = |record: &[u8]| rejected(Flaw { code: Code::BadUtf8, message: String::new() }, "", 1, record).raw;
+        assert_eq!(raw(b"Z\xFCrich \\xFC \xC3\xA4\xC3"), r"Z\xFCrich \\xFC ä\xC3");
+        assert_eq!(raw(br"a\n"), r"a\n");
+        assert_eq!(raw(format!(r"\{}", "ä".repeat(10_000)).as_bytes()), format!(r"\{}", "ä".repeat(8191)));
+        assert_eq!(raw(&[0xFF; 10_000]).len(), Rejected::RAW_BYTES_MAX);
+    }
 }

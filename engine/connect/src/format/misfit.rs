@@ -12,45 +12,43 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
     if let Some((key, _)) = text.trim_start().strip_prefix("{\"$").and_then(|rest| rest.split_once('"')) {
         let kind = sql_type(field);
         return Some(format!(
-            "it is written as MongoDB types values: declare the column {name} ROW<`${key}` {kind}>, and write {name}.`${key}`"
+            "this is MongoDB extended JSON: declare the column {name} ROW<`${key}` {kind}>, and write {name}.`${key}`"
         ));
     }
     if text == r"\N" {
-        return Some(r"databases write NULL so: set 'csv.null-literal' = '\N'".to_owned());
+        return Some(r"database exports write NULL this way: set 'csv.null-literal' = '\N'".to_owned());
     }
     if text.starts_with("{\"0\":") && !field.data_type().is_nested() {
-        return Some("pandas writes columns so: write rows, with to_json(orient='records', lines=True)".to_owned());
+        return Some("this is pandas' column layout: write rows with to_json(orient='records', lines=True)".to_owned());
     }
     match field.data_type() {
         DataType::Timestamp(..) | DataType::Time32(_) | DataType::Time64(_) | DataType::Date32 if is_number => {
             Some(number_as_time(field.data_type(), &name, text))
         }
         DataType::Timestamp(_, None) if parse_timestamp(text, true, None).is_ok() => {
-            Some("it has a time zone, and a TIMESTAMP has none: declare the column TIMESTAMP_LTZ(3)".to_owned())
+            Some("it has a time zone, but TIMESTAMP has none: declare the column TIMESTAMP_LTZ(3)".to_owned())
         }
         DataType::Timestamp(_, Some(_)) if parse_timestamp(text, false, None).is_ok() => Some(format!(
-            "it has no time zone: declare the column TIMESTAMP(3), and where an instant is needed write CAST({name} AS TIMESTAMP_LTZ(3)), which takes it on the session's clock"
+            "it has no time zone: declare the column TIMESTAMP(3), and write CAST({name} AS TIMESTAMP_LTZ(3)) to interpret it in the session time zone"
         )),
         DataType::Timestamp(_, zone) if parse_timestamp(text, zone.is_some(), None).is_ok() => {
-            Some("'timestamp-format.standard' of the table asks for another form: leave that option out".to_owned())
+            Some("the table's 'timestamp-format.standard' requires another format: remove that option".to_owned())
         }
-        DataType::Timestamp(..) if parse_date(text).is_ok() => {
-            Some("it has no time of the day: declare the column DATE".to_owned())
-        }
+        DataType::Timestamp(..) if parse_date(text).is_ok() => Some("it has no time of day: declare the column DATE".to_owned()),
         DataType::Date32 if parse_timestamp(text, false, None).is_ok() => {
-            Some(format!("it has a time of the day: declare the column TIMESTAMP(3), and write CAST({name} AS DATE)"))
+            Some(format!("it has a time of day: declare the column TIMESTAMP(3), and write CAST({name} AS DATE)"))
         }
         DataType::Date32 if parse_timestamp(text, true, None).is_ok() => Some(format!(
-            "it is an instant: declare the column TIMESTAMP_LTZ(3), and write CAST({name} AS DATE) for its day on the session's clock"
+            "it is a timestamp with a time zone: declare the column TIMESTAMP_LTZ(3), and write CAST({name} AS DATE) for its date in the session time zone"
         )),
         DataType::Timestamp(..) | DataType::Date32 if misfit == Misfit::Type && text.bytes().any(|b| b.is_ascii_digit()) => {
             let (function, pattern) = match field.data_type() {
                 DataType::Date32 => ("TO_DATE", date_pattern(text)),
                 _ => ("TO_TIMESTAMP", date_pattern(text)),
             };
-            let either = if pattern.starts_with("MM") { " (dd before MM if the day stands first)" } else { "" };
+            let either = if pattern.starts_with("MM") { " (dd before MM if the day comes first)" } else { "" };
             Some(format!(
-                "declare the column STRING, and add one that reads it by its pattern, such as {0} AS {function}({name}, '{pattern}'){either}",
+                "declare the column STRING, and add a computed column that parses it, such as {0} AS {function}({name}, '{pattern}'){either}",
                 column_name(&format!("{}_read", field.name())),
             ))
         }
@@ -60,18 +58,18 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
         }
         DataType::Int64 if misfit == Misfit::Range => Some("declare the column DECIMAL(38, 0)".to_owned()),
         DataType::Decimal128(precision, scale) if misfit == Misfit::Range && *precision < 38 => {
-            Some(format!("declare more digits, up to DECIMAL(38, {scale})"))
+            Some(format!("increase the precision, up to DECIMAL(38, {scale})"))
         }
         DataType::Boolean if is_number => Some(format!("declare the column INT, and compare it, as in {name} = 1")),
         DataType::Boolean => Some(format!("declare the column STRING, and compare it, as in {name} = 'yes'")),
         DataType::Time64(_) if text.ends_with('Z') || parse_timestamp(&format!("2000-01-01 {text}"), true, None).is_ok() => {
-            Some("it has a time zone, and a TIME has none: declare the column STRING".to_owned())
+            Some("it has a time zone, but TIME has none: declare the column STRING".to_owned())
         }
         DataType::Time64(_) if misfit == Misfit::Type && text.contains(':') => {
             Some(format!("declare the column STRING, and write CAST({name} AS TIME)"))
         }
         DataType::Binary | DataType::BinaryView | DataType::LargeBinary => {
-            Some("BYTES stand as base64: declare the column STRING".to_owned())
+            Some("BYTES must be base64: declare the column STRING".to_owned())
         }
         DataType::Struct(_) | DataType::Map(..) if text.trim_start().starts_with('{') => Some(inner_json(&name, "$.key")),
         DataType::List(_) if text.trim_start().starts_with('[') => Some(inner_json(&name, "$[0]")),
@@ -81,7 +79,7 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
 
 /// The hint for JSON embedded in a JSON string.
 fn inner_json(name: &str, path: &str) -> String {
-    format!("it is JSON inside of a text: declare the column STRING, and take it apart as in json_value({name}, '{path}')")
+    format!("it is JSON inside a string: declare the column STRING, and extract values as in json_value({name}, '{path}')")
 }
 
 fn is_numeric(kind: &DataType) -> bool {
@@ -120,7 +118,7 @@ fn number_as_time(kind: &DataType, name: &str, text: &str) -> String {
     };
     let added = column_name(&format!("{}_{column}", name.trim_matches('`')));
     format!(
-        "a number doesn't say its unit: declare the column BIGINT, and add a column {added} AS {expression} (0 is for seconds, 3 for milliseconds, 6 for microseconds)"
+        "the number's unit is unknown: declare the column BIGINT, and add a column {added} AS {expression} (0 is for seconds, 3 for milliseconds, 6 for microseconds)"
     )
 }
 
@@ -133,7 +131,7 @@ fn number_of_days(kind: &DataType, name: &str) -> String {
     };
     let added = column_name(&format!("{plain}_{column}"));
     format!(
-        "a number doesn't say what it counts: if it is a day as Excel numbers them, declare the column {number}, and add a column {added} AS {expression} (with 1970-01-01 for days since then)"
+        "the number's unit is unknown: if it is an Excel date, declare the column {number}, and add a column {added} AS {expression} (use 1970-01-01 for days since 1970)"
     )
 }
 
@@ -200,12 +198,12 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
     }
     let lower = text.trim().to_lowercase();
     if NO_VALUES.contains(&lower.as_str()) || lower.starts_with('#') && !lower.contains(' ') {
-        return Some(format!("where that means no value, declare the column STRING and write TRY_CAST({name} AS {kind})"));
+        return Some(format!("if it means NULL, declare the column STRING and write TRY_CAST({name} AS {kind})"));
     }
     if matches!(lower.trim_start_matches(['+', '-']), "nan" | "inf" | "infinity") {
         return Some(match field.data_type().is_floating() {
             true => format!("declare the column STRING, and write CAST({name} AS {kind})"),
-            false => format!("only a DOUBLE has such a value: declare the column STRING, and write CAST({name} AS DOUBLE)"),
+            false => format!("only DOUBLE can hold this value: declare the column STRING, and write CAST({name} AS DOUBLE)"),
         });
     }
     let bare = text.trim().trim_matches(['(', ')', '-']);
@@ -282,7 +280,7 @@ mod tests {
             (&local, "01.05.2024 10:00", "v_read AS TO_TIMESTAMP(v, 'dd.MM.yyyy HH:mm')"),
             (&DataType::Date32, "05/01/2024", "v_read AS TO_DATE(v, 'MM/dd/yyyy') (dd before MM"),
             (&DataType::Date32, "31/01/2024", "v_read AS TO_DATE(v, 'dd/MM/yyyy')"),
-            (&DataType::Date32, "2024-05-01T00:00:00Z", "an instant: declare the column TIMESTAMP_LTZ(3)"),
+            (&DataType::Date32, "2024-05-01T00:00:00Z", "with a time zone: declare the column TIMESTAMP_LTZ(3)"),
             (&DataType::Int32, "1.5", "a fraction"),
             (&DataType::Float64, "12,5", "CAST(REPLACE(v, ',', '.') AS DOUBLE)"),
             (&DataType::Decimal128(10, 2), "1,234.50", "CAST(REPLACE(v, ',', '') AS DECIMAL(10, 2))"),

@@ -12,7 +12,7 @@ mod changelog;
 #[doc(hidden)]
 pub mod columns;
 pub(crate) mod csv;
-mod debezium;
+pub(crate) mod debezium;
 pub mod encoding;
 pub(crate) mod json;
 pub(crate) mod lines;
@@ -68,14 +68,14 @@ pub const COMMON_OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Bytes,
         default: Some("1 MiB"),
         required: false,
-        doc: "The longest record that a source reads; a longer one is bad.",
+        doc: "Maximum size of a record in a source; longer records are rejected.",
     },
     OptionSpec {
         key: text_options::ENCODING,
         kind: OptionType::Text,
         default: Some("UTF-8"),
         required: false,
-        doc: "What text files are in that have no byte order mark, by a name of the WHATWG's list: `windows-1252`, `shift_jis`, `utf-16le`. A sink writes UTF-8.",
+        doc: "Encoding of text files without a byte order mark, as a WHATWG label: `windows-1252`, `shift_jis`, `utf-16le`. Sinks write UTF-8.",
     },
 ];
 
@@ -85,37 +85,32 @@ pub fn formats() -> &'static [FormatSpec] {
     &[
         FormatSpec {
             name: "changelog-json",
-            doc: "One change a line: {\"data\": {…}, \"op\": \"+I\"}, also -U, +U, -D.",
+            doc: "One change per line: {\"data\": {…}, \"op\": \"+I\"}, also -U, +U, -D.",
             options: changelog::CHANGELOG_OPTIONS,
             is_append_only: false,
         },
-        FormatSpec {
-            name: "csv",
-            doc: "One record of cells a line, as in RFC 4180.",
-            options: csv::OPTIONS,
-            is_append_only: true,
-        },
+        FormatSpec { name: "csv", doc: "Comma-separated values, as in RFC 4180.", options: csv::OPTIONS, is_append_only: true },
         FormatSpec {
             name: "debezium-json",
-            doc: "One change a line: {\"before\": {…}, \"after\": {…}, \"op\": \"u\"}, also c, r, d, as Debezium's connectors send it.",
+            doc: "One Debezium change event per line: {\"before\": {…}, \"after\": {…}, \"op\": \"u\"}, also c, r, d.",
             options: debezium::OPTIONS,
             is_append_only: false,
         },
         FormatSpec {
             name: "json",
-            doc: "JSON objects: one a line, or all in one array.",
+            doc: "JSON objects: one per line, or all in one array.",
             options: json::OPTIONS,
             is_append_only: true,
         },
         FormatSpec {
             name: "parquet",
-            doc: "Parquet files; columns are found by name.",
+            doc: "Parquet files; columns are matched by name.",
             options: parquet::OPTIONS,
             is_append_only: true,
         },
         FormatSpec {
             name: "raw",
-            doc: "A line is the value of the only column, STRING or BYTES.",
+            doc: "Each line is the value of the table's only column, STRING or BYTES.",
             options: raw::OPTIONS,
             is_append_only: true,
         },
@@ -162,17 +157,19 @@ pub(crate) fn record_field(field: &FieldRef) -> FieldRef {
     Arc::new(Field::clone(field).with_metadata([(IS_RECORD.to_owned(), String::new())].into()))
 }
 
-/// The valid range of `max-record-size`.
-const RECORD_BYTES_RANGE: std::ops::RangeInclusive<u64> = 16..=256 << 20;
+/// The default of `max-record-size`.
+pub(crate) const RECORD_BYTES_DEFAULT: usize = 1 << 20;
+/// The highest `max-record-size`.
+pub(crate) const RECORD_BYTES_MAX: usize = 256 << 20;
 
 impl Format {
     /// Reads `'format'` and its options.
     pub fn read(options: &Options) -> Result<Self> {
-        let name = options.required("format").map_err(|e| e.hint(format!("the formats are: {}", names())))?;
+        let name = options.required("format").map_err(|e| e.hint(format!("available formats: {}", names())))?;
         let Some(spec) = format(name) else {
-            return Err(Diagnostic::new(Code::UnknownFormat, format!("there is no format '{name}'"))
+            return Err(Diagnostic::new(Code::UnknownFormat, format!("unknown format '{name}'"))
                 .at(options.span("format"))
-                .hint(format!("the formats are: {}", names())));
+                .hint(format!("available formats: {}", names())));
         };
         let kind = match spec.name {
             "changelog-json" => FormatKind::ChangelogJson(JsonOptions::read(options, "changelog-json")?),
@@ -181,11 +178,11 @@ impl Format {
             "json" => FormatKind::Json(JsonOptions::read(options, "json")?),
             "parquet" => FormatKind::Parquet(ParquetOptions::read(options)?),
             "raw" => FormatKind::Raw,
-            other => return Err(Diagnostic::new(Code::Internal, format!("format '{other}' has no reader"))),
+            other => return Err(Diagnostic::internal(format!("format '{other}' has no reader"))),
         };
-        let record_bytes_max = options.bytes("max-record-size")?.unwrap_or(1 << 20);
-        if !RECORD_BYTES_RANGE.contains(&record_bytes_max) {
-            return Err(options.invalid("max-record-size", "must lie between 16 B and 256 MiB"));
+        let record_bytes_max = options.bytes("max-record-size")?.unwrap_or(RECORD_BYTES_DEFAULT as u64);
+        if !(16..=RECORD_BYTES_MAX as u64).contains(&record_bytes_max) {
+            return Err(options.invalid("max-record-size", "must be between 16 B and 256 MiB"));
         }
         Ok(Self { kind, record_bytes_max: record_bytes_max as usize })
     }
@@ -211,7 +208,12 @@ impl Format {
     }
 
     /// The inner decoder, which only handles UTF-8 without a BOM and `\n` line endings.
-    fn decoder_of_utf8(&self, schema: &SchemaRef, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
+    fn decoder_of_utf8(
+        &self,
+        schema: &SchemaRef,
+        declared: &SchemaRef,
+        metadata: &[(FieldRef, String)],
+    ) -> Result<Box<dyn Decoder>> {
         let max = self.record_bytes_max;
         Ok(match &self.kind {
             FormatKind::ChangelogJson(options) => {
@@ -219,11 +221,12 @@ impl Format {
             }
             FormatKind::Csv(options) => Box::new(csv::CsvDecoder::new(schema, declared, options.clone(), max)?),
             FormatKind::DebeziumJson(options) => {
-                Box::new(json::JsonDecoder::new(debezium::DebeziumLines::new(schema, declared, *options)?, max))
+                let rows = debezium::DebeziumLines::new(schema, declared, *options)?;
+                Box::new(json::JsonDecoder::new(debezium::metadata::WithMetadata::new(rows, metadata)?, max))
             }
             FormatKind::Json(options) => Box::new(json::JsonDecoder::new(json::JsonLines::new(schema, declared, *options)?, max)),
             FormatKind::Raw => Box::new(LineFramer::new(raw::RawLines::new(schema, declared)?, max)),
-            FormatKind::Parquet(_) => return Err(Diagnostic::new(Code::Internal, "Parquet was taken for a stream of records")),
+            FormatKind::Parquet(_) => return Err(Diagnostic::internal("Parquet is not a text format")),
         })
     }
 
@@ -235,7 +238,7 @@ impl Format {
             FormatKind::DebeziumJson(options) => Box::new(changelog::DebeziumEncoder::new(schema, options.json)?),
             FormatKind::Json(options) => Box::new(json::JsonEncoder::new(schema, *options)?),
             FormatKind::Raw => Box::new(raw::RawEncoder::new(schema)?),
-            FormatKind::Parquet(_) => return Err(Diagnostic::new(Code::Internal, "Parquet was taken for a stream of records")),
+            FormatKind::Parquet(_) => return Err(Diagnostic::internal("Parquet is not a text format")),
         })
     }
 
@@ -245,7 +248,7 @@ impl Format {
         match &self.kind {
             FormatKind::Parquet(_) => parquet::check(schema),
             FormatKind::DebeziumJson(DebeziumOptions { schema_include: Some(true), .. }) => {
-                Err(options.invalid("debezium-json.schema-include", "can't be true for a sink, which writes no schema"))
+                Err(options.invalid("debezium-json.schema-include", "cannot be true for a sink, which does not write schemas"))
             }
             _ => self.encoder(schema).map(|_| ()),
         }

@@ -23,7 +23,7 @@ pub const OPTIONS: &[OptionSpec] = &[OptionSpec {
     kind: OptionType::Choice(CODECS),
     default: Some("snappy"),
     required: false,
-    doc: "How a sink compresses pages.",
+    doc: "Page compression of a sink.",
 }];
 
 impl ParquetOptions {
@@ -45,5 +45,5 @@ pub fn check(schema: &SchemaRef) -> Result<()> {
     ArrowSchemaConverter::new()
         .convert(schema)
         .map(|_| ())
-        .map_err(|e| Diagnostic::new(Code::UnsupportedSchema, format!("format 'parquet' can't hold these columns: {e}")))
+        .map_err(|e| Diagnostic::new(Code::UnsupportedSchema, format!("format 'parquet' does not support these columns: {e}")))
 }

@@ -26,8 +26,10 @@ fn check(declared: &SchemaRef) -> Result<bool> {
     match declared.fields().iter().map(|f| f.data_type()).collect::<Vec<_>>()[..] {
         [DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8] => Ok(false),
         [DataType::Binary | DataType::BinaryView | DataType::LargeBinary] => Ok(true),
-        _ => Err(Diagnostic::new(Code::UnsupportedSchema, "format 'raw' needs a table with one column of type STRING or BYTES")
-            .hint("metadata and computed columns may stand beside it")),
+        _ => {
+            Err(Diagnostic::new(Code::UnsupportedSchema, "format 'raw' requires a table with one column of type STRING or BYTES")
+                .hint("additional metadata and computed columns are allowed"))
+        }
     }
 }
 

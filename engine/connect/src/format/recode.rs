@@ -146,7 +146,7 @@ impl Decoder for Recoded {
             // The inner decoder only knows UTF-8.
             let name = self.charset.name();
             for bad in decoded.rejected.iter_mut().filter(|bad| bad.code == Code::BadUtf8) {
-                bad.message = format!("the record has bytes that mean nothing in {name}: is that what the file is in?");
+                bad.message = format!("the record is not valid {name}: check the table's 'encoding'");
             }
         }
         Ok(decoded)

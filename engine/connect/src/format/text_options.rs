@@ -1,6 +1,6 @@
 //! Source-only options of text formats; [`Format`] has those shared with sinks.
 
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::{DataType, FieldRef, SchemaRef};
 
 use super::csv::{CsvDecoder, CsvReading};
 use super::encoding::Charset;
@@ -28,11 +28,11 @@ impl TextOptions {
         let mut charset = named(ENCODING)?;
         match format.kind {
             FormatKind::Parquet(_) if charset.is_some() => {
-                return Err(options.invalid(ENCODING, "does not go with Parquet, whose texts are always UTF-8"));
+                return Err(options.invalid(ENCODING, "does not apply to Parquet, whose strings are always UTF-8"));
             }
             FormatKind::Raw => match (charset, named(RAW_CHARSET)?) {
                 (Some(one), Some(other)) if one != other => {
-                    return Err(options.invalid(RAW_CHARSET, format!("differs from '{ENCODING}': give one of them")));
+                    return Err(options.invalid(RAW_CHARSET, format!("conflicts with '{ENCODING}': set only one of them")));
                 }
                 (_, other) => charset = charset.or(other),
             },
@@ -44,18 +44,29 @@ impl TextOptions {
 
     /// Like [`Format::decoder`], with these options applied.
     pub fn decoder(&self, format: &Format, schema: &SchemaRef, declared: &SchemaRef) -> Result<Box<dyn Decoder>> {
+        self.decoder_with_metadata(format, schema, declared, &[])
+    }
+
+    /// Like [`Self::decoder`]; `debezium-json` appends the envelope fields `metadata` to the columns.
+    pub(crate) fn decoder_with_metadata(
+        &self,
+        format: &Format,
+        schema: &SchemaRef,
+        declared: &SchemaRef,
+        metadata: &[(FieldRef, String)],
+    ) -> Result<Box<dyn Decoder>> {
         let inner: Box<dyn Decoder> = match &format.kind {
             FormatKind::Csv(options) => {
                 let decoder = CsvDecoder::new(schema, declared, options.clone(), format.record_bytes_max)?;
                 Box::new(decoder.reading(self.csv))
             }
-            _ => format.decoder_of_utf8(schema, declared)?,
+            _ => format.decoder_of_utf8(schema, declared, metadata)?,
         };
         let is_bytes =
             |data_type: &DataType| matches!(data_type, DataType::Binary | DataType::BinaryView | DataType::LargeBinary);
         let takes_bytes = format.kind == FormatKind::Raw && declared.fields().iter().any(|field| is_bytes(field.data_type()));
         if takes_bytes && self.charset.is_some() {
-            let message = format!("option '{ENCODING}' does not go with a column of BYTES, which takes lines as they are");
+            let message = format!("option '{ENCODING}' does not apply to a BYTES column, which is not decoded");
             return Err(Diagnostic::new(Code::InvalidOption, message).hint("declare the column as STRING"));
         }
         Ok(Box::new(Recoded::new(inner, self.charset, takes_bytes)))
@@ -67,8 +78,8 @@ impl TextOptions {
         for key in keys {
             if options.text(key).is_some_and(|name| Charset::named(name) != Some(Charset::UTF_8)) {
                 return Err(options
-                    .invalid(key, "must be UTF-8 for a sink, which writes nothing else")
-                    .hint("read other files by a table of their own"));
+                    .invalid(key, "must be UTF-8 for a sink")
+                    .hint("declare a separate table to read files in other encodings"));
             }
         }
         Ok(())

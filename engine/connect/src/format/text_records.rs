@@ -7,7 +7,8 @@ use arrow::array::RecordBatch;
 use super::cells::Cells;
 use super::changelog::{ChangelogEncoder, ChangelogLines, DebeziumEncoder};
 use super::csv::{CsvDecoder, CsvEncoder, CsvReading, SKIP_LINES};
-use super::debezium::{DebeziumLines, metadata};
+use super::debezium::DebeziumLines;
+use super::debezium::metadata::{self, WithMetadata};
 use super::encoding::Charset;
 use super::json::{JsonEncoder, JsonLines};
 use super::lines::LineFramer;
@@ -16,7 +17,7 @@ use super::records::{Decoders, Encoders, RecordDecoder, RecordEncoder, RecordFor
 use super::text_options::RAW_CHARSET;
 use super::{Encoder, Format, FormatKind, formats};
 use crate::connect::{Options, RowKind};
-use crate::error::{Code, Diagnostic, Result};
+use crate::error::{Diagnostic, Result};
 
 /// The built-in record formats.
 pub(crate) static TEXT_FORMATS: LazyLock<Vec<RecordFormat>> = LazyLock::new(|| {
@@ -29,11 +30,11 @@ fn read(options: &Options) -> Result<Format> {
     let format = Format::read(options)?;
     for key in ["csv.header", "csv.ignore-first-line", "csv.allow-comments"] {
         if matches!(format.kind, FormatKind::Csv(_)) && options.bool(key)? == Some(true) {
-            return Err(options.invalid(key, "is about the lines of a file; here each record is one row"));
+            return Err(options.invalid(key, "applies only to files; here each record is one row"));
         }
     }
     if matches!(format.kind, FormatKind::Csv(_)) && options.integer(SKIP_LINES)?.is_some_and(|lines| lines > 0) {
-        return Err(options.invalid(SKIP_LINES, "is about the lines of a file; here each record is one row"));
+        return Err(options.invalid(SKIP_LINES, "applies only to files; here each record is one row"));
     }
     if format.kind == FormatKind::Raw
         && options.text(RAW_CHARSET).is_some_and(|name| Charset::named(name) != Some(Charset::UTF_8))
@@ -44,7 +45,7 @@ fn read(options: &Options) -> Result<Format> {
 }
 
 fn no_records() -> Diagnostic {
-    Diagnostic::new(Code::Internal, "Parquet was taken for a format of records")
+    Diagnostic::internal("Parquet is not a record format")
 }
 
 fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
@@ -58,7 +59,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
             }
             FormatKind::Csv(options) => Box::new(CsvDecoder::new(&schema, &declared, options.clone(), max)?.reading(reading)),
             FormatKind::DebeziumJson(options) => {
-                metadata::beside(Box::new(LineFramer::new(DebeziumLines::new(&schema, &declared, *options)?, max)), &wanted)?
+                Box::new(LineFramer::new(WithMetadata::new(DebeziumLines::new(&schema, &declared, *options)?, &wanted)?, max))
             }
             FormatKind::Json(options) => {
                 Box::new(LineFramer::new(JsonLines::new(&schema, &declared, *options)?.of_no_file(), max))
@@ -115,7 +116,7 @@ impl RecordEncoder for Lines {
             }
         }
         if row != rows.num_rows() {
-            return Err(Diagnostic::new(Code::Internal, format!("{} rows were written as {row} lines", rows.num_rows())));
+            return Err(Diagnostic::internal(format!("{} rows were written as {row} lines", rows.num_rows())));
         }
         Ok(())
     }

@@ -40,9 +40,9 @@ fn unreadable(path: &Path, error: &io::Error) -> Diagnostic {
     let path = path.display();
     match error.kind() {
         io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
-            Diagnostic::new(Code::CorruptFile, format!("file '{path}' can't be decompressed: {error}"))
+            Diagnostic::new(Code::CorruptFile, format!("cannot decompress file '{path}': {error}"))
         }
-        _ => Diagnostic::new(Code::SourceUnavailable, format!("file '{path}' can't be read: {error}")),
+        _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read file '{path}': {error}")),
     }
 }
 

@@ -1,16 +1,21 @@
 //! The fields of JSON records, whether they are one per line, over several lines or in one array.
 
+use serde::de::IgnoredAny;
+
 use super::given::Given;
 use super::kind::Kind;
 use super::texts::Texts;
 use super::{Column, Sample};
 use crate::error::Result;
 use crate::format::json::Scanner;
+use crate::format::{RECORD_BYTES_DEFAULT, RECORD_BYTES_MAX};
 
 /// An object with more distinct keys than this is inferred as a MAP.
 const FIELDS_MAX: usize = 200;
 /// The maximum number of fields per record.
 const COLUMNS_MAX: usize = 10_000;
+/// The maximum number of fields that get a note.
+const NOTES_MAX: usize = 5;
 
 /// The value types seen in a field.
 #[derive(Clone, Debug, Default)]
@@ -100,6 +105,22 @@ impl Shape {
         Some(())
     }
 
+    /// Reports each field at or below `name` that would sort as text although it holds numbers or dates.
+    fn explain_text(&self, name: &str, report: &mut dyn FnMut(&str, &str)) {
+        if self.has_number && self.has_text {
+            report(name, "because it mixes numbers and strings; CAST converts it, and TRY_CAST turns other strings into NULL");
+        } else if let Kind::LocalTime(patterns) = self.texts.kind(self.texts.null_words())
+            && let Some(conversion) = patterns.conversion(name)
+        {
+            report(name, &format!("because its dates are not in ISO format; convert them with {conversion}"));
+        } else if self.texts.has_ambiguous_dates() {
+            report(name, "because the order of day and month is ambiguous; TO_DATE takes a pattern such as 'd/M/yyyy'");
+        }
+        for (field, shape) in self.fields.iter().flat_map(|fields| &fields.named) {
+            shape.explain_text(&format!("{name}.{field}"), report);
+        }
+    }
+
     fn kind(&self) -> Kind {
         let mut kinds = Vec::new();
         if self.has_boolean {
@@ -131,24 +152,52 @@ impl Shape {
     }
 }
 
+/// The inference result for one file.
+pub struct Found {
+    pub columns: Vec<Column>,
+    /// Fields that are read as text although they look like numbers or dates.
+    pub notes: Vec<String>,
+    /// Whether a record exceeds the default `max-record-size`.
+    pub has_long_record: bool,
+}
+
 /// Infers columns from the records of a file.
-pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Vec<Column>> {
+pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Found> {
     let Sample { path, content, mut text, bytes } = sample;
-    let (mut record, mut scratch) = (Shape::default(), String::new());
+    let (mut record, mut scratch, mut longest) = (Shape::default(), String::new(), 0);
+    while !content.is_at_end() && text.len() <= RECORD_BYTES_MAX && ends_in_first_record(&text) {
+        content.read(path, text.len(), &mut text)?;
+    }
     loop {
-        let used = read_records(&text, content.is_at_end(), &mut record, &mut scratch);
+        let used = read_records(&text, content.is_at_end(), &mut record, &mut scratch, &mut longest);
         if content.is_at_end() || !given.looks_at_all {
+            longest = longest.max(text.len() - used);
             break;
         }
         text.drain(..used);
         content.read(path, bytes, &mut text)?;
     }
     let fields = record.fields.unwrap_or_default().named;
-    Ok(fields.into_iter().map(|(name, shape)| Column { name, kind: shape.kind() }).collect())
+    let mut notes = Vec::new();
+    for (name, shape) in fields.iter().filter(|(name, _)| given.types.iter().all(|(other, _)| other != name)) {
+        shape.explain_text(name, &mut |name, reason| {
+            if notes.len() < NOTES_MAX {
+                notes.push(format!("'{}': `{name}` is read as text {reason}", path.display()));
+            }
+        });
+    }
+    let columns = fields.into_iter().map(|(name, shape)| Column { name, kind: shape.kind() }).collect();
+    Ok(Found { columns, notes, has_long_record: longest > RECORD_BYTES_DEFAULT })
+}
+
+/// Whether `text` is valid JSON so far, but its first record is incomplete.
+fn ends_in_first_record(text: &str) -> bool {
+    let first = text.trim_start_matches(|ch: char| ch.is_whitespace() || ch == '[');
+    first.starts_with('{') && serde_json::from_str::<IgnoredAny>(first).is_err_and(|error| error.is_eof())
 }
 
 /// Samples all complete records of `text`; returns where they end.
-fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut String) -> usize {
+fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut String, longest: &mut usize) -> usize {
     let mut at = 0;
     while let Some(next) = text[at..].find(|c: char| !c.is_whitespace() && !matches!(c, ',' | ']')) {
         let begin = at + next;
@@ -160,6 +209,7 @@ fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut Str
         let mut scanner = Scanner::new(&text[begin..]);
         let is_whole = text.as_bytes()[begin] == b'{' && record.read(&mut scanner, scratch, 0, COLUMNS_MAX).is_some();
         if is_whole {
+            *longest = scanner.place().max(*longest);
             at = begin + scanner.place();
             continue;
         }

@@ -32,6 +32,7 @@ use self::texts::{NullWords, Texts};
 use crate::connect::filesystem::listing::{FileInfo, Pattern};
 use crate::connect::filesystem::partition;
 use crate::error::{Code, Diagnostic, Result};
+use crate::format::RECORD_BYTES_MAX;
 use crate::format::csv::REPEATED_HEADER;
 
 /// The total sample size over all files, uncompressed.
@@ -42,6 +43,10 @@ const SAMPLE_BYTES_MIN: usize = 64 << 10;
 const SAMPLE_FILES_MAX: usize = 64;
 /// The maximum number of notes about individual files.
 const FILE_NOTES_MAX: usize = 5;
+/// The most columns that `CREATE TABLE` accepts.
+const COLUMNS_MAX: usize = 4096;
+/// The option that limits the length of a record.
+const MAX_RECORD_SIZE: &str = "max-record-size";
 /// The optional column with the path of a row's file.
 const FILE_NAME: &str = "filename";
 /// How Hive names the folder of rows without a value.
@@ -72,7 +77,7 @@ struct Inspection {
     /// Whether columns are matched by name rather than position.
     has_names: bool,
     /// Unsupported columns.
-    left_out: Vec<String>,
+    unsupported: Vec<String>,
     notes: Vec<String>,
     /// Whether a text file continues beyond its sample.
     is_partial: bool,
@@ -100,13 +105,13 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
             Some((first, _)) if first.columns.is_empty() => Some((inspection, &file.path)),
             Some((first, at)) if first.format != inspection.format => {
                 let message = format!(
-                    "'{path}' means files of several formats: '{}' is {}, and '{}' is {}",
+                    "'{path}' matches files of several formats: '{}' is {}, and '{}' is {}",
                     at.display(),
                     first.format,
                     file.path.display(),
                     inspection.format
                 );
-                return Err(Diagnostic::new(Code::NoColumns, message).hint("name those of one format, as in 'folder/*.csv'"));
+                return Err(Diagnostic::new(Code::NoColumns, message).hint("select files of one format, as in 'folder/*.csv'"));
             }
             Some((mut first, at)) => {
                 if first.has_names != inspection.has_names && first.notes.len() < FILE_NOTES_MAX {
@@ -122,9 +127,9 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     let (mut inspection, _) = table.unwrap_or_else(|| unreachable!("there is a file"));
     let partitions = partitions(&files);
     if inspection.columns.is_empty() {
-        let what = if files.len() == 1 { "is empty" } else { "has empty files only" };
-        return Err(Diagnostic::new(Code::NoColumns, format!("'{path}' {what}: there is nothing to find columns by"))
-            .hint("declare its columns by CREATE TABLE"));
+        let what = if files.len() == 1 { "is empty" } else { "contains only empty files" };
+        return Err(Diagnostic::new(Code::NoColumns, format!("'{path}' {what}, so its columns cannot be inferred"))
+            .hint("declare its columns with CREATE TABLE"));
     }
     let is_partial = inspection.is_partial || chosen.len() < files.iter().filter(|file| file.size > 0).count();
     let is_ambiguous = inspection.format == "csv" && csv_types::choose(&mut inspection, path, given);
@@ -147,6 +152,11 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
     }
     let partitioned_by = partitions.iter().map(|(column, _)| column.name.clone()).collect();
     inspection.columns.extend(partitions.into_iter().map(|(column, _)| column));
+    let count = inspection.columns.len() + usize::from(given.has_file_name);
+    if count > COLUMNS_MAX {
+        let message = format!("'{path}' has {count} columns, but a table can have at most {COLUMNS_MAX}");
+        return Err(Diagnostic::new(Code::NoColumns, message).hint("declare only the columns that you need with CREATE TABLE"));
+    }
     Ok(FoundTable {
         path: path.to_owned(),
         format: inspection.format,
@@ -155,7 +165,7 @@ pub fn find(path: &str, given: &Given) -> Result<FoundTable> {
         ignores_keys: inspection.ignores_keys,
         columns: with_given(inspection.columns, path, given)?,
         options: inspection.options,
-        left_out: inspection.left_out,
+        unsupported: inspection.unsupported,
         notes: inspection.notes,
         files: files.len(),
         files_seen: chosen.len(),
@@ -172,7 +182,7 @@ fn with_given(mut columns: Vec<Column>, path: &str, given: &Given) -> Result<Vec
         let Some(at) = position(&columns, name) else {
             let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
             return Err(Diagnostic::new(Code::UnknownColumn, format!("'{path}' has no column `{name}`"))
-                .hint(format!("its columns are {}", names.join(", "))));
+                .hint(format!("available columns: {}", names.join(", "))));
         };
         columns[at].kind = Kind::Declared(sql_type.clone());
     }
@@ -199,8 +209,8 @@ fn chosen(files: &[FileInfo], is_all: bool) -> Vec<&FileInfo> {
 fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
     let mut content = match content::open(path, given)? {
         Opened::Parquet => {
-            let (columns, left_out) = parquet::inspect(path)?;
-            return Ok(Inspection { format: "parquet", columns, has_names: true, left_out, ..Inspection::default() });
+            let (columns, unsupported) = parquet::inspect(path)?;
+            return Ok(Inspection { format: "parquet", columns, has_names: true, unsupported, ..Inspection::default() });
         }
         Opened::Text(content) => content,
     };
@@ -219,8 +229,8 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
         Some("json") => "json",
         Some("raw") => "raw",
         Some(other) => {
-            let message = format!("file '{}' is no {other}", path.display());
-            return Err(Diagnostic::new(Code::CorruptFile, message).hint("leave the format out, and it is found from the file"));
+            let message = format!("file '{}' is not in {other} format", path.display());
+            return Err(Diagnostic::new(Code::CorruptFile, message).hint("omit the format to detect it from the file"));
         }
         None if !is_named_csv && (is_named(&["json", "jsonl", "ndjson"]) || begins_as_json()) => "json",
         None => "",
@@ -231,14 +241,26 @@ fn inspect(path: &Path, given: &Given, bytes: usize) -> Result<Inspection> {
     let is_partial = !given.looks_at_all && !content.is_at_end();
     let sample = Sample { path, content: &mut content, text, bytes };
     if format == "json" {
-        let mut columns = json::inspect(sample, given)?;
+        let json::Found { mut columns, notes, has_long_record } = json::inspect(sample, given)?;
+        if has_long_record {
+            options.push((MAX_RECORD_SIZE.to_owned(), format!("{} MiB", RECORD_BYTES_MAX >> 20)));
+        }
         let ignores_keys = columns.iter().any(|column| column.name.is_empty());
         columns.retain(|column| !column.name.is_empty());
         if columns.is_empty() {
-            let message = format!("file '{}' has no JSON object at its start, whose fields would be columns", path.display());
+            let message = format!("cannot infer columns: file '{}' does not start with a JSON object", path.display());
             return Err(Diagnostic::new(Code::NoColumns, message));
         }
-        return Ok(Inspection { format, columns, options, has_names: true, is_partial, ignores_keys, ..Inspection::default() });
+        return Ok(Inspection {
+            format,
+            columns,
+            options,
+            notes,
+            has_names: true,
+            is_partial,
+            ignores_keys,
+            ..Inspection::default()
+        });
     }
     let found = if format == "raw" { None } else { csv::inspect(sample, given, is_named_csv || format == "csv")? };
     Ok(match found {
@@ -283,7 +305,8 @@ fn both(mut one: Inspection, two: Inspection) -> Inspection {
         }
     }
     for (key, value) in two.options {
-        if (key == "encoding" || (key == REPEATED_HEADER && one.has_names)) && one.options.iter().all(|(known, _)| *known != key)
+        if (key == "encoding" || key == MAX_RECORD_SIZE || (key == REPEATED_HEADER && one.has_names))
+            && one.options.iter().all(|(known, _)| *known != key)
         {
             one.options.push((key, value));
         }
@@ -292,7 +315,7 @@ fn both(mut one: Inspection, two: Inspection) -> Inspection {
     one.notes.truncate(FILE_NOTES_MAX);
     one.is_partial |= two.is_partial;
     one.ignores_keys |= two.ignores_keys;
-    one.left_out.extend(two.left_out.into_iter().filter(|name| !one.left_out.contains(name)).collect::<Vec<_>>());
+    one.unsupported.extend(two.unsupported.into_iter().filter(|name| !one.unsupported.contains(name)).collect::<Vec<_>>());
     one
 }
 

@@ -13,14 +13,14 @@ use crate::types;
 /// The columns of a file, and the names of unsupported ones.
 pub fn inspect(path: &Path) -> Result<(Vec<Column>, Vec<String>)> {
     let schema = parquet::columns(path)?;
-    let (mut columns, mut left_out) = (Vec::new(), Vec::new());
+    let (mut columns, mut unsupported) = (Vec::new(), Vec::new());
     for field in schema.fields() {
         match kind(field) {
             Some(kind) => columns.push(Column { name: field.name().clone(), kind }),
-            None => left_out.push(field.name().clone()),
+            None => unsupported.push(field.name().clone()),
         }
     }
-    Ok((columns, left_out))
+    Ok((columns, unsupported))
 }
 
 /// The type that holds all values of a field.
@@ -37,6 +37,11 @@ fn kind(field: &Field) -> Option<Kind> {
             if *scale >= 0 =>
         {
             Kind::Declared(format!("DECIMAL({precision}, {scale})"))
+        }
+        // Such as BigQuery's BIGNUMERIC: keeping the scale would leave almost no digits before the point.
+        DataType::Decimal256(precision @ 39.., scale @ 29..) => {
+            let whole_digits = (i16::from(*precision) - i16::from(*scale)).clamp(0, 20);
+            Kind::Declared(format!("DECIMAL(38, {})", 38 - whole_digits))
         }
         DataType::Decimal256(precision, scale) if *scale >= 0 => {
             Kind::Declared(format!("DECIMAL({}, {scale})", precision.min(&38)))

@@ -14,7 +14,7 @@ pub struct FoundTable {
     pub(super) columns: Vec<Column>,
     pub(super) partitioned_by: Vec<String>,
     pub(super) options: Vec<(String, String)>,
-    pub(super) left_out: Vec<String>,
+    pub(super) unsupported: Vec<String>,
     pub(super) notes: Vec<String>,
     pub(super) files: usize,
     pub(super) files_seen: usize,
@@ -93,13 +93,13 @@ impl FoundTable {
     pub fn notes(&self) -> Vec<String> {
         let mut notes = self.notes.clone();
         if let Some((_, charset)) = self.options.iter().find(|(key, _)| key == "encoding") {
-            notes.push(format!("'{}' is no UTF-8, and is read as {charset}", self.path));
+            notes.push(format!("'{}' is not UTF-8, and is read as {charset}", self.path));
         }
-        if !self.left_out.is_empty() {
-            notes.push(format!("'{}': no table can have the columns {}, they are left out", self.path, self.left_out.join(", ")));
+        if !self.unsupported.is_empty() {
+            notes.push(format!("'{}': skipped columns with unsupported types: {}", self.path, self.unsupported.join(", ")));
         }
         if self.files_seen < self.files && self.files_seen > 1 {
-            notes.push(format!("'{}': the columns were found in {} of {} files", self.path, self.files_seen, self.files));
+            notes.push(format!("'{}': columns were inferred from {} of {} files", self.path, self.files_seen, self.files));
         }
         notes
     }

@@ -129,3 +129,50 @@ fn a_folder_has_the_columns_of_all_its_files_and_of_its_folders() {
     let error = find(path, &Given::default()).unwrap_err();
     assert!(error.code == Code::NoColumns && error.message.contains("c.json' is json"), "{error}");
 }
+
+fn find_in(name: &str, content: &str) -> Result<FoundTable> {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join(name);
+    fs::write(&path, content).unwrap();
+    find(path.to_str().unwrap(), &Given::default())
+}
+
+#[test]
+fn numbers_and_dates_that_are_read_as_text_get_advice_that_loses_no_value() {
+    for (name, content, advice) in [
+        ("a.csv", "a,n\nx,5\ny,\u{2212}20\nz,7\n", "REPLACE"),
+        ("a.csv", "a,n\nx,5\ny,20 kg\nz,7\n", "REPLACE"),
+        ("a.csv", "sex,mass\nm,950\nf,3800\nNA,NA\nf,4000\n", "nullstr = 'NA'"),
+        ("a.json", r#"{"a":10.5} {"a":9.5} {"a":"n/a"}"#, "`a` is read as text because it mixes numbers and strings"),
+        ("a.json", r#"{"r":{"d":"31.01.2026"}} {"r":{"d":"01.12.2026"}}"#, "TO_DATE(r.d, 'd.M.yyyy')"),
+        ("a.json", r#"{"d":"01/02/2026"}"#, "day and month"),
+    ] {
+        let notes = find_in(name, content).unwrap().notes();
+        assert!(matches!(&notes[..], [note] if note.contains(advice)), "{content}: {notes:?}");
+    }
+    assert_eq!(find_in("a.json", r#"{"a":1,"b":"x","c":"2026-01-31","d":"12"}"#).unwrap().notes(), [""; 0]);
+}
+
+#[test]
+fn a_json_record_may_be_longer_than_the_sample() {
+    let item = format!("{{\"id\": 1, \"text\": \"{}\"}}", "x".repeat(1000));
+    for separator in [",", ",\n"] {
+        let content = format!("{{\"features\": [{}], \"last\": 1}}", vec![item.as_str(); 3000].join(separator));
+        assert_found(
+            "a.json",
+            content,
+            "features ARRAY<ROW<id BIGINT, text STRING>>, last BIGINT",
+            "json max-record-size=256 MiB",
+        );
+    }
+}
+
+#[test]
+fn too_many_columns_are_refused_in_one_line() {
+    let line = vec!["1"; COLUMNS_MAX + 1].join(",");
+    let error = find_in("a.csv", &format!("{line}\n{line}\n")).unwrap_err();
+    assert!(
+        error.code == Code::NoColumns && error.message.ends_with("4097 columns, but a table can have at most 4096"),
+        "{error}"
+    );
+}

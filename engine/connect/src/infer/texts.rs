@@ -205,18 +205,26 @@ impl Texts {
             ));
         }
         if let Some(cell) = self.odd_one(nulls) {
-            return Some(format!("of the cell {cell:?}; TRY_CAST makes NULL of such cells"));
+            let advice = if self.first_untyped.is_none() {
+                format!("if it means NULL: read_csv(…, nullstr = '{cell}')")
+            } else if cell.contains(|ch: char| ch.is_ascii_digit()) {
+                // TRY_CAST would drop what is probably a value.
+                "convert such cells with REPLACE and CAST".to_owned()
+            } else {
+                "TRY_CAST turns such cells into NULL".to_owned()
+            };
+            return Some(format!("of the cell {cell:?}; {advice}"));
         }
         let reason = if self.typed == 0 || self.untyped > 0 || self.has_code {
             return None;
         } else if self.has_ambiguous_dates() {
-            "day and month can't be told apart; TO_DATE and TO_TIMESTAMP take a pattern such as 'd/M/yyyy'"
+            "the order of day and month is ambiguous; TO_DATE and TO_TIMESTAMP take a pattern such as 'd/M/yyyy'"
         } else if self.ambiguous_mark(nulls).is_some() {
             "its commas may mark decimals, thousands or lists; convert it with REPLACE and CAST"
         } else if self.common != 0 {
             "its numbers may be codes; CAST converts them"
         } else {
-            "its numbers or times are written in several ways"
+            "its numbers or times have mixed formats"
         };
         Some(reason.to_owned())
     }
@@ -329,7 +337,7 @@ fn readings(text: &str) -> (u16, usize, usize) {
 
 /// Whether `text` is an amount, a percentage or an incomplete time.
 fn is_formatted(text: &str) -> bool {
-    let number = text.trim_matches(['$', '€', '£', '¥', '₹', '%', '(', ')', '-', ' ', '\u{a0}']);
+    let number = text.trim_matches(['$', '€', '£', '¥', '₹', '%', '(', ')', '-', '\u{2212}', '\u{2013}', ' ', '\u{a0}']);
     let is_amount = number.starts_with(|c: char| c.is_ascii_digit())
         && (local(number) != 0 || local(&number.replace([' ', '\u{a0}', '\u{202f}'], ".")) & TypeFlags::DECIMAL_COMMA != 0);
     is_amount || dates::is_incomplete(text)

@@ -128,17 +128,20 @@ impl Options {
             let Some(name) = &value.secret else { continue };
             match secrets.value(name) {
                 Some(_) if ["connector", "format", "key.format", "value.format"].contains(&key.as_str()) => errors.push(
-                    Diagnostic::new(Code::InvalidOption, format!("option '{key}' can't be a SECRET: it decides what is planned"))
-                        .at(value.span),
+                    Diagnostic::new(
+                        Code::InvalidOption,
+                        format!("option '{key}' cannot be a SECRET because it affects the plan"),
+                    )
+                    .at(value.span),
                 ),
                 Some(text) => text.clone_into(&mut value.text),
                 None => {
-                    let message = format!("option '{key}': there is no SECRET '{name}'");
+                    let message = format!("option '{key}': unknown SECRET '{name}'");
                     let names: Vec<_> = secrets.names().collect();
                     let hint = if names.is_empty() {
-                        "name it in spec.sql.secretRefs, or give a folder with a file of that name: --secrets FOLDER".to_owned()
+                        "add it to spec.sql.secretRefs, or pass --secrets FOLDER with a file of that name".to_owned()
                     } else {
-                        format!("there are: {}", names.join(", "))
+                        format!("available secrets: {}", names.join(", "))
                     };
                     errors.push(Diagnostic::new(Code::UnknownSecret, message).at(value.span).hint(hint));
                 }
@@ -221,7 +224,7 @@ impl Options {
 
     /// A non-negative integer.
     pub fn integer(&self, key: &str) -> Result<Option<u64>> {
-        self.parsed(key, "a whole number", |v| v.replace('_', "").parse().ok())
+        self.parsed(key, "an integer", |v| v.replace('_', "").parse().ok())
     }
 
     /// A number.
@@ -250,7 +253,7 @@ impl Options {
     pub fn parsed<T>(&self, key: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>> {
         let Some(text) = self.text(key) else { return Ok(None) };
         if self.values.get(key).is_some_and(|value| value.secret.is_some()) {
-            return Err(self.invalid(key, format!("must be {expected}, and can't be a SECRET")));
+            return Err(self.invalid(key, format!("must be {expected}, and cannot be a SECRET")));
         }
         match parse(text.trim()) {
             Some(value) => Ok(Some(value)),
@@ -282,11 +285,11 @@ impl Options {
                 }
                 let error = Diagnostic::new(Code::InvalidOption, format!("option '{key}' has no effect here")).at(value.span);
                 if key.starts_with("scan.watermark.") {
-                    error.hint("it is about the watermark, and the table has none: add WATERMARK FOR, or leave the option out")
+                    error.hint("it applies to the watermark, but the table has none: add WATERMARK FOR, or remove the option")
                 } else if key.starts_with("fields.") {
-                    error.hint("no column of that type, made in that way, looks at it: leave it out")
+                    error.hint("it does not apply to a column of this type and kind: remove it")
                 } else {
-                    error.hint("leave it out")
+                    error.hint("remove the option")
                 }
             })
             .collect();

@@ -23,14 +23,14 @@ pub const TABLE_OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Text,
         default: None,
         required: true,
-        doc: "Which connector reads or writes the table.",
+        doc: "The connector that reads or writes the table.",
     },
     OptionSpec {
         key: ON_ERROR,
         kind: OptionType::Text,
         default: None,
         required: false,
-        doc: "What becomes of bad rows of this table: `fail`, `skip` or `dead_letter(table)`; the job's setting when left out.",
+        doc: "How to handle bad rows of this table: `fail`, `skip` or `dead_letter(table)`. Default: the job's setting.",
     },
 ];
 
@@ -40,7 +40,7 @@ pub const FORMAT_OPTION: OptionSpec = OptionSpec {
     kind: OptionType::Text,
     default: None,
     required: true,
-    doc: "How bytes become rows; the options of that format come on top.",
+    doc: "The data format. Each format has additional options.",
 };
 
 /// The options of every table that has a WATERMARK.
@@ -50,21 +50,21 @@ pub const WATERMARK_OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Duration,
         default: None,
         required: false,
-        doc: "How long a split may be without rows before it no longer holds the watermark back; never, when left out.",
+        doc: "How long a split may be idle before it stops holding back the watermark. Default: no timeout.",
     },
     OptionSpec {
         key: ALIGNMENT_DRIFT,
         kind: OptionType::Duration,
         default: None,
         required: false,
-        doc: "How far a split may run ahead of the slowest one of its group; then it is not read until the others have caught up.",
+        doc: "How far a split may run ahead of the slowest one in its group before it is paused.",
     },
     OptionSpec {
         key: ALIGNMENT_GROUP,
         kind: OptionType::Text,
         default: Some("default"),
         required: false,
-        doc: "The tables that wait for each other; counts only together with `scan.watermark.alignment.max-drift`.",
+        doc: "Tables in the same group wait for each other. Requires `scan.watermark.alignment.max-drift`.",
     },
 ];
 
@@ -121,7 +121,7 @@ pub fn unknown_options(options: &Options) -> Vec<Diagnostic> {
 
 /// The error about a key that is none of `known`.
 pub(super) fn unknown_option(options: &Options, key: &str, known: &[OptionSpec]) -> Diagnostic {
-    let error = Diagnostic::new(Code::UnknownOption, format!("there is no option '{key}'")).at(options.span(key));
+    let error = Diagnostic::new(Code::UnknownOption, format!("unknown option '{key}'")).at(options.span(key));
     let of_formats = of_record_formats(options).into_iter().map(|(prefix, spec)| format!("{prefix}{}", spec.key));
     let candidates: Vec<String> = known.iter().map(|spec| spec.with_name_of(key)).chain(of_formats).collect();
     let is_free = |candidate: &&str| options.iter().all(|(other, _)| other != *candidate);
@@ -129,7 +129,7 @@ pub(super) fn unknown_option(options: &Options, key: &str, known: &[OptionSpec])
         Some(near) => error.hint(format!("did you mean '{near}'?")),
         None => {
             let keys: Vec<_> = known.iter().map(|spec| spec.key).collect();
-            error.hint(format!("the options are: {}", keys.join(", ")))
+            error.hint(format!("valid options: {}", keys.join(", ")))
         }
     }
 }

@@ -65,28 +65,23 @@ pub const LOOKUP_OPTIONS: &[OptionSpec] = &[
         CACHE,
         OptionType::Choice(CACHES),
         None,
-        "What is kept in memory: nothing, recent answers, or the whole table. Left out: `NONE` for a database, else `FULL`.",
+        "What to cache: nothing, recent results, or the whole table. Default: `NONE` for a database, otherwise `FULL`.",
     ),
-    option(CACHE_SIZE, OptionType::Bytes, Some("256 MiB"), "The memory of the cache, over all cores."),
-    option(
-        RETRIES,
-        OptionType::Integer,
-        Some("10"),
-        "How often a table that doesn't answer is asked again before the job fails.",
-    ),
-    option(ROWS, OptionType::Integer, None, "The most rows in a core's `PARTIAL` cache."),
-    option(AFTER_WRITE, OptionType::Duration, None, "An answer of this age is asked for again."),
-    option(AFTER_ACCESS, OptionType::Duration, None, "An answer that wasn't used for this long is asked for again."),
-    option(MISSING, OptionType::Bool, Some("true"), "Whether it is cached that a key has no rows."),
-    option(STRATEGY, OptionType::Choice(STRATEGIES), Some("PERIODIC"), "When a `FULL` cache is filled again."),
+    option(CACHE_SIZE, OptionType::Bytes, Some("256 MiB"), "Memory limit of the cache, across all cores."),
+    option(RETRIES, OptionType::Integer, Some("10"), "Maximum retries of a failed lookup before the job fails."),
+    option(ROWS, OptionType::Integer, None, "Maximum number of rows in each core's `PARTIAL` cache."),
+    option(AFTER_WRITE, OptionType::Duration, None, "Cached results expire this long after they were loaded."),
+    option(AFTER_ACCESS, OptionType::Duration, None, "Cached results expire this long after their last use."),
+    option(MISSING, OptionType::Bool, Some("true"), "Whether to cache that a key has no rows."),
+    option(STRATEGY, OptionType::Choice(STRATEGIES), Some("PERIODIC"), "When to reload a `FULL` cache."),
     option(
         RELOAD,
         OptionType::Duration,
         None,
-        "How often a `FULL` cache is filled again; from files only if they changed. Left out: each second for files, else never.",
+        "Reload interval of a `FULL` cache; files are reloaded only if they changed. Default: 1 s for files, otherwise never.",
     ),
-    option(OLD_ROWS, OptionType::Integer, None, "Flink's older name of `lookup.partial-cache.max-rows`."),
-    option(OLD_AFTER_WRITE, OptionType::Duration, None, "Flink's older name of `lookup.partial-cache.expire-after-write`."),
+    option(OLD_ROWS, OptionType::Integer, None, "Flink's legacy name for `lookup.partial-cache.max-rows`."),
+    option(OLD_AFTER_WRITE, OptionType::Duration, None, "Flink's legacy name for `lookup.partial-cache.expire-after-write`."),
 ];
 
 /// A table's parsed `lookup.*` options.
@@ -143,7 +138,9 @@ impl LookupOptions {
                 options.choice(STRATEGY, STRATEGIES)?;
                 Caching::Full(duration(RELOAD)?)
             }
-            _ if !is_asked_by_key => return Err(options.invalid(CACHE, "must be FULL: the table can't be asked for this key")),
+            _ if !is_asked_by_key => {
+                return Err(options.invalid(CACHE, "must be FULL: the table does not support lookups by this key"));
+            }
             "NONE" => Caching::None,
             _ => {
                 let rows = options.integer(ROWS).transpose().or_else(|| options.integer(OLD_ROWS).transpose()).transpose()?;

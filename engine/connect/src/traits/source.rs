@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::batch::Weights;
 use crate::connect::{ConnectorStatus, CoreInit, JobRun, Rejected, Ring, Slot, lookup};
-use crate::error::{Code, Diagnostic, Result};
+use crate::error::{Diagnostic, Result};
 use crate::ids::SplitId;
 
 /// A source, shared by the plan and all cores.
@@ -91,6 +91,15 @@ pub trait Source: std::fmt::Debug + Send + Sync {
     fn is_consistent(&self, _positions: &[Position]) -> bool {
         true
     }
+    /// Takes the messages for this source on other workers, each with the receiver's ordinal. Called several times a second while
+    /// rows flow. Within a run, messages arrive once and in order. Never blocks.
+    fn take_peer_messages(&self) -> Vec<(usize, Vec<u8>)> {
+        Vec::new()
+    }
+    /// Receives a message from this source on worker `from`. An error aborts the run. Never blocks.
+    fn receive_peer_message(&self, _from: usize, _message: &[u8]) -> Result<()> {
+        Ok(())
+    }
     /// Called once at the start of a run, before readers are opened. The place to list splits for all cores. The job can't be
     /// stopped yet, so waits need a timeout.
     fn begin(&self, _run: &JobRun) -> Result<()> {
@@ -153,11 +162,11 @@ pub trait SourceReader: Send {
     fn position(&mut self, _changed: &mut Vec<(u64, Value)>) {}
     /// Resumes at a previous run's position, on the same number of cores. Called first. Fails when unread input is gone.
     fn resume(&mut self, _position: &Position) -> Result<()> {
-        Err(Diagnostic::new(Code::Internal, "a reader that has no position can't resume"))
+        Err(Diagnostic::internal("cannot resume a reader that does not report positions"))
     }
     /// Appends event-time progress that the splits' rows don't show, since the last call. Called after each poll, and applies as
     /// of the end of that poll.
-    fn event_time(&mut self, _told: &mut Vec<(SplitId, EventTime)>) {}
+    fn event_time(&mut self, _progress: &mut Vec<(SplitId, EventTime)>) {}
     /// For a reader that drives the job's clock, as in job tests: each poll is an epoch, and this is the end time of the latest
     /// one, µs since 1970; `None` once it waits for the job to be stopped. All readers of the job must agree. First called before
     /// any poll: `None` there, as by default, leaves epochs to the job's schedule. Only on [`Ring::Core`].

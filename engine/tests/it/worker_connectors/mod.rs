@@ -110,6 +110,27 @@ fn workers_that_list_different_files_read_none() {
 }
 
 #[test]
+fn a_watched_folder_that_is_not_shared_stops_the_job() {
+    for has_files_at_start in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let [own, other, output] = ["in/0", "in/1", "out"].map(|name| folder.path().join(name));
+        write_numbers(&own, 0..if has_files_at_start { 64 } else { 0 });
+        write_numbers(&other, 0..0);
+        let sql = table("f (n BIGINT)", &folder.path().join("in/{worker}"), ", 'source.monitor-interval' = '10 ms'")
+            + &table("o (n BIGINT)", &output, "")
+            + "INSERT INTO o SELECT n FROM f; INSERT INTO o VALUES (-1);";
+        let run = Group::new(2, Connectors::default(), Some(&folder.path().join("state"))).start(&sql);
+        if !has_files_at_start {
+            run.until(|| !lines(&output).is_empty());
+            // Enough files that some belong to worker 1.
+            write_numbers(&own, 0..64);
+        }
+        let error = run.failure().unwrap();
+        assert!(error.code == Code::InputDiffers && error.message.contains("is not shared by all workers"), "{error}");
+    }
+}
+
+#[test]
 fn a_watched_folder_is_copied_once_across_aborts() {
     for output in ["out", "out/{worker}"] {
         let folder = tempfile::tempdir().unwrap();

@@ -20,6 +20,10 @@ use tiderace_base::closest::closest;
 
 /// The maximum length of a string (in characters), BYTES or ARRAY.
 const LENGTH_MAX: u64 = 1 << 20;
+/// The default length.
+const LENGTH: u64 = 100;
+/// The key of the field metadata in which the planner passes the `n` of `VARCHAR(n)` and the like.
+pub const MAX_LENGTH_KEY: &str = "tiderace.max_length";
 /// The suffixes of `fields.*.` options.
 const SUFFIXES: [&str; 9] = ["kind", "min", "max", "max-past", "length", "var-len", "null-rate", "start", "end"];
 const DAY_US: i64 = 86_400_000_000;
@@ -27,6 +31,8 @@ const DAY_US: i64 = 86_400_000_000;
 /// Settings shared by all columns of a table.
 pub struct Scope<'a> {
     pub options: &'a Options,
+    /// All physical columns of the table.
+    pub physical: &'a SchemaRef,
     pub seed: u64,
     /// The clock at row 0, µs since 1970.
     pub start_us: i64,
@@ -79,11 +85,13 @@ fn leads_inside(field: &Field, path: &str) -> bool {
 
 fn no_column(options: &Options, key: &str, path: &str, physical: &SchemaRef) -> Diagnostic {
     let names = physical.fields().iter().map(|field| field.name().as_str());
-    let error = Diagnostic::new(Code::UnknownColumn, format!("option '{key}': there is no column `{path}` that is generated"))
-        .at(options.span(key));
+    let error =
+        Diagnostic::new(Code::UnknownColumn, format!("option '{key}': unknown generated column `{path}`")).at(options.span(key));
     match closest(path, names.clone()) {
-        Some(near) => error.hint(format!("did you mean `{near}`? Names are compared exactly")),
-        None => error.hint(format!("the columns are: {}; a field of a ROW is a.b", names.collect::<Vec<_>>().join(", "))),
+        Some(near) => error.hint(format!("did you mean `{near}`? Names are case-sensitive")),
+        None => {
+            error.hint(format!("available columns: {}; write a.b for a field of a ROW", names.collect::<Vec<_>>().join(", ")))
+        }
     }
 }
 
@@ -95,7 +103,7 @@ fn kind(options: &Options, path: &str) -> Result<bool> {
 fn sequence(options: &Options, path: &str) -> Result<(i64, i64)> {
     let bound = |suffix: &str| {
         let key = format!("fields.{path}.{suffix}");
-        options.parsed(&key, "a whole number", |v| v.parse::<i64>().ok())?.ok_or_else(|| {
+        options.parsed(&key, "an integer", |v| v.parse::<i64>().ok())?.ok_or_else(|| {
             Diagnostic::new(Code::MissingOption, format!("option '{key}' is missing"))
                 .at(options.span(&format!("fields.{path}.kind")))
                 .hint("a sequence needs 'start' and 'end'")
@@ -158,7 +166,7 @@ impl Column {
                 None => {
                     return Err(Diagnostic::new(
                         Code::UnsupportedSchema,
-                        format!("column `{path}` of type {} can't be a sequence", data_type_name(&data_type)),
+                        format!("column `{path}` of type {} cannot be a sequence", data_type_name(&data_type)),
                     ));
                 }
             };
@@ -184,7 +192,7 @@ impl Column {
         let nulls_below = if rate >= 1.0 { u64::MAX } else { (rate * 2f64.powi(64)) as u64 };
         let length = || match options.integer(&key("length"))? {
             Some(length) if length > LENGTH_MAX => Err(options.invalid(&key("length"), format!("must be at most {LENGTH_MAX}"))),
-            length => Ok(length.unwrap_or(100)),
+            length => Ok(length.unwrap_or_else(|| declared_length(scope.physical, path).map_or(LENGTH, |max| max.min(LENGTH)))),
         };
         let varies = || Ok::<_, Diagnostic>(options.bool(&key("var-len"))?.unwrap_or(false));
         let past_us = || {
@@ -198,7 +206,7 @@ impl Column {
             DataType::Boolean => Values::Bool,
             t if integer_range(t).is_some() => {
                 let (least, greatest) = integer_range(t).unwrap_or_default();
-                let expected = format!("a whole number between {least} and {greatest}");
+                let expected = format!("an integer between {least} and {greatest}");
                 let bound = |suffix: &str, default: i64| {
                     let parse = |v: &str| v.parse::<i64>().ok().filter(|v| (least..=greatest).contains(v));
                     Ok::<_, Diagnostic>(options.parsed(&key(suffix), &expected, parse)?.unwrap_or(default))
@@ -248,7 +256,7 @@ impl Column {
                 Values::Array { element: element.clone(), column, length: length()? }
             }
             _ => {
-                let message = format!("column `{path}` of type {} can't be generated", data_type_name(&data_type));
+                let message = format!("cannot generate column `{path}` of type {}", data_type_name(&data_type));
                 return Err(Diagnostic::new(Code::UnsupportedSchema, message));
             }
         };
@@ -270,7 +278,6 @@ impl Column {
         let nulls = (self.nulls_below > 0)
             .then(|| numbers.iter().map(|n| self.nulls.word(*n) >= self.nulls_below).collect::<NullBuffer>());
         let is_valid = |i: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(i));
-        let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let longs = |of: &dyn Fn(u64) -> i64| numbers.iter().map(|n| of(*n)).collect::<Vec<_>>();
         let random = self.random;
         let array: ArrayRef = match &self.values {
@@ -351,17 +358,17 @@ impl Column {
             Values::Row { fields, columns } => {
                 let children = columns.iter().map(|column| column.build(numbers)).collect::<Result<_>>()?;
                 let array = StructArray::try_new_with_length(fields.clone(), children, nulls.clone(), numbers.len());
-                return Ok(Arc::new(array.map_err(internal)?));
+                return Ok(Arc::new(array.map_err(Diagnostic::internal)?));
             }
             Values::Array { element, column, length } => {
                 let elements: Vec<u64> =
                     numbers.iter().flat_map(|n| (0..*length).map(move |i| n.wrapping_mul(*length).wrapping_add(i))).collect();
                 let offsets = OffsetBuffer::from_lengths(std::iter::repeat_n(*length as usize, numbers.len()));
                 let array = ListArray::try_new(element.clone(), offsets, column.build(&elements)?, nulls.clone());
-                return Ok(Arc::new(array.map_err(internal)?));
+                return Ok(Arc::new(array.map_err(Diagnostic::internal)?));
             }
         };
-        if array.data_type() == &self.data_type { Ok(array) } else { cast(&array, &self.data_type).map_err(internal) }
+        if array.data_type() == &self.data_type { Ok(array) } else { cast(&array, &self.data_type).map_err(Diagnostic::internal) }
     }
 
     fn length(&self, number: u64, length: u64, varies: bool) -> u64 {
@@ -373,6 +380,10 @@ impl Column {
         let words = RandomStream::new(self.random.word(number), 0);
         (0..self.length(number, length, varies)).map(move |i| (words.word(i / 16) >> (i % 16 * 4) & 0xf) as u8)
     }
+}
+
+fn declared_length(physical: &SchemaRef, path: &str) -> Option<u64> {
+    physical.fields().find(path)?.1.metadata().get(MAX_LENGTH_KEY)?.parse().ok()
 }
 
 fn ordered(options: &Options, key: &str, is_ordered: bool) -> Result<()> {

@@ -40,44 +40,44 @@ macro_rules! option {
 }
 
 const OPTIONS: &[OptionSpec] = &[
-    option!(
-        "rows-per-second",
-        OptionType::Integer,
-        Some("10000"),
-        "How fast rows come, over all cores; 0: as fast as they can be made."
-    ),
-    option!(
-        "number-of-rows",
-        OptionType::Integer,
-        None,
-        "How many rows there are; without end when left out, unless a sequence ends."
-    ),
-    option!("seed", OptionType::Integer, Some("0"), "What everything random follows from: the same seed gives the same rows."),
+    option!("rows-per-second", OptionType::Integer, Some("10000"), "Rows per second, across all cores; 0 means unlimited."),
+    option!("number-of-rows", OptionType::Integer, None, "Total number of rows. Default: unlimited, unless a sequence ends."),
+    option!("seed", OptionType::Integer, Some("0"), "Random seed: the same seed gives the same rows."),
     option!(
         "start-time",
         OptionType::Text,
         Some("now"),
-        "The clock at row 0: a UTC timestamp, ms since 1970, or now. Row n is n / rows-per-second later."
+        "Time of row 0: a UTC timestamp, milliseconds since 1970, or now. Row n is n / rows-per-second seconds later."
     ),
-    option!("fields.*.kind", OptionType::Choice(&["random", "sequence"]), Some("random"), "How the column's values are made."),
-    option!("fields.*.min", OptionType::Text, None, "The least random number; that of the type when left out."),
-    option!("fields.*.max", OptionType::Text, None, "The greatest random number; that of the type when left out."),
+    option!(
+        "fields.*.kind",
+        OptionType::Choice(&["random", "sequence"]),
+        Some("random"),
+        "How the column's values are generated."
+    ),
+    option!("fields.*.min", OptionType::Text, None, "Minimum random value. Default: the minimum of the type."),
+    option!("fields.*.max", OptionType::Text, None, "Maximum random value. Default: the maximum of the type."),
     option!(
         "fields.*.max-past",
         OptionType::Duration,
         Some("0 s"),
-        "How far before the clock random dates and timestamps may be."
+        "How far before the row's time random dates and timestamps may be."
     ),
     option!(
         "fields.*.length",
         OptionType::Integer,
         Some("100"),
-        "Characters of a string, bytes of a BYTES, elements of an ARRAY."
+        "Length in characters (STRING), bytes (BYTES) or elements (ARRAY). The default is limited to the column's declared length."
     ),
-    option!("fields.*.var-len", OptionType::Bool, Some("false"), "Whether strings and BYTES have any length from 1 to `length`."),
-    option!("fields.*.null-rate", OptionType::Number, Some("0"), "The share of NULLs, 0 to 1."),
-    option!("fields.*.start", OptionType::Integer, None, "The first number of a sequence."),
-    option!("fields.*.end", OptionType::Integer, None, "The last number of a sequence: the source ends with it."),
+    option!(
+        "fields.*.var-len",
+        OptionType::Bool,
+        Some("false"),
+        "Whether the length of strings and BYTES varies from 1 to `length`."
+    ),
+    option!("fields.*.null-rate", OptionType::Number, Some("0"), "Fraction of NULL values, from 0 to 1."),
+    option!("fields.*.start", OptionType::Integer, None, "First value of a sequence."),
+    option!("fields.*.end", OptionType::Integer, None, "Last value of a sequence; the source ends with it."),
 ];
 
 /// Rows per block, and the maximum per batch.
@@ -97,7 +97,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
         (Some(wanted), Some(end)) => Some(wanted.min(end)),
         (wanted, end) => wanted.or(end),
     };
-    let scope = Scope { options, seed, start_us: start_ms * 1000, rate };
+    let scope = Scope { options, physical: &table.physical, seed, start_us: start_ms * 1000, rate };
     let column = |field: &arrow::datatypes::FieldRef| {
         Column::new(&scope, field.name(), field).map_err(|mut error| {
             error.message = format!("table `{}`: {}", table.name, error.message);
@@ -209,7 +209,10 @@ impl SourceReader for DatagenReader {
     fn resume(&mut self, position: &Position) -> Result<()> {
         let number = |key: &str| position.get(&0).and_then(|at| at[key].as_u64());
         let (Some(next), Some(block_end)) = (number("next"), number("block_end")) else {
-            return Err(Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has no position of these generated rows"));
+            return Err(Diagnostic::new(
+                Code::CheckpointMismatch,
+                "the checkpoint has no valid position for this datagen source",
+            ));
         };
         (self.next, self.block_end, self.paced_from) = (next, block_end, next);
         Ok(())
@@ -244,8 +247,8 @@ impl SourceReader for DatagenReader {
         self.numbers.extend(self.next..end);
         let columns = self.source.columns.iter().map(|column| column.build(&self.numbers)).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(self.numbers.len()));
-        let rows = RecordBatch::try_new_with_options(self.source.schema.clone(), columns, &options)
-            .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
+        let rows =
+            RecordBatch::try_new_with_options(self.source.schema.clone(), columns, &options).map_err(Diagnostic::internal)?;
         let weights = Weights::Ones(rows.num_rows());
         out.push(SourceEvent::Rows(SourceBatch { split: self.split, rows, weights, rejected: Vec::new() }));
         self.next = end;

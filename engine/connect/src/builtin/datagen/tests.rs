@@ -203,13 +203,13 @@ fn bad_options_and_types_are_refused_by_name() {
             "fields.small.min",
             "40000",
             Code::InvalidOption,
-            "option 'fields.small.min' must be a whole number between -32768 and 32767, not '40000'",
+            "option 'fields.small.min' must be an integer between -32768 and 32767, not '40000'",
         ),
         (
             "fields.small.max",
             "x",
             Code::InvalidOption,
-            "option 'fields.small.max' must be a whole number between -32768 and 32767, not 'x'",
+            "option 'fields.small.max' must be an integer between -32768 and 32767, not 'x'",
         ),
         (
             "fields.money.max",
@@ -226,8 +226,8 @@ fn bad_options_and_types_are_refused_by_name() {
             "option 'fields.id.kind' must be one of random, sequence, not 'serial'",
         ),
         ("fields.id.kind", "sequence", Code::MissingOption, "option 'fields.id.start' is missing"),
-        ("fields.flag.min", "0", Code::UnknownOption, "there is no option 'fields.flag.min'"),
-        ("fields.big.size", "0", Code::UnknownOption, "there is no option 'fields.big.size'"),
+        ("fields.flag.min", "0", Code::UnknownOption, "unknown option 'fields.flag.min'"),
+        ("fields.big.size", "0", Code::UnknownOption, "unknown option 'fields.big.size'"),
         ("start-time", "noon", Code::InvalidOption, "option 'start-time' must be a timestamp such as"),
     ] {
         let error = planned(all_types(), &[(key, value)]).unwrap_err();
@@ -243,5 +243,16 @@ fn bad_options_and_types_are_refused_by_name() {
     let key = Arc::new(Schema::new(vec![Field::new("id", DataType::Int64, false)]));
     assert_eq!(planned(key, &[("fields.id.null-rate", "0.1")]).unwrap_err().code, Code::InvalidOption);
     let span = Arc::new(Schema::new(vec![Field::new("span", DataType::Duration(TimeUnit::Second), true)]));
-    assert_eq!(planned(span, &[]).unwrap_err().message, "table `t`: column `span` of type INTERVAL can't be generated");
+    assert_eq!(planned(span, &[]).unwrap_err().message, "table `t`: cannot generate column `span` of type INTERVAL");
+}
+
+#[test]
+fn generated_strings_fit_their_declared_length() {
+    let schema = |field: Field| Arc::new(Schema::new(vec![field]));
+    let text = Field::new("code", DataType::Utf8View, true);
+    for (declared, expected) in [(3, 3), (500, 100)] {
+        let physical = text.clone().with_metadata([(column::MAX_LENGTH_KEY.to_owned(), declared.to_string())].into());
+        let source = planned_of(schema(text.clone()), schema(physical), &[("number-of-rows", "2"), ("rows-per-second", "0")]);
+        assert_eq!(Vec::from_iter(lines(&read(&source.unwrap(), 1, 10)).iter().map(String::len)), [expected; 2]);
+    }
 }

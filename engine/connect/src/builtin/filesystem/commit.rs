@@ -49,14 +49,14 @@ pub const OPTIONS: [OptionSpec; 7] = [
         kind: OptionType::Choice(&["success-file"]),
         default: None,
         required: false,
-        doc: "What is done with a complete partition: an empty file is written into it. Left out: nothing.",
+        doc: "Action when a partition is complete: write an empty success file. Default: none.",
     },
     OptionSpec {
         key: TRIGGER,
         kind: OptionType::Choice(TRIGGERS),
         default: Some("process-time"),
         required: false,
-        doc: "Which clock says that a partition is complete: the wall clock since its first row, or the watermark.",
+        doc: "What completes a partition: wall-clock time since its first row, or the watermark.",
     },
     OptionSpec {
         key: DELAY,
@@ -70,35 +70,35 @@ pub const OPTIONS: [OptionSpec; 7] = [
         kind: OptionType::Choice(&["UTC"]),
         default: Some("UTC"),
         required: false,
-        doc: "The zone of the times in partition values.",
+        doc: "Time zone of the times in partition values.",
     },
     OptionSpec {
         key: SUCCESS_FILE,
         kind: OptionType::Text,
         default: Some("_SUCCESS"),
         required: false,
-        doc: "The name of the file in a complete partition.",
+        doc: "Name of the success file.",
     },
     OptionSpec {
         key: PATTERN,
         kind: OptionType::Text,
         default: None,
         required: false,
-        doc: "How partition values make a time, as in '$dt $hour:00:00'. Left out: the first partition column's value is the time.",
+        doc: "Pattern that builds a time from partition values, such as '$dt $hour:00:00'. Default: the value of the first partition column.",
     },
     OptionSpec {
         key: EXTRACTOR,
         kind: OptionType::Choice(&["default"]),
         default: Some("default"),
         required: false,
-        doc: "How the time is found: by the pattern.",
+        doc: "How the partition time is extracted; only the pattern is supported.",
     },
 ];
 
 impl CommitRule {
     /// Reads the options of a table partitioned by `columns`.
     pub fn read(options: &Options, columns: &[String]) -> Result<Option<Self>> {
-        let kind = options.parsed(KIND, "success-file (a metastore and own classes are not supported)", |v| {
+        let kind = options.parsed(KIND, "success-file (metastore and custom policies are not supported)", |v| {
             v.eq_ignore_ascii_case("success-file").then_some(())
         })?;
         let trigger = options.choice(TRIGGER, TRIGGERS)?;
@@ -110,7 +110,7 @@ impl CommitRule {
         if kind.is_none() {
             for key in [TRIGGER, DELAY, SUCCESS_FILE, PATTERN, ZONE, EXTRACTOR] {
                 if options.text(key).is_some() {
-                    return Err(Diagnostic::new(Code::MissingOption, format!("option '{key}' needs option '{KIND}'"))
+                    return Err(Diagnostic::new(Code::MissingOption, format!("option '{key}' requires option '{KIND}'"))
                         .at(options.span(key))
                         .hint(format!("set '{KIND}' = 'success-file'")));
                 }
@@ -118,24 +118,25 @@ impl CommitRule {
             return Ok(None);
         }
         let Some(first) = columns.first() else {
-            return Err(options.invalid(KIND, "needs a table that is PARTITIONED BY columns"));
+            return Err(options.invalid(KIND, "requires a table with PARTITIONED BY"));
         };
         let trigger = match trigger {
             Some("partition-time") => {
                 let pattern = pattern.map_or_else(|| format!("${first}"), str::to_owned);
                 // No placeholder may remain after all columns are substituted.
                 if fill(&pattern, columns.iter().map(|c| (c.as_str(), "0"))).contains('$') {
-                    return Err(options
-                        .invalid(PATTERN, format!("names something other than the partition columns {}", columns.join(", "))));
+                    return Err(
+                        options.invalid(PATTERN, format!("may refer only to the partition columns {}", columns.join(", ")))
+                    );
                 }
                 Trigger::PartitionTime { pattern }
             }
-            _ if pattern.is_some() => return Err(options.invalid(PATTERN, format!("needs '{TRIGGER}' = 'partition-time'"))),
+            _ if pattern.is_some() => return Err(options.invalid(PATTERN, format!("requires '{TRIGGER}' = 'partition-time'"))),
             _ => Trigger::ProcessTime,
         };
         let success_file = success_file.unwrap_or("_SUCCESS").to_owned();
         if success_file.is_empty() || success_file.contains('/') {
-            return Err(options.invalid(SUCCESS_FILE, "must be the name of a file"));
+            return Err(options.invalid(SUCCESS_FILE, "must be a file name"));
         }
         let delay_us = delay.map_or(0, |d| i64::try_from(d.as_micros()).unwrap_or(i64::MAX));
         Ok(Some(Self { trigger, delay_us, success_file }))
@@ -156,8 +157,11 @@ impl CommitRule {
             _ => scalar::parse_timestamp(&text, false, None),
         };
         let time = time.map_err(|_| {
-            Diagnostic::new(Code::InvalidOption, format!("what option '{PATTERN}' = '{pattern}' makes of a partition is no time"))
-                .hint("it must make 'yyyy-MM-dd HH:mm:ss' or 'yyyy-MM-dd'")
+            Diagnostic::new(
+                Code::InvalidOption,
+                format!("option '{PATTERN}' = '{pattern}' does not produce a valid time for a partition"),
+            )
+            .hint("the result must have the form 'yyyy-MM-dd HH:mm:ss' or 'yyyy-MM-dd'")
         })?;
         Ok(time.saturating_add(self.delay_us))
     }

@@ -103,7 +103,7 @@ fn has_member(rest: &mut impl BufRead) -> io::Result<bool> {
             _ if length == 0 => return Ok(false),
             None => rest.consume(length),
             Some(0) if zeros == 0 => return Ok(true),
-            Some(_) => return Err(io::Error::new(io::ErrorKind::InvalidData, "zeros stand between its parts")),
+            Some(_) => return Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected padding between gzip members")),
         }
         zeros += length;
     }

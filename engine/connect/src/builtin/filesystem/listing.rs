@@ -105,11 +105,15 @@ impl Pattern {
         Ok(files)
     }
 
+    /// The file, or the folder that contains all matching files.
+    pub fn base(&self) -> &Path {
+        &self.base
+    }
+
     /// The error for a path that matches no file.
     pub fn not_found(&self) -> Diagnostic {
-        Diagnostic::new(Code::PathNotFound, format!("no file matches '{}'", self.text)).hint(
-            "a relative path starts at the folder where the job is run; hidden files and those that start with '_' don't count",
-        )
+        Diagnostic::new(Code::PathNotFound, format!("no file matches '{}'", self.text))
+            .hint("relative paths start at the job's working directory; files whose names start with '.' or '_' are ignored")
     }
 
     /// Whether an empty listing is an error: a glob that matches nothing is, an empty folder is not.
@@ -120,10 +124,10 @@ impl Pattern {
     fn unreadable(&self, path: &Path, error: &io::Error) -> Diagnostic {
         match error.kind() {
             io::ErrorKind::NotFound => {
-                Diagnostic::new(Code::PathNotFound, format!("there is no file or folder '{}'", path.display()))
-                    .hint("a relative path starts at the folder where the job is run")
+                Diagnostic::new(Code::PathNotFound, format!("no such file or folder '{}'", path.display()))
+                    .hint("relative paths start at the job's working directory")
             }
-            _ => Diagnostic::new(Code::SourceUnavailable, format!("'{}' can't be read: {error}", path.display())),
+            _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read '{}': {error}", path.display())),
         }
     }
 
@@ -177,10 +181,8 @@ impl Pattern {
 
     fn entries(&self, folder: &Path, depth: usize, found: &mut Found<'_>) -> Result<Vec<(PathBuf, String)>> {
         if depth > DEPTH_MAX {
-            let message = format!("'{}' is nested deeper than {DEPTH_MAX} folders", folder.display());
-            return Err(
-                Diagnostic::new(Code::SourceUnavailable, message).hint("look for a link that leads back to a folder above it")
-            );
+            let message = format!("'{}' is nested more than {DEPTH_MAX} folders deep", folder.display());
+            return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("check for a symbolic link loop"));
         }
         let mut read = || -> io::Result<Vec<(PathBuf, String)>> {
             let mut entries = Vec::new();
@@ -214,8 +216,8 @@ impl Pattern {
             return Ok(());
         }
         if found.files.len() >= FILES_MAX {
-            return Err(Diagnostic::new(Code::SourceUnavailable, format!("'{}' means more than {FILES_MAX} files", self.text))
-                .hint("read a part of them with a narrower path"));
+            return Err(Diagnostic::new(Code::SourceUnavailable, format!("'{}' matches more than {FILES_MAX} files", self.text))
+                .hint("use a narrower path"));
         }
         found.files.push(info(path, metadata));
         Ok(())
@@ -261,7 +263,7 @@ pub fn strip_scheme(text: &str) -> std::result::Result<&str, String> {
         });
     }
     if rest.starts_with("//") {
-        Err(format!("has the scheme '{scheme}://'; only local files can be read and written"))
+        Err(format!("has the unsupported scheme '{scheme}://'; only local files are supported"))
     } else {
         Ok(text)
     }
@@ -296,7 +298,7 @@ fn glob_regex(part: &str) -> std::result::Result<Regex, String> {
                         Some(']') => break,
                         Some('-') => out.push('-'),
                         Some(inner) => out.push_str(&regex::escape(&inner.to_string())),
-                        None => return Err(format!("has an open '[' in '{part}'")),
+                        None => return Err(format!("has an unclosed '[' in '{part}'")),
                     }
                 }
                 out.push(']');
@@ -305,10 +307,10 @@ fn glob_regex(part: &str) -> std::result::Result<Regex, String> {
         }
     }
     if in_braces {
-        return Err(format!("has an open '{{' in '{part}'"));
+        return Err(format!("has an unclosed '{{' in '{part}'"));
     }
     out.push('$');
-    Regex::new(&out).map_err(|e| format!("is no glob: {e}"))
+    Regex::new(&out).map_err(|e| format!("is not a valid glob: {e}"))
 }
 
 #[cfg(test)]

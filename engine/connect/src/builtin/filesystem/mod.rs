@@ -1,14 +1,12 @@
 //! Files in folders: `'connector' = 'filesystem'`.
 
-mod assignment;
 mod commit;
 pub(crate) mod compression;
-mod known;
+mod failure;
 pub(crate) mod listing;
 pub(crate) mod parquet;
 mod part;
 pub(crate) mod partition;
-mod place;
 mod sink;
 mod source;
 
@@ -28,63 +26,63 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
             kind: OptionType::Text,
             default: None,
             required: true,
-            doc: "A source: a file, a folder or a glob (`*`, `?`, `[a-z]`, `{a,b}`, `**`). A sink: a folder. With or without `file://`.",
+            doc: "For a source: a file, a folder or a glob (`*`, `?`, `[a-z]`, `{a,b}`, `**`). For a sink: a folder. `file://` is optional.",
         },
         OptionSpec {
             key: "compression",
             kind: OptionType::Choice(compression::WORDS),
             default: Some("auto"),
             required: false,
-            doc: "How files are compressed; `auto`: a source goes by their names (.gz, .gzip, .zst, .zstd), a sink does not compress.",
+            doc: "File compression. With `auto`, a source uses the extension (.gz, .gzip, .zst, .zstd) and a sink does not compress.",
         },
         OptionSpec {
             key: "source.recursive",
             kind: OptionType::Bool,
             default: Some("true"),
             required: false,
-            doc: "Whether folders inside a folder are read too.",
+            doc: "Whether to read subfolders.",
         },
         OptionSpec {
             key: "source.monitor-interval",
             kind: OptionType::Duration,
             default: None,
             required: false,
-            doc: "How often to look for files that came later. Left out: the files that are there at the start are the whole input.",
+            doc: "How often to scan for new files. Default: read only the files that exist at the start.",
         },
         OptionSpec {
             key: "partition.default-name",
             kind: OptionType::Text,
             default: Some(partition::DEFAULT_NAME),
             required: false,
-            doc: "In the names of partition folders: the value for NULL.",
+            doc: "The value that represents NULL in partition folder names.",
         },
         OptionSpec {
             key: "sink.rolling-policy.file-size",
             kind: OptionType::Bytes,
             default: Some("128 MiB"),
             required: false,
-            doc: "A part file of this size is completed and a new one begun.",
+            doc: "Size at which a part file is closed and a new one is started.",
         },
         OptionSpec {
             key: "sink.rolling-policy.rollover-interval",
             kind: OptionType::Duration,
             default: Some("30 min"),
             required: false,
-            doc: "A part file of this age is completed.",
+            doc: "Age at which a part file is closed.",
         },
         OptionSpec {
             key: "sink.rolling-policy.check-interval",
             kind: OptionType::Duration,
             default: Some("1 min"),
             required: false,
-            doc: "How often the ages of part files are looked at.",
+            doc: "How often the age of part files is checked.",
         },
         OptionSpec {
             key: "sink.open-partitions-max",
             kind: OptionType::Integer,
             default: Some("64"),
             required: false,
-            doc: "How many partitions a core writes at the same time; the one that was idle longest is completed to make room.",
+            doc: "Maximum open partitions per core; the least recently used one is closed to make room.",
         },
         commit::OPTIONS[0],
         commit::OPTIONS[1],
@@ -104,6 +102,14 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
         ("file.size", "BIGINT"),
         ("file.modification-time", "TIMESTAMP_LTZ(3)"),
         ("file.line", "BIGINT"),
+        // With 'format' = 'debezium-json':
+        ("schema", "STRING"),
+        ("ingestion-timestamp", "TIMESTAMP_LTZ(3)"),
+        ("source.timestamp", "TIMESTAMP_LTZ(3)"),
+        ("source.database", "STRING"),
+        ("source.schema", "STRING"),
+        ("source.table", "STRING"),
+        ("source.properties", "MAP<STRING, STRING>"),
     ],
 };
 

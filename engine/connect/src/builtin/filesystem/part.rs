@@ -99,8 +99,8 @@ impl Stream {
 
 /// The error that ends a sink: which file, and why.
 pub fn poisoned(path: &Path, error: &dyn std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::SinkPoisoned, format!("file '{}' can't be written: {error}", without_values(path).display()))
-        .hint("files that were complete stay; the file that was being written is removed")
+    Diagnostic::new(Code::SinkPoisoned, format!("cannot write file '{}': {error}", without_values(path).display()))
+        .hint("completed files are kept; the incomplete file is removed")
 }
 
 /// Redacts the partition values in a path (`region=…`): they are row data, which errors must not expose.
@@ -175,7 +175,7 @@ impl PartFile {
                 }
                 Ok(())
             }
-            None => Err(Diagnostic::new(Code::Internal, format!("file '{}' is written after its end", self.name.display()))),
+            None => Err(Diagnostic::internal(format!("cannot write to closed file '{}'", self.name.display()))),
         }
     }
 
@@ -211,7 +211,7 @@ impl PartFile {
                 stream.finish()?
             }
             Some(Output::Parquet(writer)) => writer.into_inner().map_err(io::Error::other)?,
-            None => return Err(io::Error::other("it failed before")),
+            None => return Err(io::Error::other("an earlier write failed")),
         };
         file.file.sync_all()
     }
@@ -223,7 +223,7 @@ impl Drop for PartFile {
             && let Err(error) = fs::remove_file(&self.hidden)
         {
             // Nobody sees a hidden file; it only takes space.
-            tracing::warn!(file = %without_values(&self.hidden).display(), %error, "an unfinished file could not be removed");
+            tracing::warn!(file = %without_values(&self.hidden).display(), %error, "cannot remove incomplete file");
         }
     }
 }
@@ -239,11 +239,11 @@ pub fn publish(parts: &[String], root: &Path) -> Result<()> {
     for part in parts {
         let name = root.join(part);
         let (Some(folder), Some(file)) = (name.parent(), name.file_name().and_then(|f| f.to_str())) else {
-            return Err(poisoned(&name, &"it is no file's name"));
+            return Err(poisoned(&name, &"invalid file name"));
         };
         match rename_new(&hidden_name(folder, file), &name) {
             Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
-                tracing::debug!(file = %without_values(&name).display(), "it was shown before");
+                tracing::debug!(file = %without_values(&name).display(), "file was already published");
             }
             shown => shown.map_err(|e| poisoned(&name, &e))?,
         }
@@ -261,33 +261,38 @@ pub fn publish(parts: &[String], root: &Path) -> Result<()> {
 
 /// Removes the hidden parts whose names are `stale`, down to `levels` folders deep: leftovers of runs that didn't reach a checkpoint.
 pub fn remove_hidden(folder: &Path, stale: &dyn Fn(&str) -> bool, levels: usize) -> Result<()> {
-    let remove = || -> io::Result<Vec<PathBuf>> {
+    visit_files(folder, levels, &mut |name, entry| {
+        if !name.strip_prefix('.').is_some_and(|name| name.ends_with(HIDDEN_END) && stale(name)) {
+            return Ok(());
+        }
+        match fs::remove_file(entry.path()) {
+            // Another worker has removed it.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    })
+}
+
+/// Calls `visit` with the name of each file, down to `levels` folders deep. A missing folder has no files.
+pub fn visit_files(folder: &Path, levels: usize, visit: &mut dyn FnMut(&str, &fs::DirEntry) -> io::Result<()>) -> Result<()> {
+    let mut list = || -> io::Result<Vec<PathBuf>> {
         let mut below = Vec::new();
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
                 below.push(entry.path());
-            } else if entry
-                .file_name()
-                .to_str()
-                .and_then(|n| n.strip_prefix('.'))
-                .is_some_and(|n| n.ends_with(HIDDEN_END) && stale(n))
-            {
-                match fs::remove_file(entry.path()) {
-                    // Another worker has removed it.
-                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                    removed => removed?,
-                }
+            } else if let Some(name) = entry.file_name().to_str() {
+                visit(name, &entry)?;
             }
         }
         Ok(below)
     };
-    let below = match remove() {
+    let below = match list() {
         Ok(below) => below,
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(e) => return Err(poisoned(folder, &e)),
     };
-    if levels == 0 { Ok(()) } else { below.iter().try_for_each(|folder| remove_hidden(folder, stale, levels - 1)) }
+    if levels == 0 { Ok(()) } else { below.iter().try_for_each(|folder| visit_files(folder, levels - 1, visit)) }
 }
 
 /// A file's ancestor folders, up to the parent of `root`.

@@ -14,7 +14,9 @@ use super::compression::{self, Compression};
 use super::listing::strip_scheme;
 use super::part::{self, PartFile, poisoned};
 use super::partition;
-use crate::connect::{ChangelogMode, Changes, CoreInit, JobRun, Ring, RowKind, Sink, SinkRef, SinkWriter, TableSpec};
+use crate::connect::{
+    ChangelogMode, Changes, CoreInit, JobRun, Ring, RowKind, RunCheckpoints, Sink, SinkRef, SinkWriter, TableSpec,
+};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::cells::{self, Cells};
 use crate::format::scalar::TimestampStandard;
@@ -51,6 +53,8 @@ struct Shared {
     checkpoints: OnceLock<Checkpoints>,
     /// Whether the job has several workers.
     has_peers: AtomicBool,
+    /// The checkpoint that the run resumes from.
+    resumed_version: AtomicU64,
     /// How many files were begun in this run.
     files: AtomicU64,
     started: Instant,
@@ -74,20 +78,20 @@ impl FileSink {
         super::pass_over(options, &["source."]);
         let path = strip_scheme(options.required("path")?).map_err(|reason| options.invalid("path", reason))?;
         if path.is_empty() || path.contains(['*', '?']) {
-            return Err(options.invalid("path", "must be a folder where a table is written"));
+            return Err(options.invalid("path", "must be a folder for a sink"));
         }
         if let Some((_, key)) = spec.metadata.first() {
             return Err(Diagnostic::new(
                 Code::UnsupportedSchema,
-                format!("table '{}': metadata '{key}' can't be written", spec.name),
+                format!("table '{}': metadata '{key}' is read-only", spec.name),
             )
-            .hint("leave the column out of the sink's table"));
+            .hint("remove the column from the sink table"));
         }
         let format = Format::read(options)?;
         let compression = match options.choice("compression", compression::WORDS)?.and_then(Compression::from_word) {
             Some(compression) if compression != Compression::None && matches!(format.kind, FormatKind::Parquet(_)) => {
                 return Err(options
-                    .invalid("compression", "does not go with Parquet, which compresses inside")
+                    .invalid("compression", "does not apply to Parquet, which has its own compression")
                     .hint("set 'parquet.compression'"));
             }
             compression => compression.unwrap_or(Compression::None),
@@ -100,26 +104,23 @@ impl FileSink {
             cells::check_type(&columns[*index], false)?;
         }
         if data_columns.is_empty() {
-            return Err(Diagnostic::new(
-                Code::UnsupportedSchema,
-                format!("table '{}' has no column besides those it is partitioned by", spec.name),
-            ));
+            return Err(Diagnostic::new(Code::UnsupportedSchema, format!("table '{}' has only partition columns", spec.name)));
         }
         format.check_sink(&data, options)?;
         let partition_names: Vec<String> = spec.partitioned_by.iter().map(|i| columns[*i].name().clone()).collect();
         let commit = CommitRule::read(options, &partition_names)?.map(|rule| (rule, Commits::default()));
         let positive = |key: &str, value: Option<Duration>, default: Duration| match value {
-            Some(Duration::ZERO) => Err(options.invalid(key, "must be longer than 0")),
+            Some(Duration::ZERO) => Err(options.invalid(key, "must be greater than 0")),
             value => Ok(value.unwrap_or(default)),
         };
         let (rollover, check) = ("sink.rolling-policy.rollover-interval", "sink.rolling-policy.check-interval");
         let partitions_open_max = options.integer("sink.open-partitions-max")?.unwrap_or(64);
         if !(1..=4096).contains(&partitions_open_max) {
-            return Err(options.invalid("sink.open-partitions-max", "must lie between 1 and 4096"));
+            return Err(options.invalid("sink.open-partitions-max", "must be between 1 and 4096"));
         }
         let file_bytes = options.bytes("sink.rolling-policy.file-size")?.unwrap_or(128 << 20);
         if file_bytes == 0 {
-            return Err(options.invalid("sink.rolling-policy.file-size", "must be larger than 0"));
+            return Err(options.invalid("sink.rolling-policy.file-size", "must be greater than 0"));
         }
         let shared = Shared {
             table: spec.name.to_owned(),
@@ -139,6 +140,7 @@ impl FileSink {
             run: run_name(),
             checkpoints: OnceLock::new(),
             has_peers: AtomicBool::new(false),
+            resumed_version: AtomicU64::new(0),
             files: AtomicU64::new(0),
             started: Instant::now(),
         };
@@ -185,18 +187,17 @@ impl Sink for FileSink {
 
     fn begin(&self, run: &JobRun) -> Result<()> {
         self.shared.has_peers.store(run.workers() > 1, Ordering::Relaxed);
-        Ok(())
+        let Some(checkpoints) = &run.checkpoints else { return Ok(()) };
+        self.shared.resumed_version.store(checkpoints.version, Ordering::Relaxed);
+        self.shared.check_published(checkpoints)
     }
 
     fn begin_checkpoints(&self, job: &str, run: u64) -> Result<bool> {
         let shared = &self.shared;
         if shared.commit.is_some() {
-            let message = format!(
-                "table '{}': success files of partitions can't be written by a job that keeps checkpoints yet",
-                shared.table
-            );
+            let message = format!("table '{}': partition success files are not supported with checkpoints", shared.table);
             return Err(Diagnostic::new(Code::CheckpointUnsupported, message)
-                .hint("leave out the options 'sink.partition-commit.…', or the checkpoints"));
+                .hint("remove the 'sink.partition-commit.*' options, or disable checkpoints"));
         }
         // Two sinks of one job may write to one table.
         shared.checkpoints.get_or_init(|| Checkpoints {
@@ -231,7 +232,7 @@ impl Sink for FileSink {
         if schema.fields().len() != columns || !self.accepts(mode) {
             return Err(Diagnostic::new(
                 Code::Internal,
-                format!("table '{}': the plan does not fit its sink", self.shared.table),
+                format!("table '{}': the plan does not match the sink's schema", self.shared.table),
             ));
         }
         if let Some((_, commits)) = &self.shared.commit {
@@ -242,6 +243,7 @@ impl Sink for FileSink {
             core: usize::from(init.core.0),
             open: BTreeMap::new(),
             closed: Vec::new(),
+            version: self.shared.resumed_version.load(Ordering::Relaxed) + 1,
             writes: 0,
             watermark: Watermark::MIN,
             checked: Instant::now(),
@@ -266,6 +268,8 @@ struct Writer {
     open: BTreeMap<PathBuf, OpenPart>,
     /// Closed parts that wait for a checkpoint, by their paths below the table's folder.
     closed: Vec<String>,
+    /// The checkpoint that will publish the current parts.
+    version: u64,
     writes: u64,
     watermark: Watermark,
     checked: Instant,
@@ -276,7 +280,7 @@ impl Writer {
     /// Runs a step; after a failure all later steps fail too, and unfinished files are removed.
     fn guarded<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         if self.has_failed {
-            return Err(Diagnostic::new(Code::SinkPoisoned, format!("table '{}' failed before", self.shared.table)));
+            return Err(Diagnostic::new(Code::SinkPoisoned, format!("table '{}': an earlier write failed", self.shared.table)));
         }
         let answer = step(self);
         if answer.is_err() {
@@ -305,13 +309,16 @@ impl Writer {
             };
             // Counted over all writers of the table: several statements may write it on one core.
             let number = shared.files.fetch_add(1, Ordering::Relaxed);
-            let run = shared.checkpoints.get().map_or(&shared.run, |checkpoints| &checkpoints.name);
-            let name = format!("part-{run}-{}-{number}{}", self.core, shared.extension());
+            let (core, extension) = (self.core, shared.extension());
+            let name = match shared.checkpoints.get() {
+                Some(checkpoints) => format!("part-{}-{core}-{number}-v{}{extension}", checkpoints.name, self.version),
+                None => format!("part-{}-{core}-{number}{extension}", shared.run),
+            };
             let part = PartFile::create(&folder, &name, &shared.format, &shared.data, shared.compression)?;
             self.open.insert(folder.clone(), OpenPart { part, due_us, used: 0 });
         }
         let Some(open) = self.open.get_mut(&folder) else {
-            return Err(Diagnostic::new(Code::Internal, format!("partition '{}' is not open", folder.display())));
+            return Err(Diagnostic::internal(format!("partition '{}' is not open", folder.display())));
         };
         open.used = self.writes;
         open.part.write(rows, kinds)?;
@@ -325,7 +332,7 @@ impl Writer {
         }
         let path = open.part.close(&self.shared.folder)?;
         let below = path.strip_prefix(&self.shared.folder).ok().and_then(Path::to_str).map(str::to_owned);
-        let name = below.ok_or_else(|| poisoned(&path, &"its name can't be noted in a checkpoint"))?;
+        let name = below.ok_or_else(|| poisoned(&path, &"its name cannot be stored in a checkpoint"))?;
         self.closed.push(name);
         Ok(())
     }
@@ -372,7 +379,7 @@ impl Writer {
             let kinds: Option<Vec<RowKind>> =
                 changes.kinds.as_ref().map(|kinds| rows.iter().map(|row| kinds[*row as usize]).collect());
             let share = arrow::compute::take_record_batch(&data, &UInt32Array::from(rows))
-                .map_err(|e| Diagnostic::new(Code::Internal, format!("table '{}': {e}", shared.table)))?;
+                .map_err(|e| Diagnostic::internal(format!("table '{}': {e}", shared.table)))?;
             self.write_part(&values, &share, kinds.as_deref())?;
         }
         Ok(())
@@ -381,10 +388,33 @@ impl Writer {
 
 /// Some columns of a batch.
 fn project(rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
-    rows.project(columns).map_err(|e| Diagnostic::new(Code::Internal, format!("columns of a sink: {e}")))
+    rows.project(columns).map_err(|e| Diagnostic::internal(format!("cannot select the sink's columns: {e}")))
 }
 
 impl Shared {
+    /// Refuses to resume from a checkpoint that is older than the job's published files, such as a restored backup.
+    fn check_published(&self, checkpoints: &RunCheckpoints) -> Result<()> {
+        let RunCheckpoints { job, version, .. } = checkpoints;
+        let (prefix, mut newest) = (parts_of(job), *version);
+        part::visit_files(&self.folder, self.partition_columns.len(), &mut |name, _| {
+            let published = name.strip_prefix(&prefix).and_then(|rest| rest.rsplit_once("-v")?.1.split('.').next()?.parse().ok());
+            newest = newest.max(published.unwrap_or(0));
+            Ok(())
+        })?;
+        if newest == *version {
+            return Ok(());
+        }
+        let message = format!(
+            "folder '{}' has files of checkpoint {newest}, but the job resumes from checkpoint {version}: its checkpoint directory \
+             is an old copy, and rows would be written twice",
+            self.folder.display()
+        );
+        Err(Diagnostic::new(Code::SinkFenced, message).hint(format!(
+            "use the newest checkpoint directory; if it is lost, move the files '{prefix}*-vN*' with N above {version} out of the \
+             folder, and the job writes their rows again"
+        )))
+    }
+
     fn extension(&self) -> String {
         let format = match self.format.kind {
             FormatKind::Json(_) | FormatKind::DebeziumJson(_) | FormatKind::ChangelogJson(_) => ".json",
@@ -440,6 +470,7 @@ impl SinkWriter for Writer {
     fn prepare(&mut self) -> Result<Vec<String>> {
         self.guarded(|writer| {
             writer.close_where(|_| true)?;
+            writer.version += 1;
             Ok(std::mem::take(&mut writer.closed))
         })
     }

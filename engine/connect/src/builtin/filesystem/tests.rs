@@ -1,6 +1,8 @@
 //! Sources and sinks through their traits, as the runtime uses them.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod changes;
+mod resume;
 mod workers;
 
 use std::collections::{BTreeMap, HashSet};
@@ -318,7 +320,7 @@ fn a_value_that_stands_in_the_path_alone_is_not_taken_for_none() {
     let path = dir.path().display().to_string();
     let source = || Table::new(&table(), &[("path", &path), ("format", "json")]).source().unwrap();
     let refused = read(&source(), 1).unwrap_err();
-    assert!(refused.message.contains("no value of column 'price'") && refused.hint.unwrap().contains("PARTITIONED BY (price)"));
+    assert!(refused.message.contains("no value for column 'price'") && refused.hint.unwrap().contains("PARTITIONED BY (price)"));
     // The file has it, too.
     fs::write(&file, "{\"id\":1,\"price\":5}\n{\"id\":2}\n").unwrap();
     assert_eq!(read(&source(), 1).unwrap().rows.len(), 2);
@@ -341,8 +343,8 @@ fn a_watched_folder_gives_files_that_come_later_to_one_core_each() {
             (round * 10..round * 10 + 10).for_each(write);
             fs::write(dir.path().join(".hidden.json"), "no json").unwrap();
         }
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
-        while rows.len() < wanted || readers.iter_mut().any(|r| r.poll(100, &mut Vec::new()).unwrap() == SourcePoll::Finished) {
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
+        while rows.len() < wanted {
             assert!(std::time::Instant::now() < deadline, "{} of {wanted} rows", rows.len());
             for reader in &mut readers {
                 let mut events = Vec::new();

@@ -117,7 +117,7 @@ impl Source for FeedSource {
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
         let reads = init.core.0 == 0;
         if reads && std::mem::replace(&mut lock(&self.feed.queue.0).opened, true) {
-            let message = format!("table `{}`: the feed has been read by another job or table", self.table);
+            let message = format!("table `{}`: the feed was already consumed by another job or table", self.table);
             return Err(Diagnostic::new(Code::SourceUnavailable, message));
         }
         Ok(Box::new(FeedReader { feed: self.feed.clone(), schema: self.schema.clone(), announced: false, finished: !reads }))

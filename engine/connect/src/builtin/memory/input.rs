@@ -66,7 +66,10 @@ impl MemoryInput {
         for batch in splits.iter().flatten() {
             let found = batch.rows.schema_ref();
             if found.fields() != schema.fields() {
-                return Err(Diagnostic::new(Code::UnsupportedSchema, format!("a batch has the columns {found}, not {schema}")));
+                return Err(Diagnostic::new(
+                    Code::UnsupportedSchema,
+                    format!("batch has the columns {found}, expected {schema}"),
+                ));
             }
         }
         Ok(Self { schema, splits: Arc::new(splits), seed: None })
@@ -74,9 +77,8 @@ impl MemoryInput {
 
     /// The same rows with the same weights, but distributed over splits, shuffled and cut into batches according to `scatter`.
     pub fn scattered(&self, scatter: Scatter) -> Result<Self> {
-        let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
         let batches: Vec<_> = self.splits.iter().flatten().collect();
-        let rows = concat_batches(&self.schema, batches.iter().map(|b| &b.rows)).map_err(internal)?;
+        let rows = concat_batches(&self.schema, batches.iter().map(|b| &b.rows)).map_err(Diagnostic::internal)?;
         let weights: Vec<i64> = batches.iter().flat_map(|b| (0..b.num_rows()).map(|i| b.weights.get(i))).collect();
         let random = RandomStream::new(scatter.seed, 0);
         // By content, so that equal rows stay together and in order.
@@ -85,7 +87,8 @@ impl MemoryInput {
             Shuffle::Never => vec![0; rows.num_rows()],
             Shuffle::Free => hashes.iter().map(|hash| (hash >> 1) as i64).collect(),
             Shuffle::Within { column, bound_us } => {
-                let times = cast(rows.column(column), &DataType::Timestamp(TimeUnit::Microsecond, None)).map_err(internal)?;
+                let times =
+                    cast(rows.column(column), &DataType::Timestamp(TimeUnit::Microsecond, None)).map_err(Diagnostic::internal)?;
                 let times = times.as_primitive::<TimestampMicrosecondType>();
                 let range = times
                     .iter()
@@ -116,7 +119,7 @@ impl MemoryInput {
                 cuts += 1;
                 let len = 1 + below_wide(random.word(cuts), scatter.rows_max.max(1) as u64) as usize;
                 let (own, others) = rest.split_at(len.min(rest.len()));
-                let taken = take_record_batch(&rows, &UInt32Array::from(own.to_vec())).map_err(internal)?;
+                let taken = take_record_batch(&rows, &UInt32Array::from(own.to_vec())).map_err(Diagnostic::internal)?;
                 batches.push(DeltaBatch::new(taken, Weights::from_vec(own.iter().map(|i| weights[*i as usize]).collect())));
                 rest = others;
             }
@@ -153,8 +156,9 @@ fn hashes(rows: &RecordBatch, seed: u64) -> Result<Vec<u64>> {
     if fields.is_empty() {
         return Ok(vec![0; rows.num_rows()]);
     }
-    let refused =
-        |e: arrow::error::ArrowError| Diagnostic::new(Code::UnsupportedSchema, format!("these rows can't be dealt: {e}"));
+    let refused = |e: arrow::error::ArrowError| {
+        Diagnostic::new(Code::UnsupportedSchema, format!("cannot distribute the rows to cores: {e}"))
+    };
     let encoded = RowConverter::new(fields).and_then(|c| c.convert_columns(rows.columns())).map_err(refused)?;
     Ok(encoded.iter().map(|row| XxHash3_64::oneshot_with_seed(seed, row.as_ref())).collect())
 }

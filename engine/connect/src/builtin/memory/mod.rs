@@ -30,13 +30,13 @@ pub use timeline::{GivenRows, Timeline};
 /// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "memory",
-    doc: "Rows from and to the process that runs the job, through the library",
+    doc: "Exchanges rows with the program that embeds the engine",
     options: &[OptionSpec {
         key: "name",
         kind: OptionType::Text,
         default: None,
         required: false,
-        doc: "The name under which the rows are registered; the table's name when left out.",
+        doc: "Name under which the rows are registered. Default: the table name.",
     }],
     takes_format: false,
     takes_partitions: false,
@@ -62,7 +62,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Reserves a name until dropped.
 #[derive(Debug)]
-#[must_use = "the name is given back when this is dropped"]
+#[must_use = "the name is unregistered when this is dropped"]
 pub struct Registration {
     name: String,
     is_source: bool,
@@ -81,7 +81,7 @@ impl Drop for Registration {
 fn register<T>(map: &Mutex<BTreeMap<String, T>>, name: &str, value: T, is_source: bool) -> Result<Registration> {
     let mut map = lock(map);
     if map.contains_key(name) {
-        let message = format!("'{name}' is already registered as a {} in memory", if is_source { "source" } else { "sink" });
+        let message = format!("'{name}' is already registered as an in-memory {}", if is_source { "source" } else { "sink" });
         return Err(Diagnostic::new(Code::DuplicateName, message));
     }
     map.insert(name.to_owned(), value);
@@ -89,12 +89,12 @@ fn register<T>(map: &Mutex<BTreeMap<String, T>>, name: &str, value: T, is_source
 }
 
 fn not_registered(table: &TableSpec<'_>, name: &str, names: &[&str]) -> Diagnostic {
-    Diagnostic::new(Code::InvalidOption, format!("table `{}`: nothing is registered in memory as '{name}'", table.name))
+    Diagnostic::new(Code::InvalidOption, format!("table `{}`: no in-memory table is registered as '{name}'", table.name))
         .at(table.options.span("name"))
         .hint(if names.is_empty() {
-            "nothing is registered at all".to_owned()
+            "nothing is registered".to_owned()
         } else {
-            format!("there is: {}", names.join(", "))
+            format!("registered names: {}", names.join(", "))
         })
 }
 

@@ -136,9 +136,9 @@ impl MemoryOutput {
         let parts = self.changes();
         let schema = lock(&self.collected).schema.clone();
         let Some(schema) = schema else {
-            return Err(Diagnostic::new(Code::Internal, "no job has opened this output yet"));
+            return Err(Diagnostic::internal("no job has opened this output yet"));
         };
-        let rows = concat_batches(&schema, parts.iter().map(|part| &part.changes.rows)).map_err(internal)?;
+        let rows = concat_batches(&schema, parts.iter().map(|part| &part.changes.rows)).map_err(Diagnostic::internal)?;
         let kinds = parts.iter().flat_map(|part| match &part.changes.kinds {
             Some(kinds) => kinds.clone(),
             None => vec![RowKind::Insert; part.changes.rows.num_rows()],
@@ -152,7 +152,7 @@ impl Heap {
         self.rows += part.changes.rows.num_rows();
         self.parts.push(part);
         if self.rows > rows_max {
-            let message = format!("a sink in memory got more than {rows_max} rows");
+            let message = format!("in-memory sink exceeded its limit of {rows_max} rows");
             return Err(Diagnostic::new(Code::MemoryExceeded, message));
         }
         Ok(())
@@ -164,17 +164,12 @@ fn encode(rows: &RecordBatch, columns: &[ArrayRef]) -> Result<Vec<Vec<u8>>> {
         return Ok(vec![Vec::new(); rows.num_rows()]);
     }
     let fields = columns.iter().map(|c| SortField::new(c.data_type().clone())).collect();
-    let encoded = RowConverter::new(fields).and_then(|c| c.convert_columns(columns)).map_err(internal)?;
+    let encoded = RowConverter::new(fields).and_then(|c| c.convert_columns(columns)).map_err(Diagnostic::internal)?;
     Ok(encoded.iter().map(|row| row.as_ref().to_vec()).collect())
 }
 
 fn take(rows: &RecordBatch, indices: Vec<u32>) -> Result<RecordBatch> {
-    take_record_batch(rows, &UInt32Array::from(indices)).map_err(internal)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "as map_err gives it")]
-fn internal(error: arrow::error::ArrowError) -> Diagnostic {
-    Diagnostic::new(Code::Internal, error.to_string())
+    take_record_batch(rows, &UInt32Array::from(indices)).map_err(Diagnostic::internal)
 }
 
 #[derive(Debug)]

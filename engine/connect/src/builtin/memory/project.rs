@@ -32,9 +32,9 @@ fn same_name(a: &Field, b: &Field) -> bool {
 pub fn check(table: &str, from: &SchemaRef, to: &SchemaRef) -> Result<()> {
     for field in to.fields() {
         let message = match from.fields().iter().find(|f| same_name(f, field)) {
-            None => format!("table `{table}`: the rows in memory have no column `{}`", field.name()),
+            None => format!("table `{table}`: the in-memory rows have no column `{}`", field.name()),
             Some(found) if !fits(found.data_type(), field.data_type()) => format!(
-                "table `{table}`: column `{}` is {} in memory, which is not {}",
+                "table `{table}`: in-memory column `{}` has type {}, expected {}",
                 field.name(),
                 found.data_type(),
                 field.data_type()
@@ -52,7 +52,8 @@ pub fn project(rows: &RecordBatch, to: &SchemaRef) -> Result<RecordBatch> {
         return Ok(rows.clone());
     }
     let columns = to.fields().iter().map(|field| {
-        let column = rows.column_by_name(field.name()).ok_or_else(|| internal(format!("no column {}", field.name())))?;
+        let column =
+            rows.column_by_name(field.name()).ok_or_else(|| Diagnostic::internal(format!("no column {}", field.name())))?;
         convert(column, field.data_type())
     });
     let columns = columns.collect::<Result<_>>()?;
@@ -67,7 +68,9 @@ fn convert(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         DataType::Struct(fields) => {
             let from = column.as_struct();
             let children = fields.iter().map(|field| {
-                let child = from.column_by_name(field.name()).ok_or_else(|| internal(format!("no field {}", field.name())))?;
+                let child = from
+                    .column_by_name(field.name())
+                    .ok_or_else(|| Diagnostic::internal(format!("no field {}", field.name())))?;
                 convert(child, field.data_type())
             });
             let children = children.collect::<Result<_>>()?;
@@ -75,10 +78,6 @@ fn convert(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
                 .map(|array| Arc::new(array) as ArrayRef)
                 .map_err(|e| Diagnostic::new(Code::UnsupportedSchema, e.to_string()))
         }
-        _ => cast(column, to).map_err(|e| internal(e.to_string())),
+        _ => cast(column, to).map_err(Diagnostic::internal),
     }
-}
-
-fn internal(message: String) -> Diagnostic {
-    Diagnostic::new(Code::Internal, message)
 }

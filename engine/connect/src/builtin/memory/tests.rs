@@ -161,8 +161,8 @@ fn columns_and_fields_are_taken_by_name() {
     let none = plan_source(&table("t", Arc::new(Schema::empty()), &options)).unwrap();
     assert_eq!(read(&none, 1)[0][0].0.num_rows(), 3);
     for (field, message) in [
-        (Field::new("other", DataType::Int64, true), "table `t`: the rows in memory have no column `other`"),
-        (Field::new("id", DataType::Utf8, true), "table `t`: column `id` is Int64 in memory, which is not Utf8"),
+        (Field::new("other", DataType::Int64, true), "table `t`: the in-memory rows have no column `other`"),
+        (Field::new("id", DataType::Utf8, true), "table `t`: in-memory column `id` has type Int64, expected Utf8"),
     ] {
         let error = plan_source(&table("t", Arc::new(Schema::new(vec![field])), &options)).unwrap_err();
         assert_eq!((error.code, error.message.as_str()), (Code::UnsupportedSchema, message));
@@ -174,7 +174,7 @@ fn names_are_unique_while_they_are_held() {
     let input = MemoryInput::new(rows(0..1).schema(), vec![]).unwrap();
     let options = Options::default();
     let missing = plan_source(&table("held", input.schema(), &options)).unwrap_err();
-    assert_eq!(missing.message, "table `held`: nothing is registered in memory as 'held'");
+    assert_eq!(missing.message, "table `held`: no in-memory table is registered as 'held'");
     let registration = input.register("held").unwrap();
     assert!(plan_source(&table("held", input.schema(), &options)).is_ok());
     assert_eq!(input.register("held").unwrap_err().code, Code::DuplicateName);

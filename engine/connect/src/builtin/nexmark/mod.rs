@@ -37,7 +37,7 @@ use crate::error::{Code, Diagnostic, Result};
 /// See [`crate::connect::connectors`].
 pub const SPEC: ConnectorSpec = ConnectorSpec {
     name: "nexmark",
-    doc: "The Nexmark benchmark's stream of persons, auctions and bids, generated",
+    doc: "Generates the Nexmark benchmark's stream of persons, auctions and bids",
     options: OPTIONS,
     takes_format: false,
     takes_partitions: false,
@@ -53,47 +53,42 @@ macro_rules! option {
 }
 
 const OPTIONS: &[OptionSpec] = &[
-    option!("events.num", Integer, Some("0"), "How many events there are in all; 0: without end."),
-    option!("stop-at", Integer, Some("-1"), "Stop after so many events, if that is fewer than `events.num`; -1: don't."),
+    option!("events.num", Integer, Some("0"), "Total number of events; 0 means unlimited."),
+    option!("stop-at", Integer, Some("-1"), "Stop after this many events, if fewer than `events.num`; -1 disables the limit."),
     option!(
         "keep-alive",
         Bool,
         Some("false"),
-        "Whether the source stays open, silent, after its last event; the job then runs until it is stopped."
+        "Whether the source stays open after its last event, so that the job runs until it is stopped."
     ),
-    option!("first-event.rate", Integer, Some("10000"), "Events a second of event time, 1 to 1000000000."),
-    option!("next-event.rate", Integer, None, "Must equal first-event.rate: the rate does not change."),
-    option!("rate.limited", Bool, Some("false"), "Whether events come no faster than their rate by the wall clock."),
-    option!("max-emit-speed", Bool, Some("true"), "The opposite of rate.limited, as newer editions call it."),
+    option!("first-event.rate", Integer, Some("10000"), "Events per second of event time, from 1 to 1000000000."),
+    option!("next-event.rate", Integer, None, "Must equal first-event.rate: changing rates are not supported."),
+    option!("rate.limited", Bool, Some("false"), "Whether to limit events to their rate in wall-clock time."),
+    option!("max-emit-speed", Bool, Some("true"), "The opposite of rate.limited, as named in newer Nexmark versions."),
     OptionSpec {
         key: "rate.shape",
         kind: OptionType::Choice(RATE_SHAPES),
         default: Some("SQUARE"),
         required: false,
-        doc: "How the rate goes from `first-event.rate` to `next-event.rate`. As both are equal, every shape is the same stream.",
+        doc: "How the rate changes from `first-event.rate` to `next-event.rate`. Has no effect, since both must be equal.",
     },
-    option!(
-        "rate.period",
-        Duration,
-        Some("600 s"),
-        "How long a round of `rate.shape` takes; without meaning while the rates are equal."
-    ),
+    option!("rate.period", Duration, Some("600 s"), "Period of `rate.shape`. Has no effect, since both rates must be equal."),
     option!("person.proportion", Integer, Some("1"), "Persons in each round of events."),
     option!("auction.proportion", Integer, Some("3"), "Auctions in each round of events."),
     option!("bid.proportion", Integer, Some("46"), "Bids in each round of events."),
-    option!("person.avg-size", Bytes, Some("200"), "Average size of a person; `extra` fills it up."),
-    option!("auction.avg-size", Bytes, Some("500"), "Average size of an auction; `extra` fills it up."),
-    option!("bid.avg-size", Bytes, Some("100"), "Average size of a bid, not counting channel and url; `extra` fills it up."),
-    option!("bid.hot-ratio.auctions", Integer, Some("2"), "One in so many bids is not for a hot auction."),
-    option!("bid.hot-ratio.bidders", Integer, Some("4"), "One in so many bids is not by a hot bidder."),
-    option!("auction.hot-ratio.sellers", Integer, Some("4"), "One in so many auctions is not by a hot seller."),
+    option!("person.avg-size", Bytes, Some("200"), "Average size of a person, padded with `extra`."),
+    option!("auction.avg-size", Bytes, Some("500"), "Average size of an auction, padded with `extra`."),
+    option!("bid.avg-size", Bytes, Some("100"), "Average size of a bid without channel and url, padded with `extra`."),
+    option!("bid.hot-ratio.auctions", Integer, Some("2"), "One in this many bids is not for a hot auction."),
+    option!("bid.hot-ratio.bidders", Integer, Some("4"), "One in this many bids is not from a hot bidder."),
+    option!("auction.hot-ratio.sellers", Integer, Some("4"), "One in this many auctions is not from a hot seller."),
     option!(
         "start-time",
         Text,
         Some("2024-01-01 00:00:00"),
         "Event time of the first event: a UTC timestamp, ms since 1970, or now."
     ),
-    option!("seed", Integer, Some("0"), "What everything random follows from: the same seed gives the same events."),
+    option!("seed", Integer, Some("0"), "Random seed: the same seed gives the same events."),
 ];
 
 /// The values of `rate.shape`.
@@ -129,13 +124,13 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     let events_max = timeline.events_max();
     let events_num = options.integer("events.num")?.unwrap_or(0);
     if events_num > events_max {
-        return Err(options.invalid("events.num", format!("must be at most {events_max}: event time ends there")));
+        return Err(options.invalid("events.num", format!("must be at most {events_max}, or event time would overflow")));
     }
     // -1 is Flink's "never".
     let stop_at = options.parsed("stop-at", "a number of events, or -1", |v| v.parse::<i64>().ok().filter(|n| *n >= -1))?;
     let stop_at = stop_at.and_then(|n| u64::try_from(n).ok());
     if stop_at.is_some_and(|n| n > events_max) {
-        return Err(options.invalid("stop-at", format!("must be at most {events_max}: event time ends there")));
+        return Err(options.invalid("stop-at", format!("must be at most {events_max}, or event time would overflow")));
     }
     let events_num = match ((events_num > 0).then_some(events_num), stop_at) {
         (Some(all), Some(some)) => Some(all.min(some)),
@@ -152,7 +147,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     let limited = options.bool("rate.limited")?;
     let unlimited = options.bool("max-emit-speed")?;
     if limited.is_some() && limited == unlimited {
-        return Err(options.invalid("max-emit-speed", "says the opposite of 'rate.limited'"));
+        return Err(options.invalid("max-emit-speed", "contradicts 'rate.limited'"));
     }
     let rate = timeline.rate;
     let shape = Shape {
@@ -184,7 +179,7 @@ fn timeline(options: &Options) -> Result<Timeline> {
         within(options, "bid.proportion", 46, 0, PROPORTION_MAX)?,
     ];
     if proportions == [0; 3] {
-        return Err(options.invalid("bid.proportion", "is 0, and so are the other proportions: there would be no event"));
+        return Err(options.invalid("bid.proportion", "must not be 0 when the other proportions are 0"));
     }
     let rate = within(options, "first-event.rate", 10_000, 1, RATE_MAX)?;
     if options.integer("next-event.rate")?.is_some_and(|next| next != rate) {
@@ -265,8 +260,7 @@ impl NexmarkSource {
     fn batch(&self, kind: Kind, runs: &[Run], rows: usize) -> Result<RecordBatch> {
         let columns = self.columns.iter().map(|column| column.build(&self.generator, kind, runs, rows)).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
-            .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))
+        RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(Diagnostic::internal)
     }
 }
 
@@ -371,7 +365,7 @@ impl Column {
             }
             let constant = |kind: Kind| cast(&Int32Array::from_value(kind as i32, BATCH_ROWS_MAX), field.data_type());
             let [person, auction, bid] = Kind::ALL.map(constant);
-            let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
+            let internal = |e: arrow::error::ArrowError| Diagnostic::internal(e.to_string());
             return Ok(Self::EventType {
                 constants: [person.map_err(internal)?, auction.map_err(internal)?, bid.map_err(internal)?],
             });
@@ -381,7 +375,7 @@ impl Column {
             "auction" => Kind::Auction,
             "bid" => Kind::Bid,
             _ => {
-                return Err(refused(format!("there is no column `{name}`"))
+                return Err(refused(format!("unknown column `{name}`"))
                     .hint("the physical columns are event_type INT and person, auction, bid, each a ROW"));
             }
         };
@@ -389,14 +383,14 @@ impl Column {
             return Err(refused(format!("column `{name}` must be a ROW")));
         };
         if !field.is_nullable() {
-            return Err(refused(format!("column `{name}` can't be NOT NULL: it is NULL for events of other types")));
+            return Err(refused(format!("column `{name}` cannot be NOT NULL: it is NULL for events of other types")));
         }
         let sources = fields
             .iter()
             .map(|inner| {
                 let (source, value) = Field::named(kind, inner.name()).ok_or_else(|| {
                     refused(format!("column `{name}` has no field `{}`", inner.name()))
-                        .hint(format!("its fields are: {}", Field::names(kind).join(", ")))
+                        .hint(format!("available fields: {}", Field::names(kind).join(", ")))
                 })?;
                 let (sql_type, fits) = match value {
                     Value::Long => ("BIGINT", matches!(inner.data_type(), DataType::Int64)),
@@ -419,7 +413,7 @@ impl Column {
     }
 
     fn build(&self, generator: &Generator, of: Kind, runs: &[Run], rows: usize) -> Result<ArrayRef> {
-        let internal = |e: arrow::error::ArrowError| Diagnostic::new(Code::Internal, e.to_string());
+        let internal = |e: arrow::error::ArrowError| Diagnostic::internal(e.to_string());
         Ok(match self {
             Self::EventType { constants } => constants[of as usize].slice(0, rows),
             Self::Struct { kind, nulls, .. } if *kind != of => Arc::new(nulls.slice(0, rows)),

@@ -84,7 +84,10 @@ impl SourceReader for NexmarkReader {
     fn resume(&mut self, position: &Position) -> Result<()> {
         let number = |key: &str| position.get(&0).and_then(|at| at[key].as_u64());
         let (Some(next), Some(block_end)) = (number("next"), number("block_end")) else {
-            return Err(Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has no position of this Nexmark stream"));
+            return Err(Diagnostic::new(
+                Code::CheckpointMismatch,
+                "the checkpoint has no valid position for this Nexmark source",
+            ));
         };
         (self.next, self.block_end, self.paced_from) = (next, block_end, next);
         Ok(())
@@ -104,7 +107,7 @@ impl SourceReader for NexmarkReader {
         let limit = self.source.events_num.unwrap_or(self.source.events_max);
         if self.next >= limit {
             if self.source.events_num.is_none() {
-                return Err(Diagnostic::new(Code::Overflow, format!("event time ends: there is none for event {limit}")));
+                return Err(Diagnostic::new(Code::Overflow, format!("event time overflows at event {limit}")));
             }
             if self.source.keep_alive {
                 return Ok(SourcePoll::Idle);

@@ -392,24 +392,21 @@ fn a_limited_rate_holds_events_back_until_they_are_due() {
 fn bad_options_are_refused_by_name() {
     for (pairs, message) in [
         (vec![("first-event.rate", "0")], "option 'first-event.rate' must be between 1 and 1000000000, not 0"),
-        (vec![("first-event.rate", "fast")], "option 'first-event.rate' must be a whole number, not 'fast'"),
+        (vec![("first-event.rate", "fast")], "option 'first-event.rate' must be an integer, not 'fast'"),
         (vec![("next-event.rate", "5")], "option 'next-event.rate' must equal 'first-event.rate', which is 10000"),
-        (vec![("bid.proportion", "-1")], "option 'bid.proportion' must be a whole number, not '-1'"),
+        (vec![("bid.proportion", "-1")], "option 'bid.proportion' must be an integer, not '-1'"),
         (vec![("bid.hot-ratio.auctions", "0")], "option 'bid.hot-ratio.auctions' must be between 1 and 1000000, not 0"),
         (vec![("bid.avg-size", "1 GiB")], "option 'bid.avg-size' must be at most 102400 bytes"),
-        (vec![("events.num", "99999999999999999999")], "option 'events.num' must be a whole number, not '99999999999999999999'"),
+        (vec![("events.num", "99999999999999999999")], "option 'events.num' must be an integer, not '99999999999999999999'"),
         (
             vec![("events.num", "9999999999999999999")],
-            "option 'events.num' must be at most 9223372036854775: event time ends there",
+            "option 'events.num' must be at most 9223372036854775, or event time would overflow",
         ),
         (vec![("rate.limited", "maybe")], "option 'rate.limited' must be true or false, not 'maybe'"),
-        (
-            vec![("rate.limited", "true"), ("max-emit-speed", "true")],
-            "option 'max-emit-speed' says the opposite of 'rate.limited'",
-        ),
+        (vec![("rate.limited", "true"), ("max-emit-speed", "true")], "option 'max-emit-speed' contradicts 'rate.limited'"),
         (
             vec![("person.proportion", "0"), ("auction.proportion", "0"), ("bid.proportion", "0")],
-            "option 'bid.proportion' is 0, and so are the other proportions: there would be no event",
+            "option 'bid.proportion' must not be 0 when the other proportions are 0",
         ),
     ] {
         let error = source_of(full_schema(), &pairs).unwrap_err();
@@ -473,7 +470,7 @@ fn wrong_schemas_are_refused_by_column() {
     let field = |name: &str, data_type| Field::new(name, data_type, true);
     let bid = |inner: Field| field("bid", DataType::Struct(vec![inner].into()));
     for (column, message) in [
-        (field("kind", DataType::Int32), "table `events`: there is no column `kind`"),
+        (field("kind", DataType::Int32), "table `events`: unknown column `kind`"),
         (field("event_type", text()), "table `events`: column `event_type` must be INT"),
         (field("bid", DataType::Int64), "table `events`: column `bid` must be a ROW"),
         (bid(field("amount", DataType::Int64)), "table `events`: column `bid` has no field `amount`"),
@@ -482,7 +479,7 @@ fn wrong_schemas_are_refused_by_column() {
         (bid(field("dateTime", text())), "table `events`: field `dateTime` of column `bid` must be TIMESTAMP(3)"),
         (
             Field::new("bid", DataType::Struct(Fields::empty()), false),
-            "table `events`: column `bid` can't be NOT NULL: it is NULL for events of other types",
+            "table `events`: column `bid` cannot be NOT NULL: it is NULL for events of other types",
         ),
     ] {
         let error = source_of(Arc::new(Schema::new(vec![column])), &[]).unwrap_err();

@@ -89,7 +89,7 @@ impl HeaderNames {
                 }
                 [one, two, ..] => {
                     let (name, one, two) = (short(name), &self.names[one], &self.names[two]);
-                    return bad(format!("'{name}' in the file's header may be column '{one}' or '{two}'"));
+                    return bad(format!("'{name}' in the file's header matches both column '{one}' and '{two}'"));
                 }
             }
         }
@@ -165,8 +165,7 @@ pub fn find(
     }
     let wanted: Vec<&str> = names.names.iter().map(String::as_str).collect();
     let message = format!(
-        "no line at the start of the file names the table's columns, which are {}: declare the columns as the file names them, or leave \
-         'csv.header' out if it has no header; if it is no file of this table, name the others in 'path', as in '…/*.csv'",
+        "found no header that names the table's columns, which are {}: use the file's column names, or remove 'csv.header' if it has no header; if the file does not belong to this table, narrow 'path', as in '…/*.csv'",
         wanted.join(", ")
     );
     Some(Start {
@@ -201,7 +200,7 @@ impl Candidate {
             Some(rival) => Err(Flaw {
                 code: Code::BadRecord,
                 message: format!(
-                    "lines {} and {rival} of the file may both be its header: take out what stands above the right one",
+                    "lines {} and {rival} of the file may both be its header: remove the lines above the correct one",
                     self.at.1
                 ),
             }),
@@ -323,7 +322,7 @@ mod tests {
         let alike = names(&["a_b", "a-b"]);
         assert_eq!(header(&alike, "a-b,a_b").unwrap(), [Some(1), Some(0)]);
         assert_eq!(header(&alike, "a-b,A B").unwrap(), [Some(1), Some(0)], "the other one is taken");
-        assert!(header(&alike, "A B").unwrap_err().contains("may be column 'a_b' or 'a-b'"));
+        assert!(header(&alike, "A B").unwrap_err().contains("matches both column 'a_b' and 'a-b'"));
     }
 
     #[test]

@@ -8,6 +8,8 @@ mod encode;
 pub(crate) mod header;
 mod options;
 
+use std::collections::HashSet;
+
 use arrow::datatypes::{DataType, FieldRef, SchemaRef};
 
 use super::cells;
@@ -50,6 +52,8 @@ pub struct CsvDecoder {
     /// The lines with nothing but delimiters since the last record. Spreadsheets leave these below a table; between records they
     /// are rows.
     bare: Vec<u64>,
+    /// The columns of the table that were reported missing from a header.
+    warned: HashSet<usize>,
     /// Why the current file's records can't be read.
     bad_header: Option<Flaw>,
     /// The current file's header, to recognize its repetitions.
@@ -63,7 +67,7 @@ pub struct CsvDecoder {
     /// Whether the start of the current file's records was found.
     has_begun: bool,
     /// The next record is skipped.
-    passes_over: bool,
+    skips_next: bool,
     /// Inside a line that is too long; its start is in `long_line`.
     is_skipping: bool,
     long_line: Vec<u8>,
@@ -95,6 +99,7 @@ impl CsvDecoder {
             probe: None,
             is_spaced: false,
             bare: Vec::new(),
+            warned: HashSet::new(),
             bad_header: None,
             header_line: Vec::new(),
             buffer: Vec::new(),
@@ -103,7 +108,7 @@ impl CsvDecoder {
             origin: String::new(),
             line: 1,
             has_begun: false,
-            passes_over: false,
+            skips_next: false,
             is_skipping: false,
             long_line: Vec::new(),
             weights: Vec::new(),
@@ -133,7 +138,10 @@ impl CsvDecoder {
             (marks, at, line, self.is_spaced) = (start.marks, start.at, start.line, start.is_spaced);
             self.header_line = header::bare_line(&buffer[start.header_at..start.at]).to_vec();
             match start.columns {
-                Ok(named) => columns = named,
+                Ok(named) => {
+                    self.warn_of_missing_columns(&named);
+                    columns = named;
+                }
                 Err(flaw) => self.bad_header = Some(flaw),
             }
         }
@@ -143,8 +151,18 @@ impl CsvDecoder {
         self.probe =
             self.first.as_ref().filter(|field| !is_needed && !is_string(field)).and_then(|field| Column::new(field).ok());
         (self.marks, self.line, self.has_begun) = (marks, line, true);
-        self.passes_over = self.reading.ignores_first && !self.options.header;
+        self.skips_next = self.reading.ignores_first && !self.options.header;
         Some(at)
+    }
+
+    /// Warns, once for each, about needed columns that a header lacks: a misspelled name would read as NULL unnoticed.
+    fn warn_of_missing_columns(&mut self, named: &[Option<usize>]) {
+        let named: HashSet<usize> = named.iter().flatten().copied().collect();
+        for (column, field) in self.declared.fields().iter().enumerate() {
+            if self.needed[column].is_some() && field.is_nullable() && !named.contains(&column) && self.warned.insert(column) {
+                tracing::warn!("the header of '{}' has no column '{}', so it is read as NULL", self.origin, field.name());
+            }
+        }
     }
 
     /// Takes whole records from the buffer; with `is_last` all of it.
@@ -183,7 +201,7 @@ impl CsvDecoder {
                 let long_line = std::mem::take(&mut self.long_line);
                 self.reject(
                     Code::RecordTooLong,
-                    format!("the record is longer than {} bytes", self.record_bytes_max),
+                    format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max),
                     &long_line,
                 );
                 self.line += 1;
@@ -266,14 +284,17 @@ impl CsvDecoder {
     fn reject_line(&mut self, buffer: &[u8], at: usize, end: usize) -> usize {
         let line = trim_end(&buffer[at..end]);
         if line.len() > self.record_bytes_max {
-            self.reject(Code::RecordTooLong, format!("the record is longer than {} bytes", self.record_bytes_max), line);
+            self.reject(
+                Code::RecordTooLong,
+                format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max),
+                line,
+            );
         } else if line.starts_with(b"{\"") && line.ends_with(b"}") {
             self.reject(Code::BadRecord, "the record is a JSON object: set 'format' = 'json'".to_owned(), line);
         } else {
             let quote = char::from(self.marks.quote);
-            let message = format!(
-                "a quote is not closed, or text stands behind a closing quote; a {quote} inside a cell is doubled: {quote}{quote}"
-            );
+            let message =
+                format!("unclosed quote, or text after a closing quote; a {quote} inside a cell is doubled: {quote}{quote}");
             self.reject(Code::BadRecord, message, line);
         }
         self.line += 1;
@@ -286,7 +307,7 @@ impl CsvDecoder {
 
     /// Decodes a record already split into cells; false if it is malformed and only its first line is rejected.
     fn record(&mut self, buffer: &[u8], record: &[u8], has_newlines: bool) -> bool {
-        if std::mem::take(&mut self.passes_over) {
+        if std::mem::take(&mut self.skips_next) {
             self.header_line = header::bare_line(record).to_vec();
             return true;
         }
@@ -312,7 +333,7 @@ impl CsvDecoder {
         self.weights.resize(self.fields.rows(), 0);
         self.lines.resize(self.fields.rows(), 0);
         if bad.code == Code::FieldType && self.cells.iter().any(|cell| cell.is_blank(buffer)) {
-            bad.message.push_str("; if the line is a title or a total, take it out of the file");
+            bad.message.push_str("; if the line is a title or a total, remove it from the file");
         }
         let is_misread = has_newlines && matches!(bad.code, Code::MissingField | Code::ExtraField);
         let shown = match memchr::memchr(b'\n', record) {
@@ -358,7 +379,7 @@ impl CsvDecoder {
         for column in self.fields.columns.iter_mut().filter(|c| c.len() == rows) {
             if !column.field.is_nullable() {
                 let name = column.field.name();
-                return flaw(Code::MissingField, format!("there is no cell for column '{name}', which is NOT NULL"));
+                return flaw(Code::MissingField, format!("missing cell for NOT NULL column '{name}'"));
             }
             column.append_null();
         }
@@ -382,7 +403,7 @@ impl CsvDecoder {
         let delimiter = shown(self.marks.delimiter);
         flaw(
             Code::ExtraField,
-            format!("{}; a value with a {delimiter} in it, as a decimal comma, must stand in quotes", self.counts()),
+            format!("{}; a value that contains {delimiter}, such as a decimal comma, must be quoted", self.counts()),
         )
     }
 
@@ -400,7 +421,7 @@ impl CsvDecoder {
                 if matches!(cut, Cut::Record { .. }) && cells.len() == self.targets.len() {
                     let (declared, found) = (shown(self.marks.delimiter), shown(delimiter));
                     let message = format!(
-                        "{} with {declared} between them, and as many as columns with {found}: set 'csv.field-delimiter' = {found}",
+                        "{} when split at {declared}, but one per column when split at {found}: set 'csv.field-delimiter' = {found}",
                         self.counts()
                     );
                     return flaw(Code::MissingField, message);
@@ -414,7 +435,7 @@ impl CsvDecoder {
             [lone] if self.is_text(&buffer[lone.start..lone.end]) => flaw(
                 Code::MissingField,
                 format!(
-                    "{}: a title, a total or a note is no record, take it out of the file ('csv.fail-on-missing-columns' = 'false' takes the other columns for NULL)",
+                    "{}: if it is a title, a total or a note, remove it from the file ('csv.fail-on-missing-columns' = 'false' fills missing columns with NULL)",
                     self.counts()
                 ),
             ),
@@ -474,7 +495,7 @@ fn append(column: &mut Column, text: &str, is_quoted: bool, options: &CsvOptions
     };
     if is_null {
         if !column.field.is_nullable() {
-            return flaw(Code::MissingField, format!("column '{}' is NOT NULL, and its cell is empty", column.field.name()));
+            return flaw(Code::MissingField, format!("column '{}' is NOT NULL, but its cell is empty", column.field.name()));
         }
         column.append_null();
         return Ok(());
@@ -545,7 +566,7 @@ impl super::records::RecordDecoder for CsvDecoder {
         if record.len() > self.record_bytes_max {
             return self.reject(
                 Code::RecordTooLong,
-                format!("the record is longer than {} bytes", self.record_bytes_max),
+                format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max),
                 record,
             );
         }
@@ -554,7 +575,7 @@ impl super::records::RecordDecoder for CsvDecoder {
         {
             self.record(record, trim_end(record), false);
         } else {
-            self.reject(Code::BadRecord, "the record is empty, has several lines, or a quote is not closed".to_owned(), record);
+            self.reject(Code::BadRecord, "the record is empty, spans several lines, or has an unclosed quote".to_owned(), record);
         }
     }
 

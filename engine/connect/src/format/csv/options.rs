@@ -59,39 +59,35 @@ pub const OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Text,
         default: Some(","),
         required: false,
-        doc: "The ASCII character between cells; '\\t' is a tab.",
+        doc: "The ASCII character that separates cells; '\\t' is a tab.",
     },
     OptionSpec {
         key: "csv.quote-character",
         kind: OptionType::Text,
         default: Some("\""),
         required: false,
-        doc: "The ASCII character around cells that hold a delimiter, a quote or a line end; doubled inside.",
+        doc: "The ASCII character that encloses cells containing a delimiter, a quote or a line break. It is doubled inside a cell.",
     },
     flag(
         "csv.header",
         Some("false"),
-        "Whether each file names its columns in a line above the records. A source finds columns by these names, then, instead of by their order.",
+        "Whether each file has a header line. If so, a source matches columns by name instead of position.",
     ),
     OptionSpec {
         key: "csv.null-literal",
         kind: OptionType::Text,
         default: None,
         required: false,
-        doc: "An unquoted cell with this text is NULL. Left out: an empty unquoted cell is NULL, but the empty string where the column is STRING.",
+        doc: "Text of an unquoted cell that means NULL. Default: an empty unquoted cell is NULL, except in STRING columns.",
     },
-    flag("csv.allow-trailing-comma", Some("true"), "Whether empty cells may stand behind the last column. For sources."),
+    flag("csv.allow-trailing-comma", Some("true"), "Whether empty cells are allowed after the last column. For sources."),
     flag(
         "csv.fail-on-missing-columns",
         None,
-        "Whether a record with fewer cells than columns is bad; if not, the last columns are NULL. Left out: not bad, but for a lone text such as a title or a total. For sources.",
+        "Whether to reject records with too few cells; otherwise the missing columns are NULL. Default: reject only a single text cell, such as a title or a total. For sources.",
     ),
-    flag("csv.ignore-trailing-unmappable", Some("false"), "Whether cells behind the last column are left out. For sources."),
-    flag(
-        "csv.trim-spaces",
-        Some("false"),
-        "Whether blanks around unquoted cells are left out in STRING columns too. For sources.",
-    ),
+    flag("csv.ignore-trailing-unmappable", Some("false"), "Whether to ignore cells after the last column. For sources."),
+    flag("csv.trim-spaces", Some("false"), "Whether to trim spaces around unquoted cells in STRING columns too. For sources."),
     flag("csv.empty-string-as-null", Some("false"), "Whether an empty cell is NULL in STRING columns too. For sources."),
     flag("csv.ignore-first-line", Some("false"), "Whether the first record of each file is skipped. For sources."),
     flag("csv.allow-comments", Some("false"), "Whether lines that begin with '#' are skipped. For sources."),
@@ -110,8 +106,8 @@ impl CsvOptions {
     pub fn read(options: &Options) -> Result<Self> {
         if options.text("csv.ignore-parse-errors").is_some_and(|value| !value.eq_ignore_ascii_case("false")) {
             return Err(options
-                .invalid("csv.ignore-parse-errors", "is not used here, since it loses records without a count")
-                .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));
+                .invalid("csv.ignore-parse-errors", "is not supported, because it drops records without counting them")
+                .hint("'on_error' = 'dead_letter(<table>)' sends bad records to another table; 'skip' counts and drops them"));
         }
         let character = |key: &str, default: u8| -> Result<u8> {
             // Not through `parsed`, which would trim a tab away.
@@ -140,7 +136,7 @@ impl CsvReading {
     pub fn read(options: &Options) -> Result<Self> {
         let is_set = |key: &str| options.bool(key).map(Option::unwrap_or_default);
         if is_set(REPEATED_HEADER)? && !is_set("csv.header")? && !is_set("csv.ignore-first-line")? {
-            return Err(options.invalid(REPEATED_HEADER, "needs 'csv.header' or 'csv.ignore-first-line'"));
+            return Err(options.invalid(REPEATED_HEADER, "requires 'csv.header' or 'csv.ignore-first-line'"));
         }
         Ok(Self {
             refuses_trailing_comma: options.bool("csv.allow-trailing-comma")? == Some(false),

@@ -205,7 +205,7 @@ fn what_is_no_record_is_refused_with_its_cause() {
         (false, "1;a\n", 1, "set 'csv.field-delimiter' = ';'"),
         (false, "1,a\n2 rows\n", 2, "a title, a total or a note"),
         (false, "1,a\nTotal,\n", 2, "if the line is a title or a total"),
-        (false, "1,2,5\n", 1, "must stand in quotes"),
+        (false, "1,2,5\n", 1, "must be quoted"),
         (false, "1,\"a \\\"b\\\" c\"\n", 1, "is doubled"),
         (true, "x,y\n", 1, "names the table's columns, which are i, s"),
         (true, "i,2024\nby,Ann\n\ni,s\n1,a\n", 1, "lines 1 and 4 of the file may both be its header"),
@@ -308,5 +308,16 @@ proptest! {
         prop_assert_eq!(&whole.lines, &cut.lines);
         let places = |d: &Decoded| d.rejected.iter().map(|r| (r.code, r.position, r.message.clone())).collect::<Vec<_>>();
         prop_assert_eq!(places(&whole), places(&cut));
+    }
+}
+
+#[test]
+fn a_column_that_the_header_lacks_is_reported() {
+    let mut decoder = CsvDecoder::new(&schema(), &schema(), CsvOptions { header: true, ..options() }, 200).unwrap();
+    for (input, missing) in [("s,i\na,1\n", vec![]), ("i,t\n1,a\n", vec![1])] {
+        decoder.begin("t.csv");
+        decoder.push(input.as_bytes());
+        decoder.end();
+        assert_eq!(Vec::from_iter(decoder.warned.clone()), missing);
     }
 }

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, MapBuilder, RecordBatch, StringArray, StringBuilder, TimestampMicrosecondArray};
+use arrow::array::{ArrayRef, BooleanArray, MapBuilder, RecordBatch, StringArray, StringBuilder, TimestampMicrosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use arrow::error::ArrowError;
 use serde_json::Value;
 
+use super::DebeziumLines;
 use crate::error::{Code, Diagnostic, Result};
-use crate::format::Decoded;
 use crate::format::changelog::members;
-use crate::format::records::RecordDecoder;
+use crate::format::columns::{Decode, FieldSet};
+use crate::format::lines::LineDecoder;
 
 /// Flink's names.
 pub const KEYS: &[&str] = &[
@@ -24,16 +25,6 @@ pub const KEYS: &[&str] = &[
     "source.properties",
 ];
 
-/// Wraps `rows` to append the columns `wanted`.
-pub fn beside(rows: Box<dyn RecordDecoder>, wanted: &[(FieldRef, String)]) -> Result<Box<dyn RecordDecoder>> {
-    if let Some((field, key)) = wanted.iter().find(|(field, key)| !field.is_nullable() || column(field, key, &[]).is_err()) {
-        let message = format!("column `{}` can't take the metadata 'value.{key}'", field.name());
-        return Err(Diagnostic::new(Code::UnsupportedSchema, message)
-            .hint("declare it without NOT NULL, with the type that `tiderace connectors kafka` lists"));
-    }
-    Ok(if wanted.is_empty() { rows } else { Box::new(WithMetadata { rows, wanted: wanted.to_vec(), envelopes: Vec::new() }) })
-}
-
 #[derive(Default)]
 struct Envelope {
     schema: Option<String>,
@@ -42,8 +33,8 @@ struct Envelope {
 }
 
 impl Envelope {
-    fn of(record: &[u8], keeps_schema: bool) -> Option<Self> {
-        let (text, scratch) = (std::str::from_utf8(record).ok()?, &mut String::new());
+    fn of(text: &str, keeps_schema: bool) -> Option<Self> {
+        let scratch = &mut String::new();
         let [schema, payload, source, time] = members(text, ["schema", "payload", "source", "ts_ms"], scratch).ok()?;
         let [source, time] = match payload {
             Some(payload) => members(payload, ["source", "ts_ms"], scratch).ok()?,
@@ -57,29 +48,68 @@ impl Envelope {
     }
 }
 
-struct WithMetadata {
-    rows: Box<dyn RecordDecoder>,
-    wanted: Vec<(FieldRef, String)>,
-    envelopes: Vec<(i64, Envelope)>,
+/// Decodes Debezium records, and appends fields of their envelopes as columns.
+pub struct WithMetadata {
+    rows: DebeziumLines,
+    /// The columns to append, with their keys; usually none.
+    columns: Vec<(FieldRef, String)>,
+    /// The envelope of each record since the last batch, with the index of its first row.
+    envelopes: Vec<(usize, Envelope)>,
 }
 
-impl RecordDecoder for WithMetadata {
-    fn push(&mut self, ordinal: u64, record: &[u8]) {
-        self.rows.push(ordinal, record);
-        let keeps_schema = self.wanted.iter().any(|(_, key)| key == "schema");
-        self.envelopes.push((ordinal as i64, Envelope::of(record, keeps_schema).unwrap_or_default()));
+impl WithMetadata {
+    /// Refuses columns whose types don't match their keys.
+    pub fn new(rows: DebeziumLines, columns: &[(FieldRef, String)]) -> Result<Self> {
+        if let Some((field, key)) = columns.iter().find(|(field, key)| !field.is_nullable() || column(field, key, &[]).is_err()) {
+            let message = format!("column `{}` has the wrong type for the metadata '{key}'", field.name());
+            return Err(Diagnostic::new(Code::UnsupportedSchema, message)
+                .hint("declare it without NOT NULL, with the type that `tiderace connectors NAME` lists"));
+        }
+        Ok(Self { rows, columns: columns.to_vec(), envelopes: Vec::new() })
+    }
+}
+
+impl LineDecoder for WithMetadata {
+    const HAS_KEYS: bool = DebeziumLines::HAS_KEYS;
+
+    fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()> {
+        let first = weights.len();
+        self.rows.line(text, weights)?;
+        if !self.columns.is_empty() && weights.len() > first {
+            let keeps_schema = self.columns.iter().any(|(_, key)| key == "schema");
+            let after_key = || Envelope::of(text.split_once("}\t")?.1, keeps_schema);
+            self.envelopes.push((first, Envelope::of(text, keeps_schema).or_else(after_key).unwrap_or_default()));
+        }
+        Ok(())
     }
 
-    fn finish(&mut self) -> Result<Decoded> {
-        let internal = |error: ArrowError| Diagnostic::new(Code::Internal, error.to_string());
-        let (decoded, all) = (self.rows.finish()?, std::mem::take(&mut self.envelopes));
-        let of_rows: Vec<&Envelope> = decoded.lines.iter().map(|line| &all[all.partition_point(|(at, _)| at < line)].1).collect();
-        let (mut fields, mut columns) = (decoded.rows.schema().fields().to_vec(), decoded.rows.columns().to_vec());
-        for (field, key) in &self.wanted {
-            fields.push(field.clone());
-            columns.push(column(field, key, &of_rows).map_err(internal)?);
+    fn fields(&mut self) -> &mut FieldSet {
+        self.rows.fields()
+    }
+
+    fn begin(&mut self) {
+        self.rows.begin();
+    }
+
+    fn kept<'a>(&self, record: &'a [u8]) -> &'a [u8] {
+        self.rows.kept(record)
+    }
+
+    fn append_columns(&mut self, rows: RecordBatch, alive: Option<&BooleanArray>) -> Result<RecordBatch> {
+        if self.columns.is_empty() {
+            return Ok(rows);
         }
-        Ok(Decoded { rows: RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(internal)?, ..decoded })
+        let all = std::mem::take(&mut self.envelopes);
+        let indexes = alive.map_or_else(|| (0..rows.num_rows()).collect(), |alive| Vec::from_iter(alive.values().set_indices()));
+        // Each remaining row was appended by a record that succeeded, so an envelope precedes it.
+        let of_rows: Vec<&Envelope> =
+            indexes.iter().map(|row| &all[all.partition_point(|(first, _)| first <= row) - 1].1).collect();
+        let (mut fields, mut columns) = (rows.schema().fields().to_vec(), rows.columns().to_vec());
+        for (field, key) in &self.columns {
+            fields.push(field.clone());
+            columns.push(column(field, key, &of_rows).map_err(Diagnostic::internal)?);
+        }
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(Diagnostic::internal)
     }
 }
 
@@ -110,6 +140,6 @@ fn column(field: &FieldRef, key: &str, rows: &[&Envelope]) -> Result<ArrayRef, A
             let name = if key == "source.database" { "db" } else { key.trim_start_matches("source.") };
             cast(&rows.map(|row| row.source[name].as_str()).collect::<StringArray>(), kind)
         }
-        _ => Err(ArrowError::CastError(format!("'{key}' is no {kind}"))),
+        _ => Err(ArrowError::CastError(format!("'{key}' cannot be read as {kind}"))),
     }
 }

@@ -7,7 +7,7 @@
 //! The schema specifies how numbers and times are encoded; without it, ambiguous values are rejected. Nothing is guessed, since a
 //! wrong number would go unnoticed.
 
-pub(super) mod metadata;
+pub(crate) mod metadata;
 mod mongo;
 mod old_rows;
 mod other;
@@ -53,7 +53,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Bool,
         default: None,
         required: false,
-        doc: "Whether each record stands in a field 'payload', beside its 'schema'. Left out: a source takes both; a sink writes no schema.",
+        doc: "Whether each record is wrapped in 'schema' and 'payload' fields. Default: a source accepts both forms; a sink writes no schema.",
     },
     OptionSpec {
         key: "debezium-json.timestamp-format.standard",
@@ -139,7 +139,7 @@ impl DebeziumLines {
             members(text, ["before", "after", "op", "payload", "schema"], &mut self.scratch)?;
         let whole = match (self.schema_include, payload, op) {
             (Some(true), None, _) if !text.contains("\"payload\":") => {
-                return flaw(Code::BadRecord, "the envelope has no 'payload', though 'debezium-json.schema-include' is true");
+                return flaw(Code::BadRecord, "the envelope has no 'payload', but 'debezium-json.schema-include' is true");
             }
             (Some(true), Some(payload), _) | (None, Some(payload), None) => payload,
             _ => {
@@ -191,7 +191,7 @@ impl DebeziumLines {
     fn old(&mut self, envelope: &Envelope<'_>, op: &str, weights: &mut Vec<i64>) -> Decode<()> {
         let Some(before) = envelope.before else {
             let source = Source::of(envelope.whole);
-            let why = format!("an envelope of op {op} needs 'before', which is missing or null: {}", source.whole_rows());
+            let why = format!("op {op} requires 'before', which is missing or null: {}", source.whole_rows());
             return flaw(Code::PartialRow, why);
         };
         let before = self.row(before);
@@ -200,8 +200,11 @@ impl DebeziumLines {
         self.reader.encoded_record(&before).map_err(|mut flaw| {
             if flaw.code == Code::MissingField {
                 flaw.code = Code::PartialRow;
-                flaw.message =
-                    format!("'before' is not the whole old row, {}: {}", flaw.message, Source::of(envelope.whole).whole_rows());
+                flaw.message = format!(
+                    "'before' is not the complete old row, {}: {}",
+                    flaw.message,
+                    Source::of(envelope.whole).whole_rows()
+                );
             }
             flaw
         })?;
@@ -211,7 +214,7 @@ impl DebeziumLines {
 
     fn new_row(&mut self, envelope: &Envelope<'_>, op: &str, weights: &mut Vec<i64>) -> Decode<()> {
         let Some(after) = envelope.after else {
-            return flaw(Code::PartialRow, format!("an envelope of op {op} needs 'after', which is missing or null"));
+            return flaw(Code::PartialRow, format!("op {op} requires 'after', which is missing or null"));
         };
         let mut after = self.row(after);
         if op == "\"u\"" && self.is_unsent(&after) {
@@ -259,8 +262,7 @@ impl DebeziumLines {
             let column = self.reader.names().declared(&name);
             if is_unsent && needed.iter().any(|n| n == column) {
                 let advice = Source::of(envelope.whole).whole_rows();
-                let why =
-                    format!("field '{name}' was not sent: an update leaves out long values that it doesn't change: {advice}");
+                let why = format!("field '{name}' was not sent, because updates omit unchanged large values: {advice}");
                 return flaw(Code::PartialRow, why);
             }
         }

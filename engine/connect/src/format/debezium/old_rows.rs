@@ -188,11 +188,11 @@ impl OldRows {
             return Ok(());
         }
         let lacking = lacking.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(", ");
-        let or_key = if has_key { "" } else { "; if it is set so, declare the table's PRIMARY KEY" };
+        let or_key = if has_key { "" } else { "; if that is already set, declare the table's PRIMARY KEY" };
         flaw(
             Code::PartialRow,
             format!(
-                "'before' has only the key, and the old row can't be retracted without {lacking}: {}{or_key}",
+                "'before' has only the key, and the old row cannot be retracted without {lacking}: {}{or_key}",
                 source.whole_rows()
             ),
         )
@@ -226,7 +226,7 @@ impl Source {
             "mysql" | "mariadb" => "set binlog_row_image=FULL in the database".to_owned(),
             "mongodb" => "set capture.mode=change_streams_update_full_with_pre_image in the connector, and changeStreamPreAndPostImages for the collection".to_owned(),
             "oracle" => format!("run ALTER TABLE {} ADD SUPPLEMENTAL LOG DATA (ALL) COLUMNS in the database", self.table),
-            _ => format!("run ALTER TABLE {} REPLICA IDENTITY FULL in PostgreSQL, and read the table anew from a snapshot", self.table),
+            _ => format!("run ALTER TABLE {} REPLICA IDENTITY FULL in PostgreSQL, and take a new snapshot of the table", self.table),
         }
     }
 }

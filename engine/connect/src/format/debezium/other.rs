@@ -23,17 +23,17 @@ pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
         Some("\"t\"") => {
             return flaw(
                 Code::BadRecord,
-                "the table was emptied by TRUNCATE, and the record doesn't say which rows went: start the job anew from a snapshot, and empty tables that jobs read by DELETE",
+                "the table was emptied by TRUNCATE, and the record does not list the deleted rows: restart the job from a new snapshot, and use DELETE to empty captured tables",
             );
         }
         Some(op) => {
             let op: String = op.chars().take(20).collect();
-            return flaw(Code::BadRecord, format!("the envelope's op is {}; known are \"c\", \"r\", \"u\", \"d\"", value(op)));
+            return flaw(Code::BadRecord, format!("unknown op {}; expected \"c\", \"r\", \"u\" or \"d\"", value(op)));
         }
         None => {}
     }
     let record: Value = serde_json::from_str(text).unwrap_or_default();
-    let Some(members) = record.as_object() else { return flaw(Code::BadRecord, "the record is no envelope of Debezium") };
+    let Some(members) = record.as_object() else { return flaw(Code::BadRecord, "the record is not a Debezium envelope") };
     let has = |name: &str| members.get(name).is_some_and(|value| !value.is_null());
     let is_only_of = |names: &[&str]| members.keys().all(|name| names.contains(&name.as_str()));
     // A tombstone with its schema, and a heartbeat.
@@ -50,7 +50,7 @@ pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
         return if takes_rows {
             flaw(
                 Code::BadRecord,
-                "the database's table was emptied or dropped, and the record doesn't say which rows went: start the job anew from a snapshot",
+                "the table was truncated or dropped, and the record does not list the deleted rows: restart the job from a new snapshot",
             )
         } else {
             Ok(Other::Nothing)
@@ -63,12 +63,12 @@ pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
         Some("c" | "r") if !is_deleted => Ok(Other::NewRow),
         _ if is_flat => flaw(
             Code::PartialRow,
-            "the connector flattens its records (ExtractNewRecordState), so that the old row of an update or deletion isn't told: take that transform out of the connector",
+            "the connector flattens its records (ExtractNewRecordState), so updates and deletes lack the old row: remove that transform from the connector",
         ),
         _ if has("before") || has("after") => flaw(Code::BadRecord, "the envelope has no 'op'"),
         _ => flaw(
             Code::BadRecord,
-            "the record is no envelope of Debezium, it has no 'op': if the connector flattens its records (ExtractNewRecordState), take that transform out; if rows are only ever added, read them with 'format' = 'json'",
+            "the record is not a Debezium envelope, as it has no 'op': if the connector flattens its records (ExtractNewRecordState), remove that transform; if rows are only inserted, use 'format' = 'json'",
         ),
     }
 }

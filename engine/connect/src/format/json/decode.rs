@@ -25,6 +25,8 @@ pub struct RecordReader {
 pub(super) struct ValueReader {
     pub(super) options: JsonOptions,
     pub(super) scratch: String,
+    /// A record had a field `schema` that the table lacks, as Kafka Connect's envelopes do.
+    saw_schema: bool,
 }
 
 impl RecordReader {
@@ -37,7 +39,7 @@ impl RecordReader {
         Ok(Self {
             fields: FieldSet::new(schema)?,
             names: NameTable::new(built, declared),
-            values: ValueReader { options, scratch: String::new() },
+            values: ValueReader { options, scratch: String::new(), saw_schema: false },
             valued,
         })
     }
@@ -72,7 +74,7 @@ impl RecordReader {
         if scanner.peek() != Some(b'{') {
             scanner.skip(0, &mut self.values.scratch)?;
             scanner.end()?;
-            return flaw(Code::BadRecord, "the record is no JSON object");
+            return flaw(Code::BadRecord, "the record is not a JSON object");
         }
         let rows = self.fields.rows();
         let (columns, record) = self.fields.columns.split_at_mut(self.valued);
@@ -119,7 +121,7 @@ impl ValueReader {
                             Code::BadRecord,
                             match name == column {
                                 true => format!("field '{name}' occurs twice"),
-                                false => format!("field '{name}' and another one both mean column '{column}'"),
+                                false => format!("field '{name}' and another field both match column '{column}'"),
                             },
                         );
                     }
@@ -128,16 +130,15 @@ impl ValueReader {
                 }
                 Target::Ambiguous => {
                     let name: String = name.chars().take(80).collect();
-                    return flaw(
-                        Code::BadRecord,
-                        format!("several columns have the name of field '{name}' but for upper and lower case"),
-                    );
+                    return flaw(Code::BadRecord, format!("field '{name}' matches several columns that differ only in case"));
                 }
                 Target::Extra if self.options.fail_on_unknown_field => {
+                    self.saw_schema |= depth == 0 && matches!(name, "schema" | "payload");
                     let name: String = name.chars().take(80).collect();
                     return flaw(Code::ExtraField, format!("the table has no column for field '{name}'"));
                 }
                 Target::Unneeded | Target::Extra => {
+                    self.saw_schema |= depth == 0 && target == Target::Extra && name == "schema";
                     scanner.skip(depth + 1, &mut self.scratch)?;
                 }
             }
@@ -301,13 +302,13 @@ pub struct JsonLines {
     is_start: bool,
     /// The first record of the file, if it names none of the table's columns. If it is the only record, it is a wrapper around
     /// rows rather than a row.
-    kept_back: Option<String>,
+    deferred: Option<String>,
 }
 
 impl JsonLines {
     /// See [`RecordReader::new`].
     pub fn new(schema: &SchemaRef, declared: &SchemaRef, options: JsonOptions) -> Result<Self> {
-        Ok(Self { reader: RecordReader::new(schema, declared, options)?, is_start: true, kept_back: None })
+        Ok(Self { reader: RecordReader::new(schema, declared, options)?, is_start: true, deferred: None })
     }
 
     /// For records that don't come from a file: the first gets no special treatment.
@@ -367,10 +368,18 @@ impl JsonLines {
 impl crate::format::lines::LineDecoder for JsonLines {
     fn line(&mut self, text: &str, weights: &mut Vec<i64>) -> Decode<()> {
         let is_first = std::mem::take(&mut self.is_start);
-        match self.reader.record(text) {
+        let result = self.reader.record(text);
+        if std::mem::take(&mut self.reader.values.saw_schema) && lenient::is_connect_envelope(text, &mut self.reader.names) {
+            return flaw(
+                Code::MissingField,
+                "the record is a Kafka Connect envelope with its columns inside 'payload': declare a column payload ROW<…>, or set \
+                 value.converter.schemas.enable=false in the connector",
+            );
+        }
+        match result {
             Ok(()) if is_first && lenient::around_rows(text, &mut self.reader.names).is_some() => {
                 self.discard_row(weights);
-                self.kept_back = Some(text.to_owned());
+                self.deferred = Some(text.to_owned());
                 Ok(())
             }
             Ok(()) => {
@@ -382,12 +391,12 @@ impl crate::format::lines::LineDecoder for JsonLines {
     }
 
     fn begin(&mut self) {
-        (self.is_start, self.kept_back) = (true, None);
+        (self.is_start, self.deferred) = (true, None);
     }
 
-    fn go_on(&mut self, weights: &mut Vec<i64>) {
+    fn decode_deferred(&mut self, weights: &mut Vec<i64>) {
         // The record has already been parsed once.
-        if let Some(text) = self.kept_back.take()
+        if let Some(text) = self.deferred.take()
             && self.reader.record(&text).is_ok()
         {
             weights.push(1);
@@ -395,7 +404,7 @@ impl crate::format::lines::LineDecoder for JsonLines {
     }
 
     fn end(&mut self) -> Option<(Box<Flaw>, String)> {
-        let text = self.kept_back.take()?;
+        let text = self.deferred.take()?;
         let what = lenient::around_rows(&text, &mut self.reader.names)?;
         Some((Box::new(Flaw { code: Code::MissingField, message: what }), text))
     }
@@ -599,6 +608,22 @@ mod tests {
         let mut lines = JsonLines::new(&needed, &table, strict).unwrap();
         lines.reader.record(r#"{"a":1,"B":2}"#).unwrap();
         assert!(lines.reader.record(r#"{"a":1,"c":2}"#).is_err());
+    }
+
+    #[test]
+    fn a_kafka_connect_envelope_is_rejected_unless_the_table_declares_its_payload() {
+        let input = br#"{"schema":{"type":"struct"},"payload":{"id":1}}
+            { "payload": {"id": 2}, "schema": null }
+            {"id":3,"schema":{},"payload":{}}"#;
+        let id = nullable("id", DataType::Int32);
+        for fail_on_missing_field in [false, true] {
+            let options = JsonOptions { fail_on_missing_field, ..JsonOptions::default() };
+            let decoded = decode(&schema(vec![id.clone()]), options, input, &[]);
+            assert_eq!((decoded.lines, decoded.rejected.len()), (vec![3], 2));
+            assert!(decoded.rejected.iter().all(|bad| bad.message.contains("payload ROW<")));
+        }
+        let table = schema(vec![nullable("payload", DataType::Struct(vec![id].into()))]);
+        assert_eq!(decode(&table, JsonOptions::default(), input, &[]).lines, [1, 2, 3]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::format::scalar::Misfit;
 use crate::format::wire::{self, Numbers, Reading, Wire};
 
 /// The connector setting that makes numbers decodable.
-const SCHEMAS: &str = "value.converter.schemas.enable=true in the connector, so that each record says it";
+const SCHEMAS: &str = "value.converter.schemas.enable=true in the connector, so that each record includes its schema";
 
 impl ValueReader {
     /// Reads the next value according to the column's [`Wire`]. Returns `None` and consumes nothing for a plain value.
@@ -95,8 +95,8 @@ impl ValueReader {
             Reading::Binary | Reading::Either => (column.field.name(), value(format_args!("'{text}'"))),
         };
         let what = match reading {
-            Reading::Either => "may be that number, or another one in Debezium's binary form",
-            _ => "is a number in Debezium's binary form, and nothing says where its point is",
+            Reading::Either => "could be a plain number or a decimal in Debezium's binary form",
+            _ => "is a decimal in Debezium's binary form, but its scale is unknown",
         };
         flaw(
             Code::UntoldEncoding,
@@ -123,8 +123,11 @@ fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
     };
     answer.or_else(|_| {
         let (name, text) = (column.field.name(), value(text));
-        let why = "it lies outside of the years 1 to 9999, or counts something else than the column's type says";
-        flaw(Code::FieldRange, format!("field '{name}': {text} is no {}: {why}", super::super::columns::sql_type(&column.field)))
+        let why = "it is outside the years 1 to 9999, or its unit does not match the column's type";
+        flaw(
+            Code::FieldRange,
+            format!("field '{name}': cannot parse {text} as {}: {why}", super::super::columns::sql_type(&column.field)),
+        )
     })
 }
 
@@ -133,7 +136,7 @@ fn unknown_unit(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
     flaw(
         Code::UntoldEncoding,
         format!(
-            "field '{name}': {text} may count milli-, micro- or nanoseconds: set {SCHEMAS}, or time.precision.mode=isostring and declare a timestamp as TIMESTAMP_LTZ(6); or declare the column BIGINT, and add one AS TO_TIMESTAMP_LTZ({name}, 6) for microseconds, which PostgreSQL's TIMESTAMP has by default, or with 3 for milliseconds"
+            "field '{name}': {text} could be milli-, micro- or nanoseconds: set {SCHEMAS}, or set time.precision.mode=isostring and declare the column TIMESTAMP_LTZ(6); or declare the column BIGINT, and add a column AS TO_TIMESTAMP_LTZ({name}, 6) for microseconds (the default for PostgreSQL's TIMESTAMP), or with 3 for milliseconds"
         ),
     )
 }
@@ -150,7 +153,7 @@ fn other_type(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
     flaw(
         Code::FieldType,
         format!(
-            "field '{name}': {text} is no {ours}: in the database the column is a {theirs} without time zone; declare it so here, too"
+            "field '{name}': cannot parse {text} as {ours}: the database column is a {theirs} without time zone; declare the same type here"
         ),
     )
 }

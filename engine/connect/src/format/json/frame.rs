@@ -305,7 +305,7 @@ impl Cutter {
         }
         self.keep(text);
         if self.carry.len() > self.record_bytes_max {
-            let message = format!("the record is longer than {} bytes", self.record_bytes_max);
+            let message = format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max);
             records.refuse(self.record_line, Flaw { code: Code::RecordTooLong, message }, &self.carry);
         } else {
             records.record(self.record_line, &self.carry);
@@ -318,7 +318,7 @@ impl Cutter {
             self.emit(&[], records);
         }
         if self.is_in_array {
-            let message = "the file ends inside of its array: its end is missing".to_owned();
+            let message = "the file ends before its array is closed".to_owned();
             records.refuse(self.line, Flaw { code: Code::CorruptFile, message }, b"");
         }
     }

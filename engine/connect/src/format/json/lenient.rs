@@ -19,17 +19,34 @@ pub fn advice(text: &str) -> Option<&'static str> {
     let text = text.trim();
     let mut quotes = text.match_indices(r#"\\""#);
     if text.starts_with(r"\n") || quotes.any(|(at, quote)| text[at + quote.len()..].starts_with(char::is_alphanumeric)) {
-        return Some("PostgreSQL's COPY writes backslashes twice: write the file with psql -At -c 'SELECT …' instead");
+        return Some("PostgreSQL's COPY doubles backslashes: write the file with psql -At -c 'SELECT …' instead");
     }
     if !text.starts_with(['{', '[', '"']) {
-        return Some("if it is a title, a note or a comment, take it out of the file; a table of cells has 'format' = 'csv'");
+        return Some("if it is a title, a note or a comment, remove it from the file; for delimited text, set 'format' = 'csv'");
     }
     if text.contains(['\u{201c}', '\u{201d}', '\u{201e}']) {
-        return Some("names and texts stand in straight quotes");
+        return Some("names and strings must use straight quotes");
     }
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    has(&["{'", ": '", ": True", ": False", ": None"])
-        .then_some("it looks like Python's way to print a value: write it with json.dumps")
+    has(&["{'", ": '", ": True", ": False", ": None"]).then_some("it looks like a printed Python value: write it with json.dumps")
+}
+
+/// Whether `text` has exactly the fields `schema` and `payload`, and the table has neither.
+#[cold]
+pub fn is_connect_envelope(text: &str, names: &mut NameTable) -> bool {
+    let (mut scanner, mut scratch) = (Scanner::new(text), String::new());
+    let mut scan = || {
+        scanner.peek().filter(|first| *first == b'{')?;
+        let (mut is_first, mut found) = (scanner.open(b'{', 0).ok()?, [false; 2]);
+        while scanner.next_item(b'}', &mut is_first).ok()? {
+            let name = scanner.name(&mut scratch).ok()?;
+            let index = ["schema", "payload"].iter().position(|known| *known == name)?;
+            found[index] = names.find(&mut Place::default(), name) == Target::Extra;
+            scanner.skip(1, &mut scratch).ok()?;
+        }
+        Some(found)
+    };
+    scan() == Some([true; 2])
 }
 
 /// The message for a file whose only record wraps the rows (`{"data": [{…}, …]}`) and names none of the table's columns.
@@ -46,8 +63,7 @@ pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
         }
         let value = scanner.skip(1, &mut scratch).ok()?;
         if value.starts_with('[') && value[1..].trim_start().starts_with('[') {
-            let message =
-                "the file is one object with lists of cells: write a JSON object a row (in pandas: to_json(orient='records'))";
+            let message = "the file is a single object with arrays of values: write one JSON object per row (in pandas: to_json(orient='records'))";
             return Some(message.to_owned());
         }
         let is_list = value.starts_with('[') && value[1..].trim_start().starts_with('{');
@@ -58,10 +74,10 @@ pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
     let (field, is_list) = inner?;
     let name = column_name(&field);
     let instead = match is_list {
-        true => format!("declare it ARRAY<ROW<…>>, and take its rows with CROSS JOIN UNNEST({name}) AS u (item), as in item.id"),
+        true => format!("declare it ARRAY<ROW<…>>, and expand it with CROSS JOIN UNNEST({name}) AS u (item), as in item.id"),
         false => format!("declare it ROW<…>, and write {name}.id"),
     };
-    Some(format!("the file is one object without any column of the table; they may stand in its field '{field}': {instead}"))
+    Some(format!("the file is a single object with none of the table's columns; they may be in its field '{field}': {instead}"))
 }
 
 fn standard(text: &str) -> Option<String> {
@@ -173,7 +189,7 @@ mod tests {
             ("{'id': 1, 'ok': True}", Some("json.dumps")),
             (r#"{"id": 1, "ok": None}"#, Some("json.dumps")),
             ("{“id”: 1}", Some("straight quotes")),
-            ("// exported today", Some("take it out of the file")),
+            ("// exported today", Some("remove it from the file")),
             ("id,name", Some("'format' = 'csv'")),
             (r#"{"s":"a \\"b\\""}"#, Some("psql -At")),
             (r#"{"id": 1"#, None),

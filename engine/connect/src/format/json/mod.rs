@@ -39,28 +39,28 @@ pub const OPTIONS: &[OptionSpec] = &[
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Whether a record that lacks a field is bad. If not, the column is NULL; a missing field of a NOT NULL column is always bad.",
+        doc: "Whether to reject records that lack a field; otherwise the column is NULL. A missing NOT NULL field is always rejected.",
     },
     OptionSpec {
         key: "json.fail-on-unknown-field",
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Whether a record with a field that is no column of the table is bad. If not, such fields are skipped.",
+        doc: "Whether to reject records with a field that is not a column of the table; otherwise such fields are ignored.",
     },
     OptionSpec {
         key: "json.timestamp-format.standard",
         kind: OptionType::Choice(STANDARDS),
         default: None,
         required: false,
-        doc: "SQL: 'yyyy-MM-dd HH:mm:ss.SSS'; ISO-8601: 'yyyy-MM-ddTHH:mm:ss.SSS'; TIMESTAMP_LTZ with 'Z' behind. Left out: reads both, writes SQL.",
+        doc: "SQL: 'yyyy-MM-dd HH:mm:ss.SSS'; ISO-8601: 'yyyy-MM-ddTHH:mm:ss.SSS'; TIMESTAMP_LTZ ends with 'Z'. Default: read both, write SQL.",
     },
     OptionSpec {
         key: "json.encode.ignore-null-fields",
         kind: OptionType::Bool,
         default: Some("false"),
         required: false,
-        doc: "Whether a sink leaves out fields that are NULL instead of writing null.",
+        doc: "Whether a sink omits NULL fields instead of writing null.",
     },
 ];
 
@@ -70,8 +70,8 @@ impl JsonOptions {
         let key = |name: &str| format!("{prefix}.{name}");
         if options.text(&key("ignore-parse-errors")).is_some_and(|value| !value.eq_ignore_ascii_case("false")) {
             return Err(options
-                .invalid(&key("ignore-parse-errors"), "is not used here, since it loses records without a count")
-                .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));
+                .invalid(&key("ignore-parse-errors"), "is not supported, because it drops records without counting them")
+                .hint("'on_error' = 'dead_letter(<table>)' sends bad records to another table; 'skip' counts and drops them"));
         }
         Ok(Self {
             fail_on_unknown_field: options.bool(&key("fail-on-unknown-field"))?.unwrap_or(false),

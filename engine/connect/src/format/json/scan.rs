@@ -101,7 +101,7 @@ impl<'a> Scanner<'a> {
     pub fn end(&mut self) -> Decode<()> {
         match self.peek() {
             None => Ok(()),
-            Some(_) => self.bad("text behind the end of the value"),
+            Some(_) => self.bad("trailing characters after the value"),
         }
     }
 
@@ -117,7 +117,7 @@ impl<'a> Scanner<'a> {
             self.at += word.len();
             Ok(())
         } else {
-            self.bad("no value starts like this")
+            self.bad("expected a value")
         }
     }
 
@@ -154,14 +154,14 @@ impl<'a> Scanner<'a> {
                     start = self.at;
                     end = find_special(self.bytes, start);
                 }
-                Some(_) => return self.bad("a control character inside a string"),
-                None => return self.bad("a string without its closing quote"),
+                Some(_) => return self.bad("control character in a string"),
+                None => return self.bad("unterminated string"),
             }
         }
     }
 
     fn escape(&mut self) -> Decode<char> {
-        let Some(byte) = self.bytes.get(self.at) else { return self.bad("a string without its closing quote") };
+        let Some(byte) = self.bytes.get(self.at) else { return self.bad("unterminated string") };
         self.at += 1;
         Ok(match byte {
             b'"' => '"',
@@ -176,12 +176,12 @@ impl<'a> Scanner<'a> {
                 let high = self.hex4()?;
                 let code = if (0xD800..0xDC00).contains(&high) {
                     if !self.bytes[self.at..].starts_with(b"\\u") {
-                        return self.bad("half of a surrogate pair");
+                        return self.bad("unpaired surrogate");
                     }
                     self.at += 2;
                     let low = self.hex4()?;
                     if !(0xDC00..0xE000).contains(&low) {
-                        return self.bad("half of a surrogate pair");
+                        return self.bad("unpaired surrogate");
                     }
                     0x1_0000 + ((high - 0xD800) << 10) + (low - 0xDC00)
                 } else {
@@ -189,18 +189,18 @@ impl<'a> Scanner<'a> {
                 };
                 match char::from_u32(code) {
                     Some(c) => c,
-                    None => return self.bad("half of a surrogate pair"),
+                    None => return self.bad("unpaired surrogate"),
                 }
             }
-            _ => return self.bad("no such escape"),
+            _ => return self.bad("invalid escape sequence"),
         })
     }
 
     fn hex4(&mut self) -> Decode<u32> {
-        let Some(digits) = self.bytes.get(self.at..self.at + 4) else { return self.bad("four hex digits expected") };
+        let Some(digits) = self.bytes.get(self.at..self.at + 4) else { return self.bad("expected four hex digits") };
         let mut code = 0;
         for digit in digits {
-            let Some(value) = char::from(*digit).to_digit(16) else { return self.bad("four hex digits expected") };
+            let Some(value) = char::from(*digit).to_digit(16) else { return self.bad("expected four hex digits") };
             code = code << 4 | value;
         }
         self.at += 4;
@@ -234,19 +234,19 @@ impl<'a> Scanner<'a> {
         self.at += usize::from(self.bytes.get(self.at) == Some(&b'-'));
         let whole = self.digits();
         if whole == 0 || (whole > 1 && self.bytes[self.at - whole] == b'0') {
-            return self.bad("no value starts like this");
+            return self.bad("expected a value");
         }
         if self.bytes.get(self.at) == Some(&b'.') {
             self.at += 1;
             if self.digits() == 0 {
-                return self.bad("a digit expected");
+                return self.bad("expected a digit");
             }
         }
         if let Some(b'e' | b'E') = self.bytes.get(self.at) {
             self.at += 1;
             self.at += usize::from(matches!(self.bytes.get(self.at), Some(b'+' | b'-')));
             if self.digits() == 0 {
-                return self.bad("a digit expected");
+                return self.bad("expected a digit");
             }
         }
         Ok(self.since(start))
@@ -287,8 +287,8 @@ impl<'a> Scanner<'a> {
             Some(b't') => self.word("true")?,
             Some(b'f') => self.word("false")?,
             Some(b'n') => self.word("null")?,
-            Some(_) => return self.bad("no value starts like this"),
-            None => return self.bad("the record ends too early"),
+            Some(_) => return self.bad("expected a value"),
+            None => return self.bad("unexpected end of record"),
         }
         Ok(self.since(start))
     }
@@ -297,7 +297,7 @@ impl<'a> Scanner<'a> {
     #[inline]
     pub fn open(&mut self, bracket: u8, depth: usize) -> Decode<bool> {
         if depth >= DEPTH_MAX {
-            return flaw(Code::BadRecord, format!("arrays and objects are nested deeper than {DEPTH_MAX}"));
+            return flaw(Code::BadRecord, format!("arrays and objects are nested more than {DEPTH_MAX} levels deep"));
         }
         debug_assert_eq!(self.bytes.get(self.at), Some(&bracket), "the caller looked");
         self.at += 1;
@@ -317,7 +317,7 @@ impl<'a> Scanner<'a> {
             return Ok(false);
         }
         match self.peek() {
-            None => self.bad("the record ends too early"),
+            None => self.bad("unexpected end of record"),
             Some(_) => self.bad("',' expected"),
         }
     }
@@ -336,7 +336,7 @@ impl<'a> Scanner<'a> {
         'a: 's,
     {
         if self.peek() != Some(b'"') {
-            return self.bad("a field name expected");
+            return self.bad("expected a field name");
         }
         let start = self.at + 1;
         let end = find_special(self.bytes, start);

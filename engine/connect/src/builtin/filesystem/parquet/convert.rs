@@ -3,11 +3,15 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StringBuilder, StructArray, make_array, new_null_array};
-use arrow::compute::{CastOptions, cast, cast_with_options};
-use arrow::datatypes::{DataType, Field, FieldRef, Fields};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringBuilder, StructArray, make_array, new_null_array,
+};
+use arrow::compute::kernels::cmp::distinct;
+use arrow::compute::{CastOptions, cast, cast_with_options, nullif};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 use arrow::util::display::FormatOptions;
+use chrono::DateTime;
 
 use super::int96;
 use crate::format::names::{NameTable, Place, Target};
@@ -46,6 +50,8 @@ pub fn fits(from: &DataType, to: &Field) -> bool {
         (a, b) if a.is_integer() && b.is_integer() => true,
         (a, Decimal128(..)) if a.is_integer() => true,
         (Float16 | Float32, Float32 | Float64) => true,
+        // No DECIMAL holds all its values, so each is checked.
+        (Decimal256(39.., _), Decimal128(..)) => true,
         (Decimal32(_, s1) | Decimal64(_, s1) | Decimal128(_, s1) | Decimal256(_, s1), Decimal128(_, s2)) => s1 <= s2,
         // Some writers don't annotate their bytes as text.
         (Utf8 | LargeUtf8 | Utf8View | Binary | LargeBinary | BinaryView, Utf8 | LargeUtf8 | Utf8View) => true,
@@ -95,10 +101,18 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
         (from, DataType::List(child)) if element(from).is_some() => list(given, child)?,
         (DataType::Struct(from), DataType::Struct(fields)) => row(given.as_struct(), from, fields)?,
         (DataType::Map(..), DataType::Map(entries, is_sorted)) => map(given.as_map(), entries, *is_sorted)?,
-        (_, to) => {
-            let options = CastOptions { safe: true, format_options: FormatOptions::default() };
-            (cast_with_options(given, to, &options)?, None)
+        (from @ DataType::Decimal256(_, given_scale), to @ DataType::Decimal128(_, scale)) if given_scale > scale => {
+            let rounded = cast_or_null(given, to)?;
+            let is_changed = distinct(&cast_or_null(&rounded, from)?, given)?;
+            (nullif(&rounded, &is_changed)?, None)
         }
+        // INT96 reaches years that no calendar function can handle.
+        (DataType::Timestamp(TimeUnit::Microsecond, zone), to) if int96::is_marked(zone.as_deref()) => {
+            let times = given.as_primitive::<TimestampMicrosecondType>();
+            let is_invalid = BooleanArray::from_unary(times, |us| DateTime::from_timestamp_micros(us).is_none());
+            (cast_or_null(&nullif(given, &is_invalid)?, to)?, None)
+        }
+        (_, to) => (cast_or_null(given, to)?, None),
     };
     let may_miss = !to.is_nullable() && column.null_count() > 0;
     if inside.is_none() && !may_miss && column.null_count() == given.logical_null_count() {
@@ -117,6 +131,10 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
     }
     let is_whole = slots.iter().all(|slot| *slot == Slot::Whole);
     Ok((column, (!is_whole).then_some(slots)))
+}
+
+fn cast_or_null(given: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+    cast_with_options(given, to, &CastOptions { safe: true, format_options: FormatOptions::default() })
 }
 
 /// Formats 16-byte values as hyphenated UUIDs.
@@ -163,7 +181,7 @@ fn list(given: &ArrayRef, child: &FieldRef) -> Result<Converted, ArrowError> {
 
 fn map(given: &MapArray, entries: &FieldRef, is_sorted: bool) -> Result<Converted, ArrowError> {
     let DataType::Struct(pair) = entries.data_type() else {
-        return Err(ArrowError::CastError("a map has entries of keys and values".to_owned()));
+        return Err(ArrowError::CastError("expected map entries with a key and a value".to_owned()));
     };
     let (keys, key_slots) = inner(given.keys(), &pair[0])?;
     let (values, value_slots) = inner(given.values(), &pair[1])?;

@@ -19,7 +19,7 @@ pub fn is_marked(zone: Option<&str>) -> bool {
 
 /// A file's metadata, with INT96 columns in microseconds.
 pub fn load(file: &File) -> Result<ArrowReaderMetadata> {
-    let found = ArrowReaderMetadata::load(file, ArrowReaderOptions::new())?;
+    let found = ArrowReaderMetadata::try_new(Arc::new(super::footer::read(file)?), ArrowReaderOptions::new())?;
     let physical: Vec<PhysicalType> = found.parquet_schema().columns().iter().map(|leaf| leaf.physical_type()).collect();
     if !physical.contains(&PhysicalType::INT96) {
         return Ok(found);

@@ -2,6 +2,7 @@
 //! is rejected on its own.
 
 mod convert;
+mod footer;
 mod int96;
 
 use std::fs::File;
@@ -17,7 +18,7 @@ use arrow::compute::filter;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 
 use self::convert::{Slot, convert, find, fits};
-use super::source::{Damage, Failure};
+use super::failure::{Damage, Failure};
 use crate::batch::Weights;
 use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic};
@@ -50,9 +51,9 @@ fn open(path: &Path) -> Result<ParquetRecordBatchReaderBuilder<File>, Failure> {
     let file = File::open(path).map_err(|e| {
         Failure::Other(match e.kind() {
             std::io::ErrorKind::NotFound => {
-                Diagnostic::new(Code::PathNotFound, format!("file '{}' is no longer there", path.display()))
+                Diagnostic::new(Code::PathNotFound, format!("file '{}' no longer exists", path.display()))
             }
-            _ => Diagnostic::new(Code::SourceUnavailable, format!("file '{}' can't be read: {e}", path.display())),
+            _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read file '{}': {e}", path.display())),
         })
     })?;
     let metadata = int96::load(&file).map_err(|e| corrupt(&e))?;
@@ -60,18 +61,20 @@ fn open(path: &Path) -> Result<ParquetRecordBatchReaderBuilder<File>, Failure> {
 }
 
 fn corrupt(error: &dyn std::fmt::Display) -> Failure {
-    Failure::Damaged(Damage { message: format!("the file is no valid Parquet, and what is left of it is not read: {error}") })
+    Failure::Damaged(Damage { message: format!("invalid Parquet file, the remaining rows are not read: {error}") })
 }
 
 /// Reads one row group.
 pub struct GroupReader {
     reader: ParquetRecordBatchReader,
     /// For each column of the schema: its index in the reader's batches.
-    places: Vec<Option<usize>>,
+    indexes: Vec<Option<usize>>,
     schema: SchemaRef,
     origin: String,
     /// The number in the file of the next row, from 1.
     row: u64,
+    /// The number of the first row after this group, according to the footer.
+    end: u64,
 }
 
 impl GroupReader {
@@ -87,21 +90,21 @@ impl GroupReader {
             let root = match find(names.clone(), name) {
                 Target::Column(root) => Some(root),
                 Target::Ambiguous => {
-                    let message =
-                        format!("file '{origin}' has several columns with the name of '{name}' but for upper and lower case");
+                    let message = format!("file '{origin}' has several columns that match '{name}' and differ only in case");
                     return Err(Failure::Other(
-                        Diagnostic::new(Code::BadRecord, message)
-                            .hint("name the table's column exactly as the one that is meant"),
+                        Diagnostic::new(Code::BadRecord, message).hint("spell the table's column exactly like the one to read"),
                     ));
                 }
                 Target::Unneeded | Target::Extra => None,
             };
             match root.map(|root| in_file.field(root)) {
-                Some(found) if !fits(found.data_type(), field) => return Err(Failure::Other(misfit(&origin, found, field))),
+                Some(found) if !fits(found.data_type(), field) => {
+                    return Err(Failure::Other(type_mismatch(&origin, found, field)));
+                }
                 None if !field.is_nullable() => {
                     return Err(Failure::Other(Diagnostic::new(
                         Code::MissingField,
-                        format!("file '{origin}' has no column '{name}', which is NOT NULL"),
+                        format!("file '{origin}' has no column '{name}', which is declared NOT NULL"),
                     )));
                 }
                 _ => roots.push(root),
@@ -110,22 +113,22 @@ impl GroupReader {
         let mut read: Vec<usize> = roots.iter().flatten().copied().collect();
         read.sort_unstable();
         read.dedup();
-        let places = roots.iter().map(|root| root.and_then(|root| read.binary_search(&root).ok())).collect();
+        let indexes = roots.iter().map(|root| root.and_then(|root| read.binary_search(&root).ok())).collect();
         let mask = ProjectionMask::roots(builder.parquet_schema(), read);
         let groups = builder.metadata().row_groups();
         let row = 1 + groups.iter().take(group).map(|g| g.num_rows().max(0) as u64).sum::<u64>();
         if group >= groups.len() {
-            return Err(corrupt(&"it has fewer row groups than when it was found"));
+            return Err(corrupt(&"it has fewer row groups than when it was listed"));
         }
+        let end = row.saturating_add(groups[group].num_rows().max(0) as u64);
         let packed = groups[group].columns().iter().map(ColumnChunkMetaData::compression);
         if let Some(other) = packed.into_iter().find(|kind| matches!(kind, Compression::BROTLI(_) | Compression::LZO)) {
             let name = if other == Compression::LZO { "LZO" } else { "Brotli" };
-            let message =
-                format!("the file is compressed with {name}, which is not read: write it with zstd, snappy, gzip or lz4");
+            let message = format!("{name} compression is not supported: rewrite the file with zstd, snappy, gzip or lz4");
             return Err(Failure::Damaged(Damage { message }));
         }
         let reader = builder.with_projection(mask).with_row_groups(vec![group]).with_batch_size(BATCH_ROWS).build();
-        Ok(Self { reader: reader.map_err(|e| corrupt(&e))?, places, schema: Arc::clone(schema), origin, row })
+        Ok(Self { reader: reader.map_err(|e| corrupt(&e))?, indexes, schema: Arc::clone(schema), origin, row, end })
     }
 
     /// The number in the file of the row that is read next, from 1.
@@ -135,7 +138,12 @@ impl GroupReader {
 
     /// The next rows; `None` at the end.
     pub fn next(&mut self) -> Result<Option<Decoded>, Failure> {
-        let Some(batch) = self.reader.next() else { return Ok(None) };
+        let Some(batch) = self.reader.next() else {
+            return match self.end.saturating_sub(self.row) {
+                0 => Ok(None),
+                missing => Err(corrupt(&format_args!("a row group lacks {missing} of the rows that the footer declares"))),
+            };
+        };
         let batch = batch.map_err(|e| corrupt(&e))?;
         self.decoded(&batch).map(Some).map_err(Failure::Other)
     }
@@ -143,15 +151,14 @@ impl GroupReader {
     fn decoded(&mut self, batch: &RecordBatch) -> Result<Decoded, Diagnostic> {
         let rows = batch.num_rows();
         let mut bad: Vec<Option<(Code, String)>> = Vec::new();
-        let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.places.len());
-        for (field, place) in self.schema.fields().iter().zip(&self.places) {
-            let Some(place) = place else {
+        let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.indexes.len());
+        for (field, index) in self.schema.fields().iter().zip(&self.indexes) {
+            let Some(index) = index else {
                 columns.push(new_null_array(field.data_type(), rows));
                 continue;
             };
-            let (column, slots) = convert(batch.column(*place), field).map_err(|e| {
-                Diagnostic::new(Code::Internal, format!("file '{}', column '{}': {e}", self.origin, field.name()))
-            })?;
+            let (column, slots) = convert(batch.column(*index), field)
+                .map_err(|e| Diagnostic::internal(format!("file '{}', column '{}': {e}", self.origin, field.name())))?;
             columns.push(column);
             let Some(slots) = slots else { continue };
             bad.resize(rows, None);
@@ -178,27 +185,27 @@ impl GroupReader {
             });
             let rejected: Vec<_> = rejected.collect();
             let kept = columns.iter().map(|c| filter(c, &alive)).collect::<std::result::Result<Vec<_>, _>>();
-            let kept = kept.map_err(|e| Diagnostic::new(Code::Internal, format!("file '{}': {e}", self.origin)))?;
+            let kept = kept.map_err(|e| Diagnostic::internal(format!("file '{}': {e}", self.origin)))?;
             let lines = lines.into_iter().zip(&bad).filter(|(_, bad)| bad.is_none()).map(|(line, _)| line).collect();
             let rows = rows - rejected.len();
             (kept, lines, rejected, rows)
         };
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let rows = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
-            .map_err(|e| Diagnostic::new(Code::Internal, format!("file '{}': {e}", self.origin)))?;
+            .map_err(|e| Diagnostic::internal(format!("file '{}': {e}", self.origin)))?;
         Ok(Decoded { weights: Weights::Ones(rows.num_rows()), rows, lines, rejected })
     }
 }
 
 /// The error for a column type mismatch.
-fn misfit(origin: &str, found: &Field, field: &Field) -> Diagnostic {
+fn type_mismatch(origin: &str, found: &Field, field: &Field) -> Diagnostic {
     let (wanted, given, name) = (sql_type(field), sql_type(found), field.name());
-    let message = format!("file '{origin}': column '{name}' is {given}, and the table says {wanted}");
+    let message = format!("file '{origin}': column '{name}' is {given}, but the table declares {wanted}");
     use DataType::{Duration, Interval, RunEndEncoded, Union};
     let can_be_declared = !matches!(found.data_type(), Duration(_) | Interval(_) | RunEndEncoded(..) | Union(..));
     Diagnostic::new(Code::FieldType, message).hint(match can_be_declared {
         true => format!("declare the column as {given} and CAST it in the query"),
-        false => "no table can have such a column: leave it out of the table, or write it as another type".to_owned(),
+        false => "this type is not supported: remove the column from the table, or write it as another type".to_owned(),
     })
 }
 
@@ -207,7 +214,7 @@ fn why(field: &Field, slot: Slot) -> Option<(Code, String)> {
     let name = field.name();
     match slot {
         Slot::Whole => None,
-        Slot::OutOfRange => Some((Code::FieldRange, format!("column '{name}' is out of the range of {}", sql_type(field)))),
+        Slot::OutOfRange => Some((Code::FieldRange, format!("value of column '{name}' does not fit {}", sql_type(field)))),
         Slot::Missing => Some((Code::MissingField, format!("column '{name}' is NULL, but declared NOT NULL"))),
     }
 }

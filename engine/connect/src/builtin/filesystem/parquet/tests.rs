@@ -32,21 +32,25 @@ fn timestamps_of_spark_and_flink_are_right_in_all_years() {
     let path = folder.path().join("a.parquet");
     // 0001-01-01, 1600-01-01, 2024-05-01 10:00:00.123456, 9999-12-31 23:59:59
     let times = [-62_135_596_800_000_000, -11_676_096_000_000_000, 1_714_557_600_123_456, 253_402_300_799_000_000];
+    let year_290_000 = 9_089_380_393_200_000_000;
     let schema = parse_message_type("message s { required int32 id; required int96 at; }").unwrap();
     let mut writer = SerializedFileWriter::new(File::create(&path).unwrap(), Arc::new(schema), Default::default()).unwrap();
     let mut group = writer.next_row_group().unwrap();
     let mut column = group.next_column().unwrap().unwrap();
-    column.typed::<Int32Type>().write_batch(&[1, 2, 3, 4], None, None).unwrap();
+    column.typed::<Int32Type>().write_batch(&[1, 2, 3, 4, 5], None, None).unwrap();
     column.close().unwrap();
     let mut column = group.next_column().unwrap().unwrap();
-    column.typed::<Int96Type>().write_batch(&times.map(int96), None, None).unwrap();
+    column
+        .typed::<Int96Type>()
+        .write_batch(&Vec::from_iter(times.into_iter().chain([year_290_000]).map(int96)), None, None)
+        .unwrap();
     column.close().unwrap();
     group.close().unwrap();
     writer.close().unwrap();
     for zone in [None, Some("UTC".into())] {
         let decoded = read(&path, vec![Field::new("at", DataType::Timestamp(TimeUnit::Microsecond, zone), true)]).unwrap();
         assert_eq!(decoded.rows.column(0).as_primitive::<TimestampMicrosecondType>().values().to_vec(), times);
-        assert!(decoded.rejected.is_empty());
+        assert!(matches!(&decoded.rejected[..], [bad] if bad.code == Code::FieldRange && bad.position == Some(5)));
     }
 }
 
@@ -86,4 +90,56 @@ fn columns_without_values_or_with_too_many_digits_and_dictionaries() {
         panic!("a number is no text")
     };
     assert!(error.hint.as_ref().unwrap().contains("declare the column as DECIMAL(38, 2)"), "{error}");
+}
+
+/// Writes the numbers 1 to 3 with a footer that declares these row counts and this dictionary offset.
+fn write_with_footer(path: &Path, file_rows: i64, group_rows: i64, dictionary_offset: Option<i64>) {
+    use ::parquet::file::metadata::{FileMetaData, ParquetMetaData, ParquetMetaDataWriter};
+    let batch = RecordBatch::try_from_iter([("n", Arc::new(arrow::array::Int64Array::from(vec![1, 2, 3])) as ArrayRef)]).unwrap();
+    let properties = ::parquet::file::properties::WriterProperties::builder().set_dictionary_enabled(false).build();
+    let mut bytes = Vec::new();
+    let mut writer = ::parquet::arrow::ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
+    writer.write(&batch).unwrap();
+    let written = writer.close().unwrap();
+    let column = written.row_group(0).column(0).clone().into_builder().set_dictionary_page_offset(dictionary_offset);
+    let group = written.row_group(0).clone().into_builder().set_num_rows(group_rows);
+    let group = group.set_column_metadata(vec![column.build().unwrap()]).build().unwrap();
+    let head = FileMetaData::new(1, file_rows, None, None, written.file_metadata().schema_descr_ptr(), None);
+    let mut footer = Vec::new();
+    ParquetMetaDataWriter::new(&mut footer, &ParquetMetaData::new(head, vec![group])).finish().unwrap();
+    // The writer stores the sum of the row groups. The first such Thrift field is the file's: header 0x16, then zigzag.
+    let total = footer.windows(3).position(|field| field == [0x16, group_rows as u8 * 2, 0x19]).unwrap();
+    footer[total + 1] = file_rows as u8 * 2;
+    std::fs::write(path, [bytes, footer].concat()).unwrap();
+}
+
+#[test]
+fn footers_of_old_writers_are_corrected_and_missing_rows_are_an_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.parquet");
+    let column = || vec![Field::new("n", DataType::Int64, true)];
+    for (file_rows, dictionary_offset) in [(0, None), (3, Some(0))] {
+        write_with_footer(&path, file_rows, 3, dictionary_offset);
+        let stored = ParquetRecordBatchReaderBuilder::try_new(File::open(&path).unwrap()).unwrap();
+        assert_eq!(stored.metadata().file_metadata().num_rows(), file_rows);
+        assert_eq!(read(&path, column()).unwrap().lines, [1, 2, 3]);
+    }
+    write_with_footer(&path, 5, 5, None);
+    let mut reader = GroupReader::open(&path, 0, &Arc::new(Schema::new(column()))).unwrap();
+    assert_eq!(reader.next().unwrap().unwrap().lines, [1, 2, 3]);
+    assert!(matches!(reader.next(), Err(Failure::Damaged(damage)) if damage.message.contains("lacks 2 of the rows")));
+}
+
+#[test]
+fn wide_decimals_are_read_unless_digits_would_be_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.parquet");
+    let one_and_a_half = i256::from_i128(15).wrapping_mul(i256::from_i128(10).wrapping_pow(37));
+    let numbers = Decimal256Array::from(vec![Some(one_and_a_half), Some(i256::ONE), None]);
+    write(&path, vec![("n", Arc::new(numbers.with_precision_and_scale(76, 38).unwrap()))]);
+    let found = crate::infer::find(path.to_str().unwrap(), &Default::default()).unwrap();
+    assert!(found.create_table("t").contains("n DECIMAL(38, 18)"));
+    let decoded = read(&path, vec![Field::new("n", DataType::Decimal128(38, 18), true)]).unwrap();
+    assert_eq!(decoded.rows.column(0).as_primitive::<arrow::datatypes::Decimal128Type>().value(0), 15 * 10i128.pow(17));
+    assert_eq!((decoded.lines, decoded.rejected[0].code), (vec![1, 3], Code::FieldRange));
 }

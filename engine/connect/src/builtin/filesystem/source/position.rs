@@ -5,19 +5,56 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use twox_hash::XxHash3_64;
 
+use super::Split;
 use super::known::KnownFiles;
-use super::source::Split;
 use crate::batch::Weights;
+use crate::builtin::filesystem::compression::Compression;
+use crate::builtin::filesystem::failure::unreadable;
+use crate::builtin::filesystem::listing::FileInfo;
 use crate::connect::{Position, SourceEvent};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::Decoded;
 use crate::ids::SplitId;
+
+const RESTORE_HINT: &str = "restore the original file under this name; the job then resumes from its checkpoint";
+
+/// A hash of the start of a file's uncompressed content. It keeps a position from being applied to another file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    bytes: usize,
+    hash: u64,
+}
+
+impl Head {
+    /// Well below a block, so that a bad record further on can be corrected without changing the hash.
+    pub const BYTES_MAX: usize = 16 * 1024;
+
+    /// The head of content that starts with `block`.
+    pub fn of(block: &[u8]) -> Self {
+        let start = &block[..block.len().min(Self::BYTES_MAX)];
+        Self { bytes: start.len(), hash: XxHash3_64::oneshot(start) }
+    }
+
+    /// Reads up to `bytes` of a file.
+    pub fn read(path: &Path, compression: Compression, bytes: usize) -> Result<Self> {
+        let mut start = Vec::new();
+        let content = File::open(path).and_then(|file| compression.reader(file, Default::default()));
+        match content.and_then(|content| content.take(bytes.min(Self::BYTES_MAX) as u64).read_to_end(&mut start)) {
+            Err(error) if error.raw_os_error().is_some() => Err(unreadable(path, &error)),
+            // Content that cannot be decompressed is shorter, and so doesn't match.
+            Ok(_) | Err(_) => Ok(Self::of(&start)),
+        }
+    }
+}
 
 /// How much of a split was delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +74,7 @@ impl Delivered {
 
 /// What a previous run has delivered of a split, to be skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeftOut {
+pub struct Skip {
     /// Counts written by 0.1. It rejected records that are now valid rows, so only the sum gives the position.
     old: Delivered,
     /// Counts added by later versions.
@@ -48,9 +85,9 @@ pub struct LeftOut {
     line: i64,
 }
 
-impl LeftOut {
+impl Skip {
     /// Drops already delivered records from `decoded`, and decrements the counts.
-    pub fn leave_out(&mut self, mut decoded: Decoded) -> Decoded {
+    pub fn apply(&mut self, mut decoded: Decoded) -> Decoded {
         if self.old != Delivered::default() {
             let (rows, rejected) = self.pass_old(&decoded);
             drop_first(&mut decoded, rows, rejected);
@@ -126,7 +163,8 @@ pub enum StoredPath {
 }
 
 impl StoredPath {
-    fn of(path: &Path) -> Self {
+    /// Wraps a path.
+    pub fn of(path: &Path) -> Self {
         match path.to_str() {
             Some(text) => Self::Text(text.to_owned()),
             None => Self::Bytes(path.as_os_str().as_bytes().to_vec()),
@@ -145,7 +183,7 @@ impl StoredPath {
 /// A split in a position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Place {
+struct SplitPosition {
     path: StoredPath,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<usize>,
@@ -159,39 +197,70 @@ struct Place {
     old: Delivered,
     #[serde(default, skip_serializing_if = "Delivered::is_none")]
     since: Delivered,
+    /// Set when the file is opened; absent in positions of earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    head: Option<Head>,
+}
+
+impl SplitPosition {
+    fn is_unread(&self) -> bool {
+        self.old.is_none() && self.since.is_none()
+    }
+
+    /// Refuses a file to which this position doesn't apply.
+    fn check(&self, file: &FileInfo, compression: Compression) -> Result<()> {
+        let path = file.path.display();
+        let message = if file.size < self.size {
+            format!("file '{path}' has {} bytes, but had {} at the checkpoint", file.size, self.size)
+        } else if let Some(head) = self.head.filter(|_| !self.is_unread())
+            && Head::read(&file.path, compression, head.bytes)? != head
+        {
+            format!("file '{path}' was replaced or changed after part of it was read")
+        } else {
+            return Ok(());
+        };
+        Err(Diagnostic::new(Code::CorruptFile, message).hint(RESTORE_HINT))
+    }
 }
 
 /// The positions of all splits that a reader has not yet delivered.
 #[derive(Debug, Default)]
-pub struct Places {
-    of: BTreeMap<SplitId, Place>,
+pub struct Positions {
+    of: BTreeMap<SplitId, SplitPosition>,
     /// The records still to skip in each split.
-    again: HashMap<SplitId, LeftOut>,
+    again: HashMap<SplitId, Skip>,
     /// Bounded by the number of splits, even if never drained.
     changed: BTreeSet<SplitId>,
     traits: Traits,
 }
 
-impl Places {
+impl Positions {
     /// Creates positions for unread splits.
-    pub fn new(queue: &VecDeque<(SplitId, Split)>, traits: Traits) -> Self {
-        let mut places = Self { traits, ..Self::default() };
-        queue.iter().for_each(|(id, split)| places.found(*id, split));
-        places
+    pub(super) fn new(queue: &VecDeque<(SplitId, Split)>, traits: Traits) -> Self {
+        let mut positions = Self { traits, ..Self::default() };
+        queue.iter().for_each(|(id, split)| positions.found(*id, split));
+        positions
     }
 
     /// Adds a newly discovered split.
-    pub fn found(&mut self, id: SplitId, split: &Split) {
+    pub(super) fn found(&mut self, id: SplitId, split: &Split) {
         let path = StoredPath::of(&split.file.path);
         let (size, identity) = (split.file.size, split.file.identity.filter(|_| self.traits.is_watched));
         let (old, since) = (Delivered::default(), Delivered::default());
-        self.of.insert(id, Place { path, group: split.group, size, identity, old, since });
+        self.of.insert(id, SplitPosition { path, group: split.group, size, identity, old, since, head: None });
         self.changed.insert(id);
     }
 
     /// The records of a split that a previous run delivered, to be skipped.
-    pub fn begun(&mut self, id: SplitId) -> &mut LeftOut {
+    pub fn skip(&mut self, id: SplitId) -> &mut Skip {
         self.again.entry(id).or_default()
+    }
+
+    /// Records the start of a split's file. It is reported with the first rows.
+    pub fn set_head(&mut self, id: SplitId, head: Head) {
+        if let Some(entry) = self.of.get_mut(&id) {
+            entry.head = Some(head);
+        }
     }
 
     /// Counts the records that a poll delivers.
@@ -199,9 +268,9 @@ impl Places {
         for event in events {
             match event {
                 SourceEvent::Rows(batch) => {
-                    if let Some(place) = self.of.get_mut(&batch.split) {
-                        place.since.rows += batch.rows.num_rows() as u64;
-                        place.since.rejected += batch.rejected.len() as u64;
+                    if let Some(entry) = self.of.get_mut(&batch.split) {
+                        entry.since.rows += batch.rows.num_rows() as u64;
+                        entry.since.rejected += batch.rejected.len() as u64;
                         self.changed.insert(batch.split);
                     }
                 }
@@ -218,8 +287,8 @@ impl Places {
     /// The changes since the last call.
     pub fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
         for id in std::mem::take(&mut self.changed) {
-            let place = self.of.get(&id).map_or(Value::Null, |place| serde_json::to_value(place).unwrap_or(Value::Null));
-            changed.push((u64::from(id.0), place));
+            let entry = self.of.get(&id).map_or(Value::Null, |entry| serde_json::to_value(entry).unwrap_or(Value::Null));
+            changed.push((u64::from(id.0), entry));
         }
     }
 
@@ -229,53 +298,54 @@ impl Places {
     }
 
     /// The files that a position has yet to read, with the identities that find them after a rename.
-    pub fn files(position: &Position) -> Result<BTreeMap<PathBuf, Option<u64>>> {
-        let places = position.iter().filter(|(number, _)| KnownFiles::is_split(**number));
-        places
-            .map(|(_, value)| Place::deserialize(value).map(|place| (place.path.path(), place.identity)).map_err(|_| strange()))
+    pub fn files(position: &Position) -> Result<BTreeSet<(PathBuf, Option<u64>)>> {
+        let positions = position.iter().filter(|(number, _)| KnownFiles::is_split(**number));
+        positions
+            .map(|(_, value)| {
+                SplitPosition::deserialize(value).map(|entry| (entry.path.path(), entry.identity)).map_err(|_| invalid_position())
+            })
             .collect()
     }
 
-    /// Restores a previous run's position: its places, and the splits to read. `splits`: those that exist now.
-    pub fn resume(position: &Position, splits: &[Split], traits: Traits) -> Result<(Self, VecDeque<(SplitId, Split)>)> {
+    /// Restores a previous run's position: its positions, and the splits to read. `splits`: those that exist now.
+    pub(super) fn resume(
+        position: &Position,
+        splits: &[Split],
+        traits: Traits,
+        compression: &dyn Fn(&Path) -> Compression,
+    ) -> Result<(Self, VecDeque<(SplitId, Split)>)> {
         let by_name: HashMap<(&Path, Option<usize>), &Split> =
             splits.iter().map(|split| ((split.file.path.as_path(), split.group), split)).collect();
         let by_identity: HashMap<(u64, Option<usize>), &Split> =
             splits.iter().filter_map(|split| Some(((split.file.identity?, split.group), split))).collect();
-        let mut places = Self { traits, ..Self::default() };
+        let mut positions = Self { traits, ..Self::default() };
         let mut queue = VecDeque::new();
         for (number, value) in position.iter().filter(|(number, _)| KnownFiles::is_split(**number)) {
-            let id = u32::try_from(*number).map(SplitId).map_err(|_| strange())?;
-            let place = Place::deserialize(value).map_err(|_| strange())?;
-            let path = place.path.path();
-            let renamed = || by_identity.get(&(place.identity?, place.group));
-            let Some(split) = by_name.get(&(path.as_path(), place.group)).or_else(renamed).copied() else {
-                let message = format!("file '{}' is not there any more, and the checkpoint has yet to read it", path.display());
-                return Err(Diagnostic::new(Code::PathNotFound, message).hint(
-                    "files must stay until they are read: bring it back, or begin anew with another directory for checkpoints",
-                ));
+            let id = u32::try_from(*number).map(SplitId).map_err(|_| invalid_position())?;
+            let entry = SplitPosition::deserialize(value).map_err(|_| invalid_position())?;
+            let path = entry.path.path();
+            // The identity comes first: another file may have taken the name.
+            let named = by_name.get(&(path.as_path(), entry.group));
+            let same = || by_identity.get(&(entry.identity?, entry.group));
+            let Some(split) = named.filter(|split| split.file.identity == entry.identity).or_else(same).or(named).copied() else {
+                let message = format!("file '{}' no longer exists, but was not fully read at the checkpoint", path.display());
+                return Err(Diagnostic::new(Code::PathNotFound, message).hint(RESTORE_HINT));
             };
-            if split.file.size < place.size {
-                let message =
-                    format!("file '{}' has {} bytes, and had {} at the checkpoint", path.display(), split.file.size, place.size);
-                return Err(Diagnostic::new(Code::CorruptFile, message).hint("files must stay as they are until they are read"));
-            }
+            entry.check(&split.file, compression(&split.file.path))?;
             let counts_gaps = traits.has_tombstones;
-            places.again.insert(id, LeftOut { old: place.old, since: place.since, counts_gaps, line: 0 });
-            places.of.insert(id, place);
+            positions.again.insert(id, Skip { old: entry.old, since: entry.since, counts_gaps, line: 0 });
+            positions.of.insert(id, entry);
             queue.push_back((id, split.clone()));
         }
         // Partly read splits come first, as in the previous run.
-        queue
-            .make_contiguous()
-            .sort_by_key(|(id, _)| places.of.get(id).is_none_or(|place| place.old.is_none() && place.since.is_none()));
-        Ok((places, queue))
+        queue.make_contiguous().sort_by_key(|(id, _)| positions.of.get(id).is_none_or(SplitPosition::is_unread));
+        Ok((positions, queue))
     }
 }
 
 /// The error for an unrecognised position.
-pub fn strange() -> Diagnostic {
-    Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has no position of a reader of files")
+pub fn invalid_position() -> Diagnostic {
+    Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has no valid position for this filesystem source")
 }
 
 #[cfg(test)]
@@ -317,28 +387,28 @@ mod tests {
 
     #[test]
     fn what_was_delivered_is_left_out_over_batches() {
-        let mut known = LeftOut { since: Delivered { rows: 7, rejected: 1 }, ..LeftOut::default() };
-        assert_eq!(left(known.leave_out(decoded(&[1, 2, 3, 5, 7], &[4, 6]))), (vec![], 1));
-        assert_eq!(left(known.leave_out(decoded(&[8, 9, 10, 11], &[]))), (vec![10, 11], 0));
-        assert_eq!(left(known.leave_out(decoded(&[12, 13], &[14]))), (vec![12, 13], 1));
+        let mut known = Skip { since: Delivered { rows: 7, rejected: 1 }, ..Skip::default() };
+        assert_eq!(left(known.apply(decoded(&[1, 2, 3, 5, 7], &[4, 6]))), (vec![], 1));
+        assert_eq!(left(known.apply(decoded(&[8, 9, 10, 11], &[]))), (vec![10, 11], 0));
+        assert_eq!(left(known.apply(decoded(&[12, 13], &[14]))), (vec![12, 13], 1));
     }
 
     #[test]
-    fn a_place_of_an_older_version_is_found_though_it_refused_other_records() {
+    fn a_position_of_an_older_version_is_found_though_it_refused_other_records() {
         // 0.1 was past line 6 and had refused 2 and 5; then 6 more rows came under this version.
-        let old = LeftOut { old: Delivered { rows: 4, rejected: 2 }, ..LeftOut::default() };
+        let old = Skip { old: Delivered { rows: 4, rejected: 2 }, ..Skip::default() };
         for (rows, rejected) in
             [(vec![1, 3, 4, 6, 7, 8], vec![2, 5]), (vec![1, 2, 3, 4, 5, 6, 7, 8], vec![]), (vec![1, 2, 3, 4, 6, 7, 8], vec![5])]
         {
-            assert_eq!(left({ old }.leave_out(decoded(&rows, &rejected))), (vec![7, 8], 0));
+            assert_eq!(left({ old }.apply(decoded(&rows, &rejected))), (vec![7, 8], 0));
             let mut in_parts = old;
-            assert_eq!(left(in_parts.leave_out(decoded(&rows[..2], &[]))).0, [0i64; 0]);
+            assert_eq!(left(in_parts.apply(decoded(&rows[..2], &[]))).0, [0i64; 0]);
             let since = Delivered { rows: 1, rejected: 0 };
-            assert_eq!(left(LeftOut { since, ..old }.leave_out(decoded(&rows, &rejected))), (vec![8], 0));
+            assert_eq!(left(Skip { since, ..old }.apply(decoded(&rows, &rejected))), (vec![8], 0));
         }
         // Line 2 was refused, and is no record now.
-        let mut tombstones = LeftOut { old: Delivered { rows: 3, rejected: 1 }, counts_gaps: true, ..LeftOut::default() };
-        assert_eq!(left(tombstones.leave_out(decoded(&[1, 3], &[]))), (vec![], 0));
-        assert_eq!(left(tombstones.leave_out(decoded(&[4, 5, 7], &[]))), (vec![5, 7], 0));
+        let mut tombstones = Skip { old: Delivered { rows: 3, rejected: 1 }, counts_gaps: true, ..Skip::default() };
+        assert_eq!(left(tombstones.apply(decoded(&[1, 3], &[]))), (vec![], 0));
+        assert_eq!(left(tombstones.apply(decoded(&[4, 5, 7], &[]))), (vec![5, 7], 0));
     }
 }

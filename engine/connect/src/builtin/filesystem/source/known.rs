@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use twox_hash::XxHash3_64;
 
-use super::listing::{FileInfo, since_1970_us};
-use super::place::{StoredPath, strange};
+use super::position::{StoredPath, invalid_position};
+use crate::builtin::filesystem::listing::{FileInfo, since_1970_us};
 use crate::connect::{CoreInit, Position};
 use crate::error::Result;
 
@@ -98,6 +98,11 @@ impl KnownFiles {
         name % self.cores == self.core
     }
 
+    /// Whether this reader has taken the file with this name hash.
+    pub fn has_taken(&self, name: u64) -> bool {
+        self.names.contains(&name)
+    }
+
     /// Whether a file can be skipped.
     pub fn has(&self, path: &Path) -> bool {
         let name = name_of(path);
@@ -110,8 +115,8 @@ impl KnownFiles {
         before.filter(|name| *name != name_of(&file.path))
     }
 
-    /// Adds a file with a new name. Returns whether this reader should read it. `is_renamed`: it was seen under a name that no
-    /// longer exists.
+    /// Adds a file with a new name. Returns whether this reader should read it. `is_renamed`: it was seen under a name that it
+    /// no longer has.
     pub fn see(&mut self, file: &FileInfo, is_renamed: bool) -> bool {
         let name = name_of(&file.path);
         if let Some(identity) = file.identity
@@ -150,8 +155,20 @@ impl KnownFiles {
         }
     }
 
+    /// Forgets names, so that later files with these names are new.
+    pub fn forget(&mut self, names: &HashSet<u64>) {
+        let count = self.names.len();
+        for name in names {
+            self.names.remove(name);
+            self.of_others.remove(name);
+        }
+        if self.names.len() < count {
+            self.name_pieces.remove(|[name]| names.contains(name));
+        }
+    }
+
     /// Ends a scan of the folder, once all its files were [seen](Self::see).
-    pub fn end_look(&mut self) {
+    pub fn end_scan(&mut self) {
         self.horizon_us = self.next_horizon_us;
     }
 
@@ -174,22 +191,22 @@ impl KnownFiles {
     /// Restores a previous run's state; returns the number of the next split.
     pub fn resume(position: &Position, init: CoreInit) -> Result<(Self, usize)> {
         let mut known = Self::new(init);
-        let rest = position.get(&REST).ok_or_else(strange)?;
+        let rest = position.get(&REST).ok_or_else(invalid_position)?;
         if let Some(paths) = rest.get("paths") {
             // The 0.1 format: the paths of all files, including other cores'.
-            let paths: Vec<StoredPath> = serde_json::from_value(paths.clone()).map_err(|_| strange())?;
+            let paths: Vec<StoredPath> = serde_json::from_value(paths.clone()).map_err(|_| invalid_position())?;
             // The current time is an upper bound on their change times, needed once a million more files have arrived.
             let now_us = since_1970_us(SystemTime::now());
             let own = paths.iter().map(|path| name_of(&path.path())).filter(|name| name % known.cores == known.core);
             for name in own.collect::<Vec<_>>() {
                 known.remember(name, now_us);
             }
-            let next_id = rest["next_id"].as_u64().and_then(|id| usize::try_from(id).ok()).ok_or_else(strange)?;
+            let next_id = rest["next_id"].as_u64().and_then(|id| usize::try_from(id).ok()).ok_or_else(invalid_position)?;
             return Ok((known, next_id));
         }
-        let rest: Rest = serde_json::from_value(rest.clone()).map_err(|_| strange())?;
-        known.name_pieces.resume(position).ok_or_else(strange)?;
-        known.rename_pieces.resume(position).ok_or_else(strange)?;
+        let rest: Rest = serde_json::from_value(rest.clone()).map_err(|_| invalid_position())?;
+        known.name_pieces.resume(position).ok_or_else(invalid_position)?;
+        known.rename_pieces.resume(position).ok_or_else(invalid_position)?;
         known.names = known.name_pieces.items().map(|[name]| *name).collect();
         known.renames = known.rename_pieces.items().map(|[identity, name]| (*identity, *name)).collect();
         (known.horizon_us, known.next_horizon_us, known.reported) = (rest.horizon_us, rest.horizon_us, Some(rest));
@@ -251,6 +268,16 @@ impl<const N: usize> Pieces<N> {
         self.changed.insert(self.first);
         self.first += 1;
         self.pieces.pop_front()
+    }
+
+    fn remove(&mut self, is_removed: impl Fn(&[u64; N]) -> bool) {
+        for (number, piece) in (self.first..).zip(&mut self.pieces) {
+            let count = piece.items.len();
+            piece.items.retain(|item| !is_removed(item));
+            if piece.items.len() < count {
+                self.changed.insert(number);
+            }
+        }
     }
 
     fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
@@ -341,7 +368,7 @@ mod tests {
         let of = |number: u64| file(&format!("/in/{number}"), number, number as i64 * 10);
         for number in 0..3000 {
             assert!(known.see(&of(number), false), "{number}");
-            known.end_look();
+            known.end_scan();
             if number % 100 == 99 {
                 keep(&mut known, &mut position);
             }

@@ -4,8 +4,8 @@ use std::hash::Hasher as _;
 
 use twox_hash::XxHash3_64;
 
+use super::Split;
 use super::known::name_of;
-use super::source::Split;
 
 /// Assigns splits to cores: largest first, each to the least loaded core. Deterministic.
 pub fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
@@ -25,13 +25,13 @@ pub fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
 /// The core that reads a split in a job of several workers. Each worker lists the files itself, so the owner depends only on the
 /// split. In a watched folder one worker may list a file at its start and another find it later, so there a whole file goes to the
 /// core that would [discover](super::known::KnownFiles) it.
-pub fn hashed_owner(split: &Split, is_watched: bool, cores: usize) -> usize {
+pub(super) fn hashed_owner(split: &Split, is_watched: bool, cores: usize) -> usize {
     let group = split.group.filter(|_| !is_watched).unwrap_or(0);
     ((name_of(&split.file.path) % cores as u64) as usize + group) % cores
 }
 
 /// A digest of paths, sizes and row groups. It leaves out times and inodes, which differ between copies of one folder.
-pub fn digest(splits: &[Split]) -> u64 {
+pub(super) fn digest(splits: &[Split]) -> u64 {
     let mut digest = XxHash3_64::new();
     for split in splits {
         let facts = [name_of(&split.file.path), split.file.size, split.group.map_or(u64::MAX, |group| group as u64)];

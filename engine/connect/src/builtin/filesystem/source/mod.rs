@@ -1,0 +1,320 @@
+//! Reads files. A file (in Parquet a row group) is a split and is read by one core, from its start to its end; see [`assignment`].
+//!
+//! A file is not cut into several splits: its rows keep their order, so that which rows are late does not depend on the number of cores.
+
+mod assignment;
+mod columns;
+mod known;
+mod position;
+mod reader;
+mod sharing;
+mod watch;
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+
+use self::columns::{ColumnOrigin, metadata_origin};
+use self::position::{Positions, Traits};
+use self::reader::Reader;
+use self::sharing::{Mailbox, Verifier};
+use self::watch::Watch;
+use super::compression::{self, Compression};
+use super::failure::{Damage, Failure, unreadable};
+use super::listing::{FileInfo, Pattern, stat_file};
+use super::{parquet, partition};
+use crate::connect::lookup::Snapshot;
+use crate::connect::{CoreInit, JobRun, Position, Ring, Source, SourceReader, SourceRef, TableSpec};
+use crate::error::{Code, Diagnostic, Result};
+use crate::format::{Decoder, Format, FormatKind, TextOptions, debezium};
+use crate::ids::SplitId;
+
+/// The planned source; see [`super::SPEC`].
+#[derive(Debug)]
+pub struct FileSource {
+    shared: Arc<Shared>,
+    /// Set if the current run has several workers.
+    mailbox: Mutex<Option<Arc<Mailbox>>>,
+    /// Whether readers take their splits from a checkpoint instead of the listing.
+    is_resumed: AtomicBool,
+}
+
+/// State shared by all readers.
+#[derive(Clone, Debug)]
+struct Shared {
+    table: String,
+    pattern: Pattern,
+    schema: SchemaRef,
+    origins: Vec<ColumnOrigin>,
+    /// The columns that come from the files' content.
+    data: SchemaRef,
+    declared: SchemaRef,
+    /// The metadata columns that come from Debezium envelopes, with their keys.
+    envelope: Vec<(FieldRef, String)>,
+    format: Format,
+    text: TextOptions,
+    compression: Option<Compression>,
+    monitor_interval: Option<Duration>,
+    /// The value in a path that stands for NULL.
+    default_name: String,
+    /// Listed once, by the first caller, so that all cores divide the same files.
+    splits: OnceLock<Result<Vec<Split>>>,
+}
+
+/// A part of the input that is read in order.
+#[derive(Clone, Debug)]
+struct Split {
+    file: Arc<FileInfo>,
+    /// The row group, in Parquet.
+    group: Option<usize>,
+    /// Its share of the file's bytes, for spreading and progress.
+    bytes: u64,
+    /// Corruption detected when the file was discovered.
+    damage: Option<Damage>,
+}
+
+impl FileSource {
+    /// Plans a source.
+    pub fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
+        let options = spec.options;
+        // A table may be both read and written, so sink options are accepted but unused.
+        super::pass_over(options, &["sink.", "partition."]);
+        let path = options.required("path")?;
+        let is_recursive = options.bool("source.recursive")?.unwrap_or(true);
+        let pattern = Pattern::parse(path, is_recursive).map_err(|reason| options.invalid("path", reason))?;
+        let format = Format::read(options)?;
+        let text = TextOptions::read(options, &format)?;
+        let compression = options.choice("compression", compression::WORDS)?.and_then(Compression::from_word);
+        let monitor_interval = options.duration("source.monitor-interval")?;
+        if monitor_interval.is_some_and(|interval| interval < Duration::from_millis(1)) {
+            return Err(options.invalid("source.monitor-interval", "must be at least 1 ms"));
+        }
+        let partitions: Vec<&str> = spec.partitioned_by.iter().map(|i| spec.physical.field(*i).name().as_str()).collect();
+        let mut origins = Vec::with_capacity(spec.schema.fields().len());
+        let (mut data, mut envelope) = (Vec::new(), Vec::new());
+        for (index, field) in spec.schema.fields().iter().enumerate() {
+            let metadata = spec.metadata.iter().find(|(i, _)| *i == index).map(|(_, key)| key.as_str());
+            origins.push(match metadata {
+                Some(super::FILE_RECORD) if format.keeps_records() => {
+                    data.push(crate::format::record_field(field));
+                    ColumnOrigin::Data(data.len() - 1)
+                }
+                Some(super::FILE_RECORD) => ColumnOrigin::Nothing,
+                Some(key) if matches!(format.kind, FormatKind::DebeziumJson(_)) && debezium::metadata::KEYS.contains(&key) => {
+                    envelope.push((Arc::clone(field), key.to_owned()));
+                    ColumnOrigin::Envelope(envelope.len() - 1)
+                }
+                Some(key) => metadata_origin(key, field.data_type())
+                    .map_err(|reason| Diagnostic::new(Code::UnsupportedSchema, format!("column '{}': {reason}", field.name())))?,
+                None if partitions.contains(&field.name().as_str()) => ColumnOrigin::Partition(field.name().clone()),
+                None => {
+                    data.push(Arc::clone(field));
+                    ColumnOrigin::Data(data.len() - 1)
+                }
+            });
+        }
+        let in_files = spec.physical.fields().iter().filter(|f| !partitions.contains(&f.name().as_str())).cloned();
+        let shared = Shared {
+            table: spec.name.to_owned(),
+            pattern,
+            schema: Arc::clone(&spec.schema),
+            origins,
+            data: Arc::new(Schema::new(data)),
+            declared: Arc::new(Schema::new(in_files.collect::<Vec<_>>())),
+            envelope,
+            format,
+            text,
+            compression,
+            monitor_interval,
+            default_name: options.text("partition.default-name").unwrap_or(partition::DEFAULT_NAME).to_owned(),
+            splits: OnceLock::new(),
+        };
+        // Reject columns that the format doesn't support at planning time, not when the first file is opened.
+        if !matches!(shared.format.kind, FormatKind::Parquet(_)) {
+            shared.decoder()?;
+        } else if compression.is_some_and(|c| c != Compression::None) {
+            return Err(options.invalid("compression", "does not apply to Parquet, which has its own compression"));
+        }
+        Ok(Self::from_shared(shared))
+    }
+
+    fn from_shared(shared: Shared) -> SourceRef {
+        Arc::new(Self { shared: Arc::new(shared), mailbox: Mutex::default(), is_resumed: AtomicBool::new(false) })
+    }
+
+    fn mailbox(&self) -> Option<Arc<Mailbox>> {
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn verifier(&self, init: CoreInit) -> Option<Verifier> {
+        self.mailbox().map(|mailbox| Verifier::new(mailbox, init, self.shared.pattern.base()))
+    }
+}
+
+impl Shared {
+    /// The initial splits, sorted by path; a split's id is its index.
+    fn splits(&self) -> Result<&[Split]> {
+        let list = || -> Result<Vec<Split>> {
+            let files = self.pattern.list()?;
+            if files.is_empty() && self.pattern.is_glob() && self.monitor_interval.is_none() {
+                return Err(self.pattern.not_found());
+            }
+            let splits = files.into_iter().map(|file| self.splits_of(file));
+            Ok(splits.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+        };
+        match self.splits.get_or_init(list) {
+            Ok(splits) => Ok(splits),
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    /// The splits of the files that a position has yet to read, under their current names, if they still exist.
+    fn splits_left(&self, position: &Position) -> Result<Vec<Split>> {
+        let mut by_identity: Option<HashMap<u64, FileInfo>> = None;
+        let mut splits = Vec::new();
+        for (path, identity) in Positions::files(position)? {
+            let mut file = stat_file(&path).map_err(|error| unreadable(&path, &error))?;
+            if let Some(identity) = identity
+                && file.as_ref().is_none_or(|file| file.identity != Some(identity))
+            {
+                if by_identity.is_none() {
+                    by_identity =
+                        Some(self.pattern.list()?.into_iter().filter_map(|file| Some((file.identity?, file))).collect());
+                }
+                file = by_identity.as_ref().and_then(|files| files.get(&identity)).cloned().or(file);
+            }
+            splits.extend(file.map_or(Ok(Vec::new()), |file| self.splits_of(file))?);
+        }
+        Ok(splits)
+    }
+
+    /// Finds the file with this identity under its current name.
+    fn renamed(&self, identity: Option<u64>) -> Result<Option<FileInfo>> {
+        if identity.is_none() {
+            return Ok(None);
+        }
+        Ok(self.pattern.list()?.into_iter().find(|file| file.identity == identity))
+    }
+
+    fn decoder(&self) -> Result<Box<dyn Decoder>> {
+        self.text.decoder_with_metadata(&self.format, &self.data, &self.declared, &self.envelope)
+    }
+
+    fn compression_of(&self, path: &Path) -> Compression {
+        match self.format.kind {
+            FormatKind::Parquet(_) => Compression::None,
+            _ => self.compression.unwrap_or_else(|| Compression::of_name(path)),
+        }
+    }
+
+    fn traits(&self) -> Traits {
+        let has_tombstones = matches!(self.format.kind, FormatKind::DebeziumJson(_));
+        Traits { is_watched: self.monitor_interval.is_some(), has_tombstones }
+    }
+
+    fn splits_of(&self, file: FileInfo) -> Result<Vec<Split>> {
+        let file = Arc::new(file);
+        if !matches!(self.format.kind, FormatKind::Parquet(_)) {
+            return Ok(vec![Split { bytes: file.size, file, group: None, damage: None }]);
+        }
+        match parquet::row_groups(&file.path) {
+            Ok(groups) => {
+                let split = |(group, bytes)| Split { bytes, file: Arc::clone(&file), group: Some(group), damage: None };
+                Ok(groups.into_iter().enumerate().map(split).collect())
+            }
+            Err(Failure::Damaged(damage)) => Ok(vec![Split { bytes: file.size, file, group: None, damage: Some(damage) }]),
+            Err(Failure::Other(error)) => Err(error),
+        }
+    }
+}
+
+impl Source for FileSource {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.shared.schema)
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.shared.monitor_interval.is_none()
+    }
+
+    fn is_append_only(&self) -> bool {
+        self.shared.format.is_append_only()
+    }
+
+    fn ring(&self) -> Ring {
+        Ring::Io
+    }
+
+    fn bytes_hint(&self) -> Option<u64> {
+        self.shared.splits().ok().map(|splits| splits.iter().map(|s| s.bytes).sum())
+    }
+
+    fn snapshot(&self) -> Result<Option<Snapshot>> {
+        let mut version = DefaultHasher::new();
+        for file in self.shared.pattern.list()? {
+            (file.path, file.size, file.modified_us, file.changed_us, file.identity).hash(&mut version);
+        }
+        let shared = Shared { splits: OnceLock::new(), ..Shared::clone(&self.shared) };
+        Ok(Some(Snapshot { version: version.finish(), source: Self::from_shared(shared) }))
+    }
+
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
+    fn supports_workers(&self) -> bool {
+        true
+    }
+
+    fn input_digest(&self) -> Option<u64> {
+        if !self.is_bounded() || self.is_resumed.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.shared.splits().ok().map(assignment::digest)
+    }
+
+    fn begin(&self, run: &JobRun) -> Result<()> {
+        *self.mailbox.lock().unwrap_or_else(PoisonError::into_inner) = (run.workers() > 1).then(|| Arc::new(Mailbox::new(run)));
+        Ok(())
+    }
+
+    fn take_peer_messages(&self) -> Vec<(usize, Vec<u8>)> {
+        self.mailbox().map_or_else(Vec::new, |mailbox| mailbox.take())
+    }
+
+    fn receive_peer_message(&self, from: usize, message: &[u8]) -> Result<()> {
+        self.mailbox().map_or(Ok(()), |mailbox| mailbox.receive(from, message))
+    }
+
+    fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
+        let splits = self.shared.splits()?;
+        let owners = if self.mailbox().is_some() {
+            splits.iter().map(|split| assignment::hashed_owner(split, !self.is_bounded(), init.cores)).collect()
+        } else {
+            assignment::spread(&splits.iter().map(|split| split.bytes).collect::<Vec<_>>(), init.cores)
+        };
+        let own = splits.iter().enumerate().filter(|(i, _)| owners[*i] == usize::from(init.core.0));
+        let queue: VecDeque<_> = own.map(|(i, split)| (SplitId(i as u32), split.clone())).collect();
+        let watch = self.shared.monitor_interval.map(|interval| Watch::new(interval, init, splits, self.verifier(init)));
+        Ok(Box::new(Reader::new(Arc::clone(&self.shared), Positions::new(&queue, self.shared.traits()), queue, watch)))
+    }
+
+    fn reopen(&self, init: CoreInit, position: &Position) -> Result<Box<dyn SourceReader>> {
+        self.is_resumed.store(true, Ordering::Relaxed);
+        let shared = &self.shared;
+        let resume = |splits: &[Split]| Positions::resume(position, splits, shared.traits(), &|path| shared.compression_of(path));
+        let watch = shared.monitor_interval.map(|interval| Watch::resume(interval, init, position, self.verifier(init)));
+        let watch = watch.transpose()?;
+        let (positions, queue) = if watch.is_some() || Positions::are_done(position) {
+            resume(&shared.splits_left(position)?)?
+        } else {
+            resume(shared.splits()?)?
+        };
+        Ok(Box::new(Reader::new(Arc::clone(shared), positions, queue, watch)))
+    }
+}

@@ -1,0 +1,394 @@
+//! One core's reader: opens its splits in turn and delivers their rows.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use arrow::array::RecordBatch;
+use serde_json::Value;
+
+use super::position::{Head, Positions, Skip};
+use super::watch::Watch;
+use super::{Shared, Split};
+use crate::batch::Weights;
+use crate::builtin::filesystem::compression::Compression;
+use crate::builtin::filesystem::failure::{Damage, Failure, read_error};
+use crate::builtin::filesystem::listing::{FileInfo, stat_file};
+use crate::builtin::filesystem::parquet;
+use crate::connect::{Rejected, SourceBatch, SourceEvent, SourcePoll, SourceReader};
+use crate::error::{Code, Diagnostic, Result};
+use crate::format::Decoder;
+use crate::ids::SplitId;
+
+/// Bytes per read.
+const BLOCK_BYTES: usize = 256 * 1024;
+/// A poll returns what it has after this long.
+const POLL_TIME: Duration = Duration::from_millis(50);
+/// How many splits a core has open at once when some are held because they are ahead in event time. With more, one is read
+/// although it is held: otherwise splits that haven't been started would keep all others waiting.
+const OPEN_SPLITS_MAX: usize = 64;
+/// A poll returns what it has after this many bad records.
+const REJECTIONS_MAX: usize = 1024;
+
+/// A file that is being read.
+struct OpenFile {
+    id: SplitId,
+    file: Arc<FileInfo>,
+    /// Rows and bad records that another run has delivered, and which are skipped.
+    skip: Skip,
+    /// The last decoded row, if it is a retraction and has not been delivered.
+    retraction: Option<SourceBatch>,
+    content: Box<dyn Read + Send>,
+    content_bytes: u64,
+    compression: Compression,
+    decoder: Box<dyn Decoder>,
+}
+
+/// A split that is being read.
+enum Current {
+    Text(OpenFile),
+    Group { id: SplitId, split: Split, reader: Box<parquet::GroupReader> },
+}
+
+impl Current {
+    fn id(&self) -> SplitId {
+        match self {
+            Self::Text(file) => file.id,
+            Self::Group { id, .. } => *id,
+        }
+    }
+
+    fn file(&self) -> &FileInfo {
+        match self {
+            Self::Text(open) => &open.file,
+            Self::Group { split, .. } => &split.file,
+        }
+    }
+}
+
+pub(super) struct Reader {
+    shared: Arc<Shared>,
+    announce: Vec<SplitId>,
+    positions: Positions,
+    queue: VecDeque<(SplitId, Split)>,
+    current: Option<Current>,
+    /// Open splits that are held; at most [`OPEN_SPLITS_MAX`] with the current one.
+    aside: Vec<Current>,
+    /// The paused splits, in ascending order.
+    held: Vec<SplitId>,
+    /// Decoders of finished files, for reuse.
+    spare: Vec<Box<dyn Decoder>>,
+    has_failed: bool,
+    block: Vec<u8>,
+    read_bytes: Arc<AtomicU64>,
+    /// Set if the folder is watched.
+    watch: Option<Watch>,
+}
+
+impl SourceReader for Reader {
+    fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        if self.has_failed {
+            return Err(Diagnostic::new(
+                Code::Internal,
+                format!("table '{}': file reader was polled after an error", self.shared.table),
+            ));
+        }
+        let first = out.len();
+        let answer = self.try_poll(rows_max, out);
+        self.has_failed = answer.is_err();
+        self.positions.note(&out[first..]);
+        answer
+    }
+
+    fn hold(&mut self, splits: &[SplitId]) {
+        self.held = splits.to_vec();
+    }
+
+    fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
+        self.positions.drain_changes(changed);
+        if let Some(watch) = &mut self.watch {
+            watch.drain_changes(changed);
+        }
+    }
+
+    fn split_name(&self, split: SplitId) -> Option<String> {
+        let begun = self.current.iter().chain(&self.aside).find(|current| current.id() == split).map(Current::file);
+        let waiting = || self.queue.iter().find(|(id, _)| *id == split).map(|(_, split)| &*split.file);
+        begun.or_else(waiting).map(|file| file.path.display().to_string())
+    }
+
+    fn bytes_read(&self) -> u64 {
+        self.read_bytes.load(Ordering::Relaxed)
+    }
+}
+
+/// How many rows and bad records wait in events.
+fn rows_in(events: &[SourceEvent]) -> usize {
+    let rows = events.iter().map(|event| match event {
+        SourceEvent::Rows(batch) => batch.rows.num_rows() + batch.rejected.len(),
+        SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => 0,
+    });
+    rows.sum()
+}
+
+impl Reader {
+    /// A reader of the splits in `queue`, which `positions` describes.
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        positions: Positions,
+        queue: VecDeque<(SplitId, Split)>,
+        watch: Option<Watch>,
+    ) -> Self {
+        Self {
+            shared,
+            announce: queue.iter().map(|(id, _)| *id).collect(),
+            positions,
+            queue,
+            current: None,
+            aside: Vec::new(),
+            held: Vec::new(),
+            spare: Vec::new(),
+            has_failed: false,
+            block: vec![0; BLOCK_BYTES],
+            read_bytes: Arc::default(),
+            watch,
+        }
+    }
+
+    /// Queues the new files of a watched folder.
+    fn discover_files(&mut self, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        let Some(watch) = &mut self.watch else { return Ok(SourcePoll::Finished) };
+        for (id, split) in watch.scan(&self.shared)? {
+            out.push(SourceEvent::SplitOpened(id));
+            self.positions.found(id, &split);
+            self.queue.push_back((id, split));
+        }
+        Ok(if self.queue.is_empty() { SourcePoll::Idle } else { SourcePoll::More })
+    }
+
+    fn try_poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
+        let started = Instant::now();
+        out.extend(self.announce.drain(..).map(SourceEvent::SplitOpened));
+        if let Some(watch) = &mut self.watch {
+            watch.verify_sharing()?;
+        }
+        self.put_aside();
+        loop {
+            let Some(current) = self.current.take().or_else(|| self.free_aside().map(|at| self.aside.swap_remove(at))) else {
+                let Some((id, split)) = self.queue.pop_front() else {
+                    return match (&self.watch, self.aside.is_empty()) {
+                        (Some(_), _) => self.discover_files(out),
+                        (None, true) => Ok(SourcePoll::Finished),
+                        (None, false) => Ok(SourcePoll::Idle),
+                    };
+                };
+                self.begin(id, split, out)?;
+                if self.current.is_none() && (rows_in(out) >= rows_max || started.elapsed() > POLL_TIME) {
+                    return Ok(SourcePoll::More);
+                }
+                continue;
+            };
+            match current {
+                Current::Text(file) => {
+                    self.read_block(file, out)?;
+                    let Some(Current::Text(file)) = &mut self.current else {
+                        // Also bound the total over many small files.
+                        if rows_in(out) >= rows_max || started.elapsed() > POLL_TIME {
+                            return Ok(SourcePoll::More);
+                        }
+                        continue;
+                    };
+                    let is_enough = file.decoder.rows() >= rows_max || file.decoder.rejections() >= REJECTIONS_MAX;
+                    if is_enough || started.elapsed() > POLL_TIME {
+                        self.shared.deliver(file, out)?;
+                        return Ok(SourcePoll::More);
+                    }
+                }
+                Current::Group { id, split, mut reader } => {
+                    let decoded = match reader.next() {
+                        Ok(Some(decoded)) => decoded,
+                        Ok(None) => {
+                            self.read_bytes.fetch_add(split.bytes, Ordering::Relaxed);
+                            out.push(SourceEvent::SplitFinished(id));
+                            continue;
+                        }
+                        Err(Failure::Damaged(damage)) => {
+                            self.abandon_split(id, &split, damage, Some(reader.row()), out);
+                            return Ok(SourcePoll::More);
+                        }
+                        Err(Failure::Other(error)) => return Err(error),
+                    };
+                    let decoded = self.positions.skip(id).apply(decoded);
+                    let rows = self.shared.assemble(&decoded.rows, &decoded.lines, &split.file)?;
+                    let batch = SourceBatch { split: id, rows, weights: decoded.weights, rejected: decoded.rejected };
+                    out.push(SourceEvent::Rows(batch));
+                    self.current = Some(Current::Group { id, split, reader });
+                    return Ok(SourcePoll::More);
+                }
+            }
+        }
+    }
+
+    /// A parked split that is no longer held.
+    fn free_aside(&self) -> Option<usize> {
+        self.aside.iter().position(|split| self.held.binary_search_by_key(&split.id().0, |held| held.0).is_err())
+    }
+
+    /// Switches from a held split to another, if there is one. The last poll has drained its decoder.
+    fn put_aside(&mut self) {
+        let Some(current) = self.current.take() else { return };
+        if self.held.binary_search_by_key(&current.id().0, |held| held.0).is_err() {
+            self.current = Some(current);
+        } else if let Some(free) = self.free_aside() {
+            self.current = Some(std::mem::replace(&mut self.aside[free], current));
+        } else if self.aside.len() + 1 < OPEN_SPLITS_MAX || self.queue.is_empty() {
+            self.aside.push(current);
+        } else {
+            self.current = Some(current);
+        }
+    }
+
+    /// Opens a split, even if its file was renamed since discovery.
+    fn begin(&mut self, id: SplitId, mut split: Split, out: &mut Vec<SourceEvent>) -> Result<()> {
+        // In a watched folder another file may have taken the name.
+        let is_moved = match stat_file(&split.file.path) {
+            Ok(Some(file)) => self.watch.is_some() && file.identity != split.file.identity,
+            Ok(None) => true,
+            Err(_) => false,
+        };
+        if is_moved && let Ok(Some(file)) = self.shared.renamed(split.file.identity) {
+            split.file = Arc::new(file);
+        }
+        self.open_split(id, split, out)
+    }
+
+    fn open_split(&mut self, id: SplitId, split: Split, out: &mut Vec<SourceEvent>) -> Result<()> {
+        if let Some(damage) = split.damage.clone() {
+            self.abandon_split(id, &split, damage, None, out);
+            return Ok(());
+        }
+        let path = &split.file.path;
+        if let Some(group) = split.group {
+            match parquet::GroupReader::open(path, group, &self.shared.data) {
+                Ok(reader) => {
+                    self.positions.set_head(id, Head::read(path, Compression::None, Head::BYTES_MAX)?);
+                    self.current = Some(Current::Group { id, split, reader: Box::new(reader) });
+                }
+                Err(Failure::Damaged(damage)) => self.abandon_split(id, &split, damage, None, out),
+                Err(Failure::Other(error)) => return Err(error),
+            }
+            return Ok(());
+        }
+        let compression = self.shared.compression_of(path);
+        let content = File::open(path).and_then(|file| compression.reader(file, Arc::clone(&self.read_bytes)));
+        let content = match content.map_err(|e| read_error(path, compression, &e)) {
+            Ok(content) => content,
+            Err(Failure::Damaged(damage)) => {
+                self.abandon_split(id, &split, damage, None, out);
+                return Ok(());
+            }
+            Err(Failure::Other(error)) => return Err(error),
+        };
+        let mut decoder = match self.spare.pop() {
+            Some(decoder) => decoder,
+            None => self.shared.decoder()?,
+        };
+        decoder.begin(&path.display().to_string());
+        let skip = std::mem::take(self.positions.skip(id));
+        let file = OpenFile { id, file: split.file, skip, retraction: None, content, content_bytes: 0, compression, decoder };
+        self.current = Some(Current::Text(file));
+        Ok(())
+    }
+
+    /// The rest of a split can't be read: that counts as one bad record, under the table's policy, and ends the split.
+    fn abandon_split(&self, id: SplitId, split: &Split, damage: Damage, row: Option<u64>, out: &mut Vec<SourceEvent>) {
+        self.read_bytes.fetch_add(split.bytes, Ordering::Relaxed);
+        let rejected = Rejected {
+            code: Code::CorruptFile,
+            message: damage.message,
+            origin: split.file.path.display().to_string(),
+            position: row,
+            raw: String::new(),
+        };
+        out.push(SourceEvent::Rows(SourceBatch {
+            split: id,
+            rows: RecordBatch::new_empty(Arc::clone(&self.shared.schema)),
+            weights: Weights::Ones(0),
+            rejected: vec![rejected],
+        }));
+        out.push(SourceEvent::SplitFinished(id));
+    }
+
+    /// Reads the next block; at end of file, delivers the remaining rows.
+    fn read_block(&mut self, mut file: OpenFile, out: &mut Vec<SourceEvent>) -> Result<()> {
+        let n = loop {
+            match file.content.read(&mut self.block) {
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(e) => match read_error(&file.file.path, file.compression, &e) {
+                    Failure::Other(error) => return Err(error),
+                    Failure::Damaged(damage) => {
+                        // Complete records are kept; the one that is cut off isn't.
+                        file.decoder.break_off(Code::CorruptFile, damage.message);
+                        return self.end_file(file, out);
+                    }
+                },
+                Ok(n) => break n,
+            }
+        };
+        if n > 0 {
+            if file.content_bytes == 0 {
+                self.positions.set_head(file.id, Head::of(&self.block[..n]));
+            }
+            file.content_bytes += n as u64;
+            file.decoder.push(&self.block[..n]);
+            self.current = Some(Current::Text(file));
+            return Ok(());
+        }
+        if file.compression == Compression::None && file.content_bytes < file.file.size {
+            let (path, read, size) = (file.file.path.display(), file.content_bytes, file.file.size);
+            let message = format!("file '{path}' was truncated while it was read: expected {size} bytes, got {read}");
+            return Err(Diagnostic::new(Code::CorruptFile, message)
+                .hint("write files under another name and rename them when they are complete"));
+        }
+        file.decoder.end();
+        self.end_file(file, out)
+    }
+
+    fn end_file(&mut self, mut file: OpenFile, out: &mut Vec<SourceEvent>) -> Result<()> {
+        self.shared.deliver(&mut file, out)?;
+        out.extend(file.retraction.take().map(SourceEvent::Rows));
+        out.push(SourceEvent::SplitFinished(file.id));
+        self.spare.push(file.decoder);
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Delivers the decoded rows. A retraction at their end may be the first half of an update, so it waits for the next rows:
+    /// an epoch can end between any two polls.
+    fn deliver(&self, file: &mut OpenFile, out: &mut Vec<SourceEvent>) -> Result<()> {
+        if file.decoder.rows() == 0 && file.decoder.rejections() == 0 {
+            return Ok(());
+        }
+        let decoded = file.skip.apply(file.decoder.finish()?);
+        if decoded.rows.num_rows() == 0 && decoded.rejected.is_empty() {
+            return Ok(());
+        }
+        out.extend(file.retraction.take().map(SourceEvent::Rows));
+        let rows = self.assemble(&decoded.rows, &decoded.lines, &file.file)?;
+        let mut batch = SourceBatch { split: file.id, rows, weights: decoded.weights, rejected: decoded.rejected };
+        if let Weights::Signed(weights) = &batch.weights
+            && weights.last().is_some_and(|weight| *weight < 0)
+        {
+            let last = weights.len() - 1;
+            let (rows, weight) = (batch.rows.slice(last, 1), Weights::Signed(weights.slice(last, 1)));
+            file.retraction = Some(SourceBatch { split: file.id, rows, weights: weight, rejected: Vec::new() });
+            (batch.rows, batch.weights) = (batch.rows.slice(0, last), Weights::Signed(weights.slice(0, last)));
+        }
+        out.push(SourceEvent::Rows(batch));
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! Finds the new files of a watched folder.
+
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::known::{KnownFiles, name_of};
+use super::sharing::Verifier;
+use super::{Shared, Split};
+use crate::builtin::filesystem::failure::unreadable;
+use crate::builtin::filesystem::listing::{FileInfo, stat_file};
+use crate::connect::{CoreInit, Position};
+use crate::error::{Code, Diagnostic, Result};
+use crate::ids::SplitId;
+
+/// A core's state for discovering new files.
+pub(super) struct Watch {
+    /// How often the folder is scanned.
+    interval: Duration,
+    known: KnownFiles,
+    /// The number of the next split that this core finds; it grows by the number of cores, so that ids are unique across cores.
+    next_id: usize,
+    cores: usize,
+    listed_at: Option<Instant>,
+    /// Set if the job has several workers.
+    verifier: Option<Verifier>,
+}
+
+impl Watch {
+    /// Starts after the initial listing, which found `splits`.
+    pub fn new(interval: Duration, init: CoreInit, splits: &[Split], verifier: Option<Verifier>) -> Self {
+        let next_id = splits.len() + usize::from(init.core.0);
+        let mut watch = Self { interval, known: KnownFiles::new(init), next_id, cores: init.cores, listed_at: None, verifier };
+        for split in splits.iter().filter(|split| split.group.is_none_or(|group| group == 0)) {
+            watch.see(&split.file, false);
+        }
+        watch.known.end_scan();
+        watch
+    }
+
+    /// Resumes at a previous run's position. The first scan finds the files that it doesn't know.
+    pub fn resume(interval: Duration, init: CoreInit, position: &Position, verifier: Option<Verifier>) -> Result<Self> {
+        let (known, next_id) = KnownFiles::resume(position, init)?;
+        Ok(Self { interval, known, next_id, cores: init.cores, listed_at: None, verifier })
+    }
+
+    /// The changes of its position since the last call.
+    pub fn drain_changes(&mut self, changed: &mut Vec<(u64, Value)>) {
+        self.known.drain_changes(self.next_id, changed);
+    }
+
+    /// Fails if this worker has a file that the worker responsible for it doesn't see.
+    pub fn verify_sharing(&mut self) -> Result<()> {
+        self.verifier.as_mut().map_or(Ok(()), |verifier| verifier.step(&self.known, Instant::now()))
+    }
+
+    /// Returns whether this core reads the file.
+    fn see(&mut self, file: &FileInfo, is_renamed: bool) -> bool {
+        if let Some(verifier) = &mut self.verifier {
+            verifier.add(&file.path);
+        }
+        self.known.see(file, is_renamed)
+    }
+
+    /// This core's new splits, if a scan is due.
+    pub fn scan(&mut self, shared: &Shared) -> Result<Vec<(SplitId, Split)>> {
+        let is_waiting = self.listed_at.is_some_and(|at| at.elapsed() < self.interval);
+        if is_waiting || self.verifier.as_ref().is_some_and(Verifier::is_full) {
+            return Ok(Vec::new());
+        }
+        self.listed_at = Some(Instant::now());
+        let files = shared.pattern.list_unless(&mut |path| self.known.has(path))?;
+        let earlier = paths_of(shared, &files.iter().filter_map(|file| self.known.name_before(file)).collect())?;
+        let (mut splits, mut freed) = (Vec::new(), HashSet::new());
+        for file in files {
+            let mut old_name = self.known.name_before(&file);
+            // If it still has its old name too, this is a hard link, which counts as another file.
+            if let Some(path) = old_name.and_then(|name| earlier.get(&name))
+                && identity_at(path)? == file.identity
+            {
+                old_name = None;
+            }
+            freed.extend(old_name);
+            freed.remove(&name_of(&file.path));
+            if self.see(&file, old_name.is_some()) {
+                for split in shared.splits_of(file)? {
+                    splits.push((self.take_id(&shared.table)?, split));
+                }
+            }
+        }
+        // A file that takes the name of a renamed one, as in log rotation, is a new file.
+        self.known.forget(&freed);
+        self.known.end_scan();
+        Ok(splits)
+    }
+
+    fn take_id(&mut self, table: &str) -> Result<SplitId> {
+        let id = u32::try_from(self.next_id).map_err(|_| {
+            Diagnostic::new(Code::SourceUnavailable, format!("table '{table}' exceeded the limit of 2^32 splits"))
+        })?;
+        self.next_id += self.cores;
+        Ok(SplitId(id))
+    }
+}
+
+/// The paths of those of `names` that exist.
+fn paths_of(shared: &Shared, names: &HashSet<u64>) -> Result<HashMap<u64, PathBuf>> {
+    let mut paths = HashMap::new();
+    if !names.is_empty() {
+        shared.pattern.list_unless(&mut |path| {
+            let name = name_of(path);
+            if names.contains(&name) {
+                paths.insert(name, path.to_owned());
+            }
+            true
+        })?;
+    }
+    Ok(paths)
+}
+
+fn identity_at(path: &Path) -> Result<Option<u64>> {
+    Ok(stat_file(path).map_err(|error| unreadable(path, &error))?.and_then(|file| file.identity))
+}
