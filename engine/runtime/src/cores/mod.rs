@@ -8,9 +8,12 @@
 //! in between.
 
 pub(crate) mod alignment;
+mod cut;
 pub mod env;
 pub(crate) mod fan_out;
 pub(crate) mod netting;
+mod open;
+mod report;
 pub(crate) mod sink;
 pub(crate) mod source;
 pub(crate) mod state;
@@ -19,36 +22,27 @@ pub(crate) mod undo;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 
 use arrow::array::{Int64Array, RecordBatch, StringArray};
-use tiderace_protocol::Ending;
 
-use self::alignment::Alignment;
-use self::env::{Env, EnvFactory};
+use self::env::Env;
 use self::fan_out::FanOut;
+pub(crate) use self::open::{CorePlan, LoadedCore};
 use self::sink::SinkStage;
-use self::source::{Polled, Reading, Resume, SourceStage, Step};
+use self::source::{Polled, SourceStage, Step};
 use self::state::CoreState;
 use crate::batch::DeltaBatch;
-use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreNote, NodeNote, NodeState, SharedPosition};
-use crate::cluster::Placement;
-use crate::connect::{CoreInit, Rejected};
-use crate::error::{Code, Diagnostic, RefusedRecord, Result};
+use crate::checkpoint::{Catalog, CoreCheckpoints};
+use crate::connect::Rejected;
+use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::inbox::{Inbox, LaneMark};
-use crate::exchange::scatter::VnodeMap;
-use crate::exchange::{Exchange, Links, lane_bytes_max};
-use crate::graph::{Graph, Role};
-use crate::ids::{CoreId, Epoch, NodeId};
+use crate::exchange::{Exchange, lane_bytes_max};
+use crate::ids::{CoreId, Epoch};
 use crate::job::control::{Control, at_node};
-use crate::job::options::JobOptions;
-use crate::job::profile::{Profile, Profiler};
-use crate::job::progress::{CoreProgress, CoreSnapshot, NodeKind, NodeProgress, SilentSource};
-use crate::operators::{
-    OpCx, Operator, Output, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, RowPolicy, Watermark, rejected_schema,
-};
-use crate::state::Tables;
+use crate::job::profile::Profiler;
+use crate::job::progress::{CoreProgress, NodeKind};
+use crate::operators::{OpCx, Operator, Output, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, rejected_schema};
 use crate::time::TickSchedule;
 
 /// Maximum batches and slices per turn, before rings, sources and the clock are checked again.
@@ -134,52 +128,6 @@ enum Stepped {
     Worked,
 }
 
-/// Everything a core needs to start.
-pub(crate) struct CorePlan {
-    /// The dataflow.
-    pub graph: Arc<Graph>,
-    /// How the job runs.
-    pub options: JobOptions,
-    /// Which cores are in this process.
-    pub placement: Placement,
-    /// Which core owns each vnode.
-    pub owners: VnodeMap,
-    /// Creates a core's clock.
-    pub env: EnvFactory,
-    /// Sources that wait for each other (`max_drift`).
-    pub alignment: Arc<Alignment>,
-    /// Shared with the other threads.
-    pub control: Arc<Control>,
-    /// The job's checkpoints.
-    pub checkpoints: Option<Arc<Coordinator>>,
-    /// Collects measurements if profiling is enabled.
-    pub profile: Option<Arc<Profile>>,
-}
-
-/// A core's state, loaded and checked against the plan. Nothing is open yet.
-pub(crate) struct LoadedCore {
-    state: CoreState,
-    checkpoints: Option<CoreCheckpoints>,
-    operators: Vec<Option<Box<dyn Operator>>>,
-    catalog: Catalog,
-    /// In the order of the graph.
-    saved: Option<Vec<NodeState>>,
-}
-
-impl LoadedCore {
-    pub fn load(plan: &CorePlan, id: CoreId) -> Result<Self> {
-        let mut state = CoreState::open(&plan.options, id)?;
-        let (mut checkpoints, mut saved) = (None, None);
-        if let Some(coordinator) = &plan.checkpoints {
-            let (opened, states) = CoreCheckpoints::open(coordinator, &plan.control, id, &mut state.shard)?;
-            (checkpoints, saved) = (Some(opened), states);
-        }
-        let (operators, catalog) = make_operators(&plan.graph, id)?;
-        let saved = saved.map(|saved| catalog.restore(&plan.graph, saved, &mut state.shard)).transpose()?;
-        Ok(Self { state, checkpoints, operators, catalog, saved })
-    }
-}
-
 /// One core of a job.
 pub(crate) struct Core {
     id: CoreId,
@@ -212,121 +160,6 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    /// Opens this core's instance of every node.
-    pub fn open(plan: &CorePlan, loaded: LoadedCore, links: Links) -> Result<Self> {
-        let id = links.core();
-        let (graph, options) = (&plan.graph, &plan.options);
-        let init = CoreInit { core: id, cores: plan.placement.cores() };
-        let LoadedCore { mut state, checkpoints, mut operators, catalog, saved } = loaded;
-        let states = saved.as_deref();
-        let mut nodes = Vec::with_capacity(graph.nodes.len());
-        for (at, node) in graph.nodes.iter().enumerate() {
-            let saved = states.map(|states| &states[at]);
-            let used = state.shard.used_bytes();
-            let opened = match &node.role {
-                Role::Source(spec) => {
-                    let drift = plan.alignment.slot(node, id);
-                    let resume = match (&checkpoints, saved) {
-                        (None, _) => Resume::Never,
-                        (Some(_), None) => Resume::Start,
-                        (Some(_), Some(saved)) => Resume::From(saved),
-                    };
-                    let tick = Duration::from_millis(options.interval_ms);
-                    let reading = Reading { poll_rows: options.poll_rows, tick, resume };
-                    SourceStage::open(node, spec, init, drift, &plan.control, reading).map(Stage::Source)
-                }
-                Role::Operator(factory) => operators[at].take().map_or_else(|| factory(id), Ok).and_then(|mut operator| {
-                    operator.place(&|hash| plan.owners.owner(hash) == id);
-                    if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
-                        operator.restore(&saved.numbers)?;
-                    }
-                    operator.open(&mut state.shard)?;
-                    Ok(Stage::Operator(operator))
-                }),
-                Role::Union => Ok(Stage::Union),
-                Role::Sink(spec) => {
-                    let share = plan.checkpoints.as_ref().and_then(|coordinator| coordinator.share(id, &node.name));
-                    SinkStage::open(node, spec, &node.schema, init, &plan.control, share).map(Stage::Sink)
-                }
-            };
-            let stage = opened.map_err(|failure| at_node(failure, role_name(&node.role), &node.name))?;
-            nodes.push(Node {
-                name: node.name.clone(),
-                stage,
-                accounts: RowAccounts { policy: node.policy, node: node.name.clone(), ..RowAccounts::default() },
-                firing: None,
-                sliced: 0,
-                held: None,
-                waits_since_us: None,
-                done: false,
-                waits_for_time: false,
-                fan_out: FanOut::default(),
-                rows_in: 0,
-                rows_out: 0,
-                bytes_in: 0,
-                state_bytes: state.shard.used_bytes() as i64 - used as i64,
-            });
-        }
-        for at in (0..nodes.len()).rev() {
-            if matches!(&nodes[at].stage, Stage::Operator(operator) if operator.waits_for_time()) || nodes[at].waits_for_time {
-                nodes[at].waits_for_time = true;
-                graph.nodes[at].inputs.iter().for_each(|input| nodes[input.from.0 as usize].waits_for_time = true);
-            }
-        }
-        let (mut exchange, mut inboxes) = Exchange::new(graph, links, plan.owners.clone(), options.exchange_rows)?;
-        // A profile counts the rows and keys of the query itself.
-        for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.profile.is_none()) {
-            if let Stage::Operator(operator) = &node.stage {
-                exchange.combine_for(at, || operator.combiner())?;
-            }
-        }
-        for (inbox, saved) in inboxes.iter_mut().zip(states.unwrap_or_default()) {
-            if let Some(us) = saved.watermark_us {
-                inbox.resume(Watermark(us));
-            }
-        }
-        for (node, bytes) in nodes.iter_mut().zip(state.bytes_by_node(graph.nodes.len())) {
-            node.state_bytes = node.state_bytes.max(bytes);
-        }
-        Ok(Self {
-            id,
-            control: plan.control.clone(),
-            env: (plan.env)(id),
-            nodes,
-            lockstep_groups: graph.lockstep_groups(),
-            inboxes,
-            exchange,
-            state,
-            catalog,
-            profiler: plan.profile.clone().map(|shared| Profiler::new(graph.clone(), shared)),
-            checkpoints,
-            out: Output::default(),
-            current: 0,
-            netted_bytes: 0,
-            turn: 0,
-            edge_bytes_max: options.edge_bytes_max,
-            lane_bytes_max: options.edge_bytes_max,
-            poll_rows: options.poll_rows,
-            progress: CoreProgress::default(),
-            idle_us: 0,
-            started_us: 0,
-            marks_completed: false,
-        })
-    }
-
-    /// The digests of what operators read by themselves, by node name, once all have read it.
-    pub fn input_digests(&self) -> Result<Poll<Vec<(String, u64)>>> {
-        let mut digests = Vec::new();
-        for node in &self.nodes {
-            let Stage::Operator(operator) = &node.stage else { continue };
-            match operator.input_digest().map_err(|failure| at_node(failure, "operator", &node.name))? {
-                Poll::Ready(digest) => digests.extend(digest.map(|digest| (node.name.clone(), digest))),
-                Poll::Pending => return Ok(Poll::Pending),
-            }
-        }
-        Ok(Poll::Ready(digests))
-    }
-
     /// Notes the CPU that this core was pinned to.
     pub fn pinned(&mut self, cpu: usize) {
         self.progress.cpu = Some(cpu);
@@ -407,71 +240,6 @@ impl Core {
                 self.exchange.has_room(at, &self.inboxes, self.lane_bytes_max)
             }
         }
-    }
-
-    /// Cuts when all nodes have completed the epoch of a checkpoint, and continues the capture. Returns whether there is more to
-    /// do.
-    fn advance_checkpoint(&mut self) -> Result<bool> {
-        let Some(mut checkpoints) = self.checkpoints.take() else { return Ok(false) };
-        let has_moved = checkpoints.fix_next_cut();
-        let worked = self.cut_when_due(&mut checkpoints);
-        let more = checkpoints.turn(&mut self.state.shard);
-        self.checkpoints = Some(checkpoints);
-        Ok(worked? | more | has_moved)
-    }
-
-    fn cut_when_due(&mut self, checkpoints: &mut CoreCheckpoints) -> Result<bool> {
-        if checkpoints.has_cut_last() {
-            return Ok(false);
-        }
-        let mut nodes = self.nodes.iter().zip(&self.inboxes);
-        let has_come = nodes.all(|(node, inbox)| {
-            let epoch = match &node.stage {
-                Stage::Source(source) => source.epoch(),
-                Stage::Operator(_) | Stage::Union | Stage::Sink(_) => inbox.epoch(),
-            };
-            node.done || !checkpoints.allows(epoch)
-        });
-        if !has_come {
-            return Ok(false);
-        }
-        if !checkpoints.may_cut() {
-            checkpoints.hold(self.env.now_us());
-            return Ok(false);
-        }
-        let is_last = self.nodes.iter().all(|node| node.done);
-        if is_last && !self.is_done() {
-            return Ok(false);
-        }
-        let has_finished = || {
-            self.nodes.iter().all(|node| match &node.stage {
-                Stage::Source(source) => source.has_finished(),
-                Stage::Operator(_) | Stage::Union | Stage::Sink(_) => true,
-            })
-        };
-        let ending = is_last.then(|| if has_finished() { Ending::Finished } else { Ending::Stopped });
-        let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
-            let (watermark, numbers, position) = match &node.stage {
-                Stage::Source(source) => (source.watermark(), Vec::new(), source.position()),
-                Stage::Operator(operator) => (inbox.watermark(), operator.save(), SharedPosition::default()),
-                Stage::Union | Stage::Sink(_) => (inbox.watermark(), Vec::new(), SharedPosition::default()),
-            };
-            NodeNote { name: node.name.clone(), watermark_us: watermark.0, numbers, position, catalog: self.catalog.entry(at) }
-        });
-        let note = CoreNote { records: self.state.shard.records(), nodes: notes.collect() };
-        let times = self.nodes.iter().zip(&self.inboxes).map(|(node, inbox)| match &node.stage {
-            Stage::Source(source) => source.time_us(),
-            Stage::Operator(_) | Stage::Union | Stage::Sink(_) => inbox.time_us(),
-        });
-        let time_us = times.max().unwrap_or(i64::MIN);
-        let version = checkpoints.version();
-        checkpoints.cut(&mut self.state.shard, note, time_us, ending)?;
-        for node in &mut self.nodes {
-            if let Stage::Sink(sink) = &mut node.stage {
-                sink.prepare(version, is_last).map_err(|failure| at_node(failure, "sink", &node.name))?;
-            }
-        }
-        Ok(true)
     }
 
     /// Whether an epoch is before the next cut.
@@ -665,33 +433,6 @@ impl Core {
         })
     }
 
-    fn memory_exceeded(&mut self) -> Diagnostic {
-        self.count_state();
-        let (used, budget) = (self.used_bytes(), self.state.shard.budget_bytes());
-        let most = self.nodes.iter().max_by_key(|node| node.state_bytes);
-        let (name, bytes) = most.map_or(("?", 0), |node| (node.name.as_str(), node.state_bytes));
-        Diagnostic::new(
-            Code::MemoryExceeded,
-            format!("operator `{name}` holds {bytes} of the {used} bytes of state on core {}, whose limit is {budget} bytes", self.id),
-        )
-        .hint(if self.state.shard.has_device() {
-            "give the job more memory (`--memory`): the key index (about 13 bytes per key), the current batch and its groups are always in memory"
-        } else if self.checkpoints.is_some() {
-            "give the job more memory (`--memory`); it then resumes from its last checkpoint"
-        } else {
-            "give the job more memory (`--memory`) or a directory for what doesn't fit (`--state-dir`), or bound the state by a window or a shorter key"
-        })
-    }
-
-    /// When state is loaded and evicted between calls, the growth during calls says nothing about a node's memory.
-    fn count_state(&mut self) {
-        if self.state.shard.has_device() {
-            let bytes = self.state.bytes_by_node(self.nodes.len());
-            let operators = self.nodes.iter_mut().zip(bytes).filter(|(node, _)| !matches!(node.stage, Stage::Sink(_)));
-            operators.for_each(|(node, bytes)| node.state_bytes = bytes);
-        }
-    }
-
     /// Memory that counts against the budget: state, and the sinks' buffers for the current epoch.
     fn used_bytes(&self) -> usize {
         self.state.shard.used_bytes() + self.netted_bytes
@@ -842,82 +583,6 @@ impl Core {
         }
         self.idle_us += self.env.now_us() - before_us;
     }
-
-    fn fill(&mut self, snapshot: &mut CoreSnapshot) {
-        let elapsed_us = self.env.now_us() - self.started_us;
-        self.progress.idle = micros(self.idle_us);
-        self.progress.busy = micros(elapsed_us - self.idle_us);
-        self.progress.state_bytes = self.state.shard.used_bytes() as u64;
-        self.progress.budget_bytes = self.state.shard.budget_bytes() as u64;
-        self.progress.state_io = self.state.io();
-        snapshot.queue.used_bytes = self.inboxes.iter().map(|inbox| inbox.queued_bytes() as u64).sum();
-        snapshot.queue.budget_bytes = (self.lane_bytes_max * self.exchange.lane_count()) as u64;
-        snapshot.silent.clear();
-        snapshot.idle.clear();
-        snapshot.time_reports.clear();
-        self.count_state();
-        snapshot.core.clone_from(&self.progress);
-        if snapshot.nodes.is_empty() {
-            let names = self.nodes.iter().enumerate();
-            snapshot.nodes =
-                names.map(|(at, node)| NodeProgress::new(NodeId(at as u32), &node.name, node.stage.kind())).collect();
-        }
-        for (at, (node, to)) in self.nodes.iter().zip(&mut snapshot.nodes).enumerate() {
-            let inbox = &self.inboxes[at];
-            (to.rows_in, to.rows_out, to.bytes_in) = (node.rows_in, node.rows_out, node.bytes_in);
-            to.late_rows = node.accounts.late;
-            if to.rejected != node.accounts.rejected {
-                to.rejected.clone_from(&node.accounts.rejected);
-                to.last_rejected.clone_from(&node.accounts.last_rejected);
-            }
-            to.queued_bytes = inbox.queued_bytes() as u64;
-            to.outbound_bytes = self.exchange.outbound_bytes(at);
-            to.state_bytes = u64::try_from(node.state_bytes).unwrap_or(0);
-            let time_us = match &node.stage {
-                Stage::Source(source) => {
-                    (to.splits_opened, to.splits_finished) = source.split_counts();
-                    to.bytes_read = source.bytes_read();
-                    (to.epoch, to.watermark, to.ended) = (Epoch(source.epoch().0 - 1), source.watermark(), source.is_closed());
-                    source.time_us()
-                }
-                Stage::Operator(_) | Stage::Union | Stage::Sink(_) => {
-                    (to.epoch, to.watermark, to.ended) = (Epoch(inbox.epoch().0 - 1), inbox.watermark(), node.done);
-                    inbox.time_us()
-                }
-            };
-            if let Stage::Operator(operator) = &node.stage {
-                to.lookups = operator.lookups();
-            }
-            if let Stage::Sink(sink) = &node.stage {
-                (to.rows_out, to.bytes_out) = sink.written();
-                to.state_bytes = sink.held_bytes() as u64;
-            }
-            let known = to.watermark > crate::operators::Watermark::MIN && to.watermark < crate::operators::Watermark::MAX;
-            to.lag_us = known.then(|| time_us.saturating_sub(to.watermark.0));
-            if let Stage::Source(source) = &node.stage {
-                if let Some((split, us)) = source.silence().filter(|_| node.waits_for_time) {
-                    snapshot.silent.push(SilentSource::new(&node.name, split, self.id, micros(us), source.watermark()));
-                }
-                snapshot.time_reports.push((at, source.time_reports()));
-                snapshot.idle.extend(source.is_idle().then_some(at));
-                // A source with nothing to read has no lag.
-                to.lag_us = to.lag_us.map(|us| if source.is_quiet() { 0 } else { us });
-            }
-        }
-    }
-}
-
-/// A core's instance of each node that is an operator, and the catalog of their tables.
-fn make_operators(graph: &Graph, core: CoreId) -> Result<(Vec<Option<Box<dyn Operator>>>, Catalog)> {
-    let (mut operators, mut tables) = (Vec::new(), Vec::new());
-    for node in &graph.nodes {
-        let named = |failure| at_node(failure, "operator", &node.name);
-        let operator = if let Role::Operator(factory) = &node.role { Some(factory(core).map_err(named)?) } else { None };
-        let declared = operator.as_deref().and_then(Operator::tables).map(Tables::specs).transpose().map_err(named)?;
-        tables.push(declared.unwrap_or_default().to_vec());
-        operators.push(operator);
-    }
-    Ok((operators, Catalog::new(graph, &tables)))
 }
 
 fn micros(us: i64) -> Duration {
@@ -929,23 +594,6 @@ fn stage_name(stage: &Stage) -> &'static str {
         Stage::Source(_) => "source",
         Stage::Operator(_) | Stage::Union => "operator",
         Stage::Sink(_) => "sink",
-    }
-}
-
-fn role_name(role: &Role) -> &'static str {
-    match role {
-        Role::Source(_) => "source",
-        Role::Operator(_) | Role::Union => "operator",
-        Role::Sink(_) => "sink",
-    }
-}
-
-impl Core {
-    /// The row that caused this core to fail, if any.
-    pub fn refused(&mut self) -> Option<RefusedRecord> {
-        let failed =
-            self.nodes.iter_mut().find(|node| node.accounts.policy == RowPolicy::Fail && !node.accounts.dead_letters.is_empty());
-        failed.and_then(|node| node.accounts.dead_letters.pop()).map(RefusedRecord::new)
     }
 }
 

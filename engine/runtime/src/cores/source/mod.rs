@@ -1,42 +1,36 @@
 //! The source stage: polls a reader, on the core itself or on a thread of its own, computes columns, and generates the watermark.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+mod reader_thread;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::compute::{filter_record_batch, max};
 use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
-use rtrb::{Consumer, Producer, RingBuffer};
 use serde_json::Value;
 
+use self::reader_thread::{IDLE_PAUSE, IoMessage, IoReader, IoTaken, PollOptions};
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::checkpoint::{NodeState, SharedPosition};
-use crate::connect::{CoreInit, EventTime, Rejected, Ring, SourceBatch, SourceEvent, SourcePoll, SourceReader};
+use crate::connect::{CoreInit, EventTime, Ring, SourceBatch, SourceEvent, SourcePoll, SourceReader};
 use crate::cores::env::Env;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::inbox::LaneMark;
 use crate::graph::{NodeSpec, SourceSpec};
-use crate::ids::{CoreId, Epoch, SplitId};
-use crate::job::control::{Control, IoThread};
+use crate::ids::{Epoch, SplitId};
+use crate::job::control::Control;
 use crate::operators::chain::{ChainCx, FusedChain, classify_without_values, refused};
 use crate::operators::{EpochMark, Output, PORT_MAIN, RowAccounts, Watermark};
 use crate::time::{DriftSlot, SplitWatermarks, TickSchedule, WatermarkSpec};
-use crate::wake::Wake;
 
 /// Events of this many polls may wait between a reader's thread and its core.
 const POLLS_MAX: usize = 64;
 /// The same limit for a source with aligned splits.
 const POLLS_OF_ALIGNED_MAX: usize = 2;
-/// Messages about held splits that may wait for a reader's thread.
-const HOLDS_MAX: usize = 4;
-/// Bytes of rows that may be queued for the core before the reader waits.
-const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// The first and the longest pause before an idle reader on the core is polled again, µs.
 const RETRY_US: (i64, i64) = (500, 10_000);
-/// The shortest and the longest pause before an idle reader on its own thread is polled again. In between, the pause is a
-/// twentieth of the time since its last rows.
-const IDLE_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 /// A source or split without rows for this long counts as silent, µs of epoch time.
 const SILENT_US: i64 = 5_000_000;
 /// How long a source waits for others of its `max_drift` group before it checks again, µs.
@@ -620,275 +614,5 @@ pub enum Resume<'a> {
 impl PartialEq for Resume<'_> {
     fn eq(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
-    }
-}
-
-/// The result of a poll.
-struct Polls {
-    /// The reader's `bytes_read` before it read these events.
-    read_before: u64,
-    events: Vec<SourceEvent>,
-    reported_times: Vec<(SplitId, EventTime)>,
-    rows: usize,
-    bytes: usize,
-    /// The change of the reader's position.
-    changed: Vec<(u64, Value)>,
-}
-
-enum IoMessage {
-    Events(Polls),
-    End(Ending),
-}
-
-enum IoTaken {
-    Some,
-    Nothing,
-    End(Ending),
-}
-
-#[derive(Debug, Default)]
-struct IoShared {
-    wake: Wake,
-    queued_bytes: AtomicUsize,
-    /// The reader's last poll was empty.
-    idle: AtomicBool,
-    /// The reader's statistics as of its last poll.
-    rows_left_out: AtomicU64,
-    bytes_read: AtomicU64,
-    closed: AtomicBool,
-    /// The number of a split whose name the core needs, plus one; 0: none.
-    nameless: AtomicU64,
-    named: Mutex<Option<(SplitId, Option<String>)>>,
-}
-
-impl IoShared {
-    /// The name of a split, if the reader has reported it; else it is requested. Never waits.
-    fn split_name(&self, split: SplitId) -> Option<String> {
-        match self.named.try_lock().as_deref() {
-            Ok(Some((named, name))) if *named == split => name.clone(),
-            _ => {
-                self.nameless.store(u64::from(split.0) + 1, Ordering::Relaxed);
-                None
-            }
-        }
-    }
-
-    /// Answers a pending request for a split's name.
-    fn report_split_name(&self, reader: &dyn SourceReader) {
-        let asked = self.nameless.swap(0, Ordering::Relaxed);
-        if let Some(split) = asked.checked_sub(1).and_then(|number| u32::try_from(number).ok()).map(SplitId) {
-            *self.named.lock().unwrap_or_else(PoisonError::into_inner) = Some((split, reader.split_name(split)));
-        }
-    }
-}
-
-/// The core's end of the ring from a reader's thread.
-struct IoReader {
-    ring: Consumer<IoMessage>,
-    holds: Producer<Vec<SplitId>>,
-    shared: Arc<IoShared>,
-    was_empty: bool,
-    /// How many reports of event time the core has taken.
-    time_reports: u64,
-}
-
-impl IoReader {
-    fn spawn(
-        node: &NodeSpec,
-        reader: Box<dyn SourceReader>,
-        polls: PollOptions,
-        polls_max: usize,
-        control: &Arc<Control>,
-    ) -> Result<Self> {
-        let (producer, ring) = RingBuffer::new(polls_max);
-        let (holds, reader_holds) = RingBuffer::new(HOLDS_MAX);
-        let shared = Arc::new(IoShared::default());
-        let io = shared.clone();
-        let thread = IoThread { node: node.name.clone(), kind: "source", core: polls.core };
-        let ends = ReaderEnds { ring: producer, holds: reader_holds };
-        control.clone().spawn_io(thread, move |control| read_on(reader, ends, &io, polls, control))?;
-        Ok(Self { ring, holds, shared, was_empty: false, time_reports: 0 })
-    }
-
-    /// Tells the reader which splits are held; `false`: the ring was full, try again.
-    fn hold(&mut self, splits: Vec<SplitId>) -> bool {
-        let is_told = self.holds.push(splits).is_ok();
-        self.shared.wake.notify();
-        is_told
-    }
-
-    fn take(
-        &mut self,
-        step: Option<Step>,
-        rows_max: usize,
-        events: &mut Vec<SourceEvent>,
-        reported_times: &mut Vec<(SplitId, EventTime)>,
-        position: &mut Option<SharedPosition>,
-    ) -> IoTaken {
-        match step {
-            Some(Step::Stop) => return IoTaken::End(Ending::Stopped),
-            Some(Step::Wait) => return IoTaken::Nothing,
-            Some(Step::Take) | None => {}
-        }
-        let (mut rows, mut bytes, mut any) = (0, 0, false);
-        let mut ending = None;
-        while rows < rows_max && ending.is_none() && !(any && step.is_some()) {
-            match self.ring.pop() {
-                Ok(IoMessage::Events(handed)) => {
-                    if handed.rows > 0 {
-                        // Rows have arrived since, so the idle report is stale.
-                        reported_times.retain(|(_, time)| *time != EventTime::Idle);
-                    }
-                    self.time_reports += handed.reported_times.len() as u64;
-                    reported_times.extend(handed.reported_times);
-                    events.extend(handed.events);
-                    rows += handed.rows;
-                    bytes += handed.bytes;
-                    if let Some(position) = position {
-                        position.move_on(handed.changed.into_iter());
-                    }
-                    any = true;
-                }
-                Ok(IoMessage::End(why)) => ending = Some(why),
-                Err(_) => break,
-            }
-        }
-        self.was_empty = !any && ending.is_none();
-        if any {
-            self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.shared.wake.notify();
-        }
-        match ending {
-            Some(why) => IoTaken::End(why),
-            None if any => IoTaken::Some,
-            None => IoTaken::Nothing,
-        }
-    }
-}
-
-impl Drop for IoReader {
-    fn drop(&mut self) {
-        self.shared.closed.store(true, Ordering::Release);
-        self.shared.wake.notify();
-    }
-}
-
-/// How a reader's thread polls.
-#[derive(Clone, Copy)]
-struct PollOptions {
-    core: CoreId,
-    rows: usize,
-    pause_max: Duration,
-    keeps_position: bool,
-    /// A position that moves without rows is handed over at once, as the external system waits for it.
-    follows_checkpoints: bool,
-    /// Exactly the polls that aren't idle become messages.
-    is_in_lockstep: bool,
-}
-
-/// The thread's ends of the rings to and from its core.
-struct ReaderEnds {
-    ring: Producer<IoMessage>,
-    holds: Consumer<Vec<SplitId>>,
-}
-
-/// The loop of a reader's thread: polls while there is capacity, until the input ends or the job is stopped or aborted.
-fn read_on(
-    mut reader: Box<dyn SourceReader>,
-    ReaderEnds { mut ring, mut holds }: ReaderEnds,
-    io: &IoShared,
-    polls: PollOptions,
-    control: &Control,
-) -> Result<()> {
-    let core = polls.core;
-    let (mut changed, mut is_first, mut last_rows) = (Vec::new(), true, Instant::now());
-    io.wake.attach();
-    let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
-    loop {
-        while ring.is_full() || io.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX {
-            if is_over() {
-                return Ok(());
-            }
-            let has_room = || !ring.is_full() && io.queued_bytes.load(Ordering::Relaxed) < QUEUED_BYTES_MAX;
-            io.wake.sleep(Duration::from_millis(100), || has_room() || is_over());
-        }
-        if is_over() {
-            return Ok(());
-        }
-        let mut ending = control.is_stopped().then_some(Ending::Stopped);
-        if ending.is_none() {
-            while let Ok(held) = holds.pop() {
-                reader.hold(&held);
-            }
-            let asked = Instant::now();
-            let (mut events, mut reported_times) = (Vec::new(), Vec::new());
-            let answer = reader.poll(polls.rows, &mut events)?;
-            reader.event_time(&mut reported_times);
-            let was_first = std::mem::take(&mut is_first);
-            if was_first {
-                control.has_opened();
-            }
-            if polls.keeps_position {
-                reader.position(&mut changed);
-            }
-            io.idle.store(answer == SourcePoll::Idle, Ordering::Relaxed);
-            io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
-            io.report_split_name(&*reader);
-            let has_position = polls.follows_checkpoints && (was_first || !changed.is_empty());
-            let is_empty = if polls.is_in_lockstep {
-                answer == SourcePoll::Idle
-            } else {
-                events.is_empty() && reported_times.is_empty() && !has_position
-            };
-            if !is_empty {
-                last_rows = asked;
-                let sizes = events.iter().map(|event| match event {
-                    SourceEvent::Rows(batch) => {
-                        let rejected_bytes: usize = batch.rejected.iter().map(|bad| bad.raw.len() + size_of::<Rejected>()).sum();
-                        (batch.rows.num_rows() + batch.rejected.len(), rows_bytes(&batch.rows) + rejected_bytes)
-                    }
-                    SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => (0, 0),
-                });
-                let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
-                io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-                // A change of position without events goes with the next ones, as nothing was delivered in between.
-                let changed = std::mem::take(&mut changed);
-                let read_before = io.bytes_read.load(Ordering::Relaxed);
-                hand_over(
-                    &mut ring,
-                    IoMessage::Events(Polls { read_before, events, reported_times, rows, bytes, changed }),
-                    io,
-                    control,
-                );
-                control.wake_core(core);
-            }
-            io.bytes_read.store(reader.bytes_read(), Ordering::Release);
-            match answer {
-                SourcePoll::Finished => ending = Some(Ending::Finished),
-                SourcePoll::Idle if is_empty && asked.elapsed() < Duration::from_millis(1) => {
-                    // A reader that returns at once instead of waiting for input.
-                    let pause = (last_rows.elapsed() / 20).clamp(IDLE_PAUSE.0, polls.pause_max);
-                    io.wake.sleep(pause, || is_over() || control.is_stopped() || !holds.is_empty());
-                }
-                SourcePoll::Idle | SourcePoll::More => {}
-            }
-        }
-        if let Some(why) = ending {
-            hand_over(&mut ring, IoMessage::End(why), io, control);
-            control.wake_core(core);
-            return Ok(());
-        }
-    }
-}
-
-/// Pushes an item into the ring, waiting for space; gives up when the job is over.
-fn hand_over(ring: &mut Producer<IoMessage>, mut handed: IoMessage, io: &IoShared, control: &Control) {
-    while let Err(rtrb::PushError::Full(back)) = ring.push(handed) {
-        if control.is_aborted() || io.closed.load(Ordering::Acquire) {
-            return;
-        }
-        handed = back;
-        io.wake
-            .sleep(Duration::from_millis(100), || !ring.is_full() || control.is_aborted() || io.closed.load(Ordering::Acquire));
     }
 }

@@ -1,0 +1,76 @@
+//! A core's cut: its part of a checkpoint, taken when all of its nodes have completed an epoch.
+
+use tiderace_protocol::Ending;
+
+use crate::checkpoint::{CoreCheckpoints, CoreNote, NodeNote, SharedPosition};
+use crate::error::Result;
+use crate::job::control::at_node;
+
+use super::{Core, Stage};
+
+impl Core {
+    /// Cuts when all nodes have completed the epoch of a checkpoint, and continues the capture. Returns whether there is more to
+    /// do.
+    pub(super) fn advance_checkpoint(&mut self) -> Result<bool> {
+        let Some(mut checkpoints) = self.checkpoints.take() else { return Ok(false) };
+        let has_moved = checkpoints.fix_next_cut();
+        let worked = self.cut_when_due(&mut checkpoints);
+        let more = checkpoints.turn(&mut self.state.shard);
+        self.checkpoints = Some(checkpoints);
+        Ok(worked? | more | has_moved)
+    }
+
+    fn cut_when_due(&mut self, checkpoints: &mut CoreCheckpoints) -> Result<bool> {
+        if checkpoints.has_cut_last() {
+            return Ok(false);
+        }
+        let mut nodes = self.nodes.iter().zip(&self.inboxes);
+        let has_come = nodes.all(|(node, inbox)| {
+            let epoch = match &node.stage {
+                Stage::Source(source) => source.epoch(),
+                Stage::Operator(_) | Stage::Union | Stage::Sink(_) => inbox.epoch(),
+            };
+            node.done || !checkpoints.allows(epoch)
+        });
+        if !has_come {
+            return Ok(false);
+        }
+        if !checkpoints.may_cut() {
+            checkpoints.hold(self.env.now_us());
+            return Ok(false);
+        }
+        let is_last = self.nodes.iter().all(|node| node.done);
+        if is_last && !self.is_done() {
+            return Ok(false);
+        }
+        let has_finished = || {
+            self.nodes.iter().all(|node| match &node.stage {
+                Stage::Source(source) => source.has_finished(),
+                Stage::Operator(_) | Stage::Union | Stage::Sink(_) => true,
+            })
+        };
+        let ending = is_last.then(|| if has_finished() { Ending::Finished } else { Ending::Stopped });
+        let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
+            let (watermark, numbers, position) = match &node.stage {
+                Stage::Source(source) => (source.watermark(), Vec::new(), source.position()),
+                Stage::Operator(operator) => (inbox.watermark(), operator.save(), SharedPosition::default()),
+                Stage::Union | Stage::Sink(_) => (inbox.watermark(), Vec::new(), SharedPosition::default()),
+            };
+            NodeNote { name: node.name.clone(), watermark_us: watermark.0, numbers, position, catalog: self.catalog.entry(at) }
+        });
+        let note = CoreNote { records: self.state.shard.records(), nodes: notes.collect() };
+        let times = self.nodes.iter().zip(&self.inboxes).map(|(node, inbox)| match &node.stage {
+            Stage::Source(source) => source.time_us(),
+            Stage::Operator(_) | Stage::Union | Stage::Sink(_) => inbox.time_us(),
+        });
+        let time_us = times.max().unwrap_or(i64::MIN);
+        let version = checkpoints.version();
+        checkpoints.cut(&mut self.state.shard, note, time_us, ending)?;
+        for node in &mut self.nodes {
+            if let Stage::Sink(sink) = &mut node.stage {
+                sink.prepare(version, is_last).map_err(|failure| at_node(failure, "sink", &node.name))?;
+            }
+        }
+        Ok(true)
+    }
+}

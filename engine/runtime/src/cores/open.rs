@@ -1,0 +1,212 @@
+//! Loads a core's state, then opens its nodes.
+
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use super::alignment::Alignment;
+use super::env::EnvFactory;
+use super::fan_out::FanOut;
+use super::sink::SinkStage;
+use super::source::{Reading, Resume, SourceStage};
+use super::state::CoreState;
+use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, NodeState};
+use crate::cluster::Placement;
+use crate::connect::CoreInit;
+use crate::error::Result;
+use crate::exchange::scatter::VnodeMap;
+use crate::exchange::{Exchange, Links};
+use crate::graph::{Graph, Role};
+use crate::ids::CoreId;
+use crate::job::control::{Control, at_node};
+use crate::job::options::JobOptions;
+use crate::job::profile::{Profile, Profiler};
+use crate::job::progress::CoreProgress;
+use crate::operators::{Operator, Output, RowAccounts, Watermark};
+use crate::state::Tables;
+
+use super::{Core, Node, Stage};
+
+/// Everything a core needs to start.
+pub(crate) struct CorePlan {
+    /// The dataflow.
+    pub graph: Arc<Graph>,
+    /// How the job runs.
+    pub options: JobOptions,
+    /// Which cores are in this process.
+    pub placement: Placement,
+    /// Which core owns each vnode.
+    pub owners: VnodeMap,
+    /// Creates a core's clock.
+    pub env: EnvFactory,
+    /// Sources that wait for each other (`max_drift`).
+    pub alignment: Arc<Alignment>,
+    /// Shared with the other threads.
+    pub control: Arc<Control>,
+    /// The job's checkpoints.
+    pub checkpoints: Option<Arc<Coordinator>>,
+    /// Collects measurements if profiling is enabled.
+    pub profile: Option<Arc<Profile>>,
+}
+
+/// A core's state, loaded and checked against the plan. Nothing is open yet.
+pub(crate) struct LoadedCore {
+    state: CoreState,
+    checkpoints: Option<CoreCheckpoints>,
+    operators: Vec<Option<Box<dyn Operator>>>,
+    catalog: Catalog,
+    /// In the order of the graph.
+    saved: Option<Vec<NodeState>>,
+}
+
+impl LoadedCore {
+    pub fn load(plan: &CorePlan, id: CoreId) -> Result<Self> {
+        let mut state = CoreState::open(&plan.options, id)?;
+        let (mut checkpoints, mut saved) = (None, None);
+        if let Some(coordinator) = &plan.checkpoints {
+            let (opened, states) = CoreCheckpoints::open(coordinator, &plan.control, id, &mut state.shard)?;
+            (checkpoints, saved) = (Some(opened), states);
+        }
+        let (operators, catalog) = make_operators(&plan.graph, id)?;
+        let saved = saved.map(|saved| catalog.restore(&plan.graph, saved, &mut state.shard)).transpose()?;
+        Ok(Self { state, checkpoints, operators, catalog, saved })
+    }
+}
+
+impl Core {
+    /// Opens this core's instance of every node.
+    pub fn open(plan: &CorePlan, loaded: LoadedCore, links: Links) -> Result<Self> {
+        let id = links.core();
+        let (graph, options) = (&plan.graph, &plan.options);
+        let init = CoreInit { core: id, cores: plan.placement.cores() };
+        let LoadedCore { mut state, checkpoints, mut operators, catalog, saved } = loaded;
+        let states = saved.as_deref();
+        let mut nodes = Vec::with_capacity(graph.nodes.len());
+        for (at, node) in graph.nodes.iter().enumerate() {
+            let saved = states.map(|states| &states[at]);
+            let used = state.shard.used_bytes();
+            let opened = match &node.role {
+                Role::Source(spec) => {
+                    let drift = plan.alignment.slot(node, id);
+                    let resume = match (&checkpoints, saved) {
+                        (None, _) => Resume::Never,
+                        (Some(_), None) => Resume::Start,
+                        (Some(_), Some(saved)) => Resume::From(saved),
+                    };
+                    let tick = Duration::from_millis(options.interval_ms);
+                    let reading = Reading { poll_rows: options.poll_rows, tick, resume };
+                    SourceStage::open(node, spec, init, drift, &plan.control, reading).map(Stage::Source)
+                }
+                Role::Operator(factory) => operators[at].take().map_or_else(|| factory(id), Ok).and_then(|mut operator| {
+                    operator.place(&|hash| plan.owners.owner(hash) == id);
+                    if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
+                        operator.restore(&saved.numbers)?;
+                    }
+                    operator.open(&mut state.shard)?;
+                    Ok(Stage::Operator(operator))
+                }),
+                Role::Union => Ok(Stage::Union),
+                Role::Sink(spec) => {
+                    let share = plan.checkpoints.as_ref().and_then(|coordinator| coordinator.share(id, &node.name));
+                    SinkStage::open(node, spec, &node.schema, init, &plan.control, share).map(Stage::Sink)
+                }
+            };
+            let stage = opened.map_err(|failure| at_node(failure, role_name(&node.role), &node.name))?;
+            nodes.push(Node {
+                name: node.name.clone(),
+                stage,
+                accounts: RowAccounts { policy: node.policy, node: node.name.clone(), ..RowAccounts::default() },
+                firing: None,
+                sliced: 0,
+                held: None,
+                waits_since_us: None,
+                done: false,
+                waits_for_time: false,
+                fan_out: FanOut::default(),
+                rows_in: 0,
+                rows_out: 0,
+                bytes_in: 0,
+                state_bytes: state.shard.used_bytes() as i64 - used as i64,
+            });
+        }
+        for at in (0..nodes.len()).rev() {
+            if matches!(&nodes[at].stage, Stage::Operator(operator) if operator.waits_for_time()) || nodes[at].waits_for_time {
+                nodes[at].waits_for_time = true;
+                graph.nodes[at].inputs.iter().for_each(|input| nodes[input.from.0 as usize].waits_for_time = true);
+            }
+        }
+        let (mut exchange, mut inboxes) = Exchange::new(graph, links, plan.owners.clone(), options.exchange_rows)?;
+        // A profile counts the rows and keys of the query itself.
+        for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.profile.is_none()) {
+            if let Stage::Operator(operator) = &node.stage {
+                exchange.combine_for(at, || operator.combiner())?;
+            }
+        }
+        for (inbox, saved) in inboxes.iter_mut().zip(states.unwrap_or_default()) {
+            if let Some(us) = saved.watermark_us {
+                inbox.resume(Watermark(us));
+            }
+        }
+        for (node, bytes) in nodes.iter_mut().zip(state.bytes_by_node(graph.nodes.len())) {
+            node.state_bytes = node.state_bytes.max(bytes);
+        }
+        Ok(Self {
+            id,
+            control: plan.control.clone(),
+            env: (plan.env)(id),
+            nodes,
+            lockstep_groups: graph.lockstep_groups(),
+            inboxes,
+            exchange,
+            state,
+            catalog,
+            profiler: plan.profile.clone().map(|shared| Profiler::new(graph.clone(), shared)),
+            checkpoints,
+            out: Output::default(),
+            current: 0,
+            netted_bytes: 0,
+            turn: 0,
+            edge_bytes_max: options.edge_bytes_max,
+            lane_bytes_max: options.edge_bytes_max,
+            poll_rows: options.poll_rows,
+            progress: CoreProgress::default(),
+            idle_us: 0,
+            started_us: 0,
+            marks_completed: false,
+        })
+    }
+
+    /// The digests of what operators read by themselves, by node name, once all have read it.
+    pub fn input_digests(&self) -> Result<Poll<Vec<(String, u64)>>> {
+        let mut digests = Vec::new();
+        for node in &self.nodes {
+            let Stage::Operator(operator) = &node.stage else { continue };
+            match operator.input_digest().map_err(|failure| at_node(failure, "operator", &node.name))? {
+                Poll::Ready(digest) => digests.extend(digest.map(|digest| (node.name.clone(), digest))),
+                Poll::Pending => return Ok(Poll::Pending),
+            }
+        }
+        Ok(Poll::Ready(digests))
+    }
+}
+
+/// A core's instance of each node that is an operator, and the catalog of their tables.
+fn make_operators(graph: &Graph, core: CoreId) -> Result<(Vec<Option<Box<dyn Operator>>>, Catalog)> {
+    let (mut operators, mut tables) = (Vec::new(), Vec::new());
+    for node in &graph.nodes {
+        let named = |failure| at_node(failure, "operator", &node.name);
+        let operator = if let Role::Operator(factory) = &node.role { Some(factory(core).map_err(named)?) } else { None };
+        let declared = operator.as_deref().and_then(Operator::tables).map(Tables::specs).transpose().map_err(named)?;
+        tables.push(declared.unwrap_or_default().to_vec());
+        operators.push(operator);
+    }
+    Ok((operators, Catalog::new(graph, &tables)))
+}
+
+fn role_name(role: &Role) -> &'static str {
+    match role {
+        Role::Source(_) => "source",
+        Role::Operator(_) | Role::Union => "operator",
+        Role::Sink(_) => "sink",
+    }
+}
