@@ -1,7 +1,7 @@
 # Tests of bids-by-channel.yaml. No file of events is needed:
 #   tiderace test examples
 cases:
-  - name: bids are counted by channel, others are no bids
+  - name: bids are counted by channel, and other events are ignored
     given:
       events:
         - {t: 2, auction: 1, bidder: 10, price: 100, channel: Apple, dateTime: 1767268800000}   # 2026-01-01 12:00:00
@@ -13,11 +13,11 @@ cases:
         - {window_start: 2026-01-01 12:00:00, channel: Apple, bids: 2, bidders: 1, highest: 300, mean: 200}
         - {window_start: 2026-01-01 12:00:00, channel: other, bids: 1, bidders: 1, highest: 50, mean: 50}
 
-  - name: a bid that is too late for its window is left out
+  - name: a bid that is too late for its window is dropped
     given:
       events:
         - &bid {t: 2, auction: 1, bidder: 10, price: 100, channel: Apple, dateTime: 1767268800000}
-        - {<<: *bid, dateTime: 1767268809000}   # lifts the watermark to 12:00:05, and closes the first window
+        - {<<: *bid, dateTime: 1767268809000}   # moves the watermark to 12:00:05, and closes the first window
         - {<<: *bid, dateTime: 1767268804000}
     expect:
       result1:

@@ -1,4 +1,4 @@
-# Bids of an auction house, counted by channel in windows of five seconds. The same manifest is what a cluster gets.
+# Bids of an auction house, counted by channel in windows of five seconds. The same manifest can be applied to a cluster.
 #   tiderace run examples/bids-by-channel.yaml -D events=engine/tests/data/golden/events.jsonl.gz
 apiVersion: tiderace.dev/v1alpha1
 kind: StreamingJob
@@ -7,7 +7,7 @@ metadata:
 spec:
   sql:
     inline: |
-      -- One JSON object a line; t = 2 marks a bid, persons and auctions are in the same file.
+      -- One JSON object per line. Bids have t = 2; the same file also has persons and auctions.
       CREATE TABLE events (
         t         INT,
         auction   BIGINT,
@@ -29,7 +29,8 @@ spec:
         FROM events
         WHERE t = 2;
 
-      -- A window's row comes out once the watermark has passed its end: it is final.
-      SELECT window_start, channel, count(*) AS bids, count(DISTINCT bidder) AS bidders, max(price) AS highest, avg(price) AS mean
+      -- A window's final row is emitted once the watermark has passed its end.
+      SELECT window_start, channel, count(*) AS bids, count(DISTINCT bidder) AS bidders, max(price) AS highest,
+             round(avg(CAST(price AS DECIMAL(18, 2))), 2) AS mean
       FROM TUMBLE(bids, ts, INTERVAL '5' SECOND)
       GROUP BY window_start, channel;

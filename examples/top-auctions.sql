@@ -1,4 +1,4 @@
--- A generated auction site that does not end: bids and the best price of each channel, every two seconds. Ctrl-C drains.
+-- Counts the bids and finds the best price of each channel every two seconds, in an endless generated stream. Ctrl-C stops it.
 --   tiderace run examples/top-auctions.sql
 CREATE TABLE site (
   event_type INT,

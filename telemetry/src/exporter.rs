@@ -38,7 +38,11 @@ pub struct EndpointError(String);
 
 impl fmt::Display for EndpointError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "'{}' must be http://HOST:PORT: a collector that is near speaks plain HTTP (OTLP/HTTP, port 4318)", self.0)
+        write!(
+            f,
+            "invalid collector endpoint '{}': expected http://HOST:PORT (OTLP/HTTP, usually port 4318; TLS is not supported)",
+            self.0
+        )
     }
 }
 
@@ -127,17 +131,17 @@ impl Exporter {
         let failure = match tokio::time::timeout(REQUEST_TIME_MAX, post(&self.endpoint, body)).await {
             Ok(Ok(())) => None,
             Ok(Err(why)) => Some(why),
-            Err(_) => Some(format!("no answer within {} s", REQUEST_TIME_MAX.as_secs())),
+            Err(_) => Some(format!("no response within {} s", REQUEST_TIME_MAX.as_secs())),
         };
         if failure.is_some() {
             self.failed += batch.len() as u64;
         }
         batch.clear();
-        self.tell(failure.as_deref());
+        self.log_losses(failure.as_deref());
     }
 
     /// Logs lost spans, rate-limited.
-    fn tell(&mut self, failure: Option<&str>) {
+    fn log_losses(&mut self, failure: Option<&str>) {
         if self.failed == 0 && self.overflowed.load(Ordering::Relaxed) == 0 {
             return;
         }
@@ -173,7 +177,7 @@ async fn post(endpoint: &Endpoint, body: Vec<u8>) -> Result<(), String> {
     };
     match response.map_err(|error| error.to_string())?.status() {
         StatusCode::OK | StatusCode::ACCEPTED | StatusCode::NO_CONTENT => Ok(()),
-        other => Err(format!("it answered {other}")),
+        other => Err(format!("the collector responded with {other}")),
     }
 }
 
@@ -317,7 +321,10 @@ mod tests {
     #[tokio::test]
     async fn a_collector_that_refuses_or_is_away_stops_nobody() {
         let (refusing, _) = collector(StatusCode::SERVICE_UNAVAILABLE).await;
-        let nobody = "http://127.0.0.1:1".parse().unwrap();
+        // A port that is bound but not listening refuses connections, and nobody else can take it.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let nobody = format!("http://{}", closed.local_addr().unwrap()).parse().unwrap();
         for endpoint in [refusing, nobody] {
             let (layer, exporter) = export(endpoint, source(), None);
             tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {

@@ -7,12 +7,13 @@
 //! supported: a collector runs beside the pods, as an agent of the node or of the namespace, and handles external traffic itself.
 //! This crate depends on neither Kubernetes nor the engine.
 //!
-//! [`connections`] limits connections to the ports that answer probes and scrapes.
+//! [`listener`] serves the ports for probes, metrics and APIs, within the limits of [`connections`].
 #![forbid(unsafe_code)]
 
 pub mod connections;
 mod exporter;
 mod layer;
+pub mod listener;
 mod otlp;
 
 pub use exporter::{Endpoint, EndpointError, Exporter};

@@ -109,7 +109,7 @@ fn jobs_killed_under_a_release_go_on() {
                 .status();
             assert!(unpacked.unwrap().success());
             let (rows, notes) = finish(&job, scratch.path());
-            assert!(notes.contains("going on from checkpoint"), "{}: {notes}", job.display());
+            assert!(notes.contains("resuming from checkpoint"), "{}: {notes}", job.display());
             let mut expected = fs::read_to_string(job.join("rows")).unwrap();
             for (change, _) in &known {
                 let (then, now) = change.split_once(" => ").unwrap();

@@ -5,10 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::styling::{AnsiColor, Styles};
-use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use tiderace_crds::{MemorySize, admin};
 use tiderace_engine::error::{Code, Diagnostic};
+
+use super::help;
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -16,26 +19,11 @@ const STYLES: Styles = Styles::styled()
     .literal(AnsiColor::Cyan.on_default().bold())
     .placeholder(AnsiColor::Cyan.on_default());
 
-const EXAMPLES: &str = "\
-Examples:
-  tiderace run job.sql                          run the statements of a file
-  tiderace run job.yaml --cores 2               run a StreamingJob manifest on two cores
-  tiderace query \"SELECT * FROM 'a.csv'\"        ask a file a question
-  tiderace schema events.jsonl.gz               print a CREATE TABLE for a file
-  echo \"SELECT 1 + 1\" | tiderace run -          run what a pipe says
-  tiderace check job.yaml                       plan only: are there errors?
-  tiderace explain job.sql                      what runs, and what is kept as state
-  tiderace test                                 run the tests of the jobs in this folder
-  tiderace connectors filesystem                the options of a connector
-
-Exit codes: 0 done, 1 the job is wrong, 2 the command line is wrong, 3 the job failed while it ran.";
-
-/// Streaming SQL on pinned cores: runs a job from a file, to the end of its input or until Ctrl-C.
+/// Run, test and inspect streaming SQL jobs, and query files.
 #[derive(Debug, Parser)]
-#[command(name = "tiderace", version, after_help = EXAMPLES, styles = STYLES, arg_required_else_help = true, max_term_width = 120)]
-#[command(subcommands = [crate::job::slots::command()])]
-pub struct Cli {
-    /// How errors, progress and the summary are written to stderr
+#[command(name = "tiderace", version, after_help = help::MAIN, styles = STYLES, arg_required_else_help = true, max_term_width = 120)]
+pub(crate) struct Cli {
+    /// Format of errors, progress and the summary on stderr
     #[arg(long, value_enum, default_value_t = LogFormat::Text, global = true, env = "TIDERACE_LOG_FORMAT", hide_env = true)]
     pub log: LogFormat,
 
@@ -47,67 +35,71 @@ pub struct Cli {
 /// How messages are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object a line, for machines
+    /// One JSON object per line
     Json,
 }
 
 /// What to do.
 #[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Run a job: bounded input to its end, unbounded input until Ctrl-C
-    #[command(after_help = RUN_HELP, args = flags_of::<RunFlags>())]
+pub(crate) enum Command {
+    /// Run a job until its input ends or you press Ctrl-C
+    #[command(after_help = help::RUN)]
     Run(RunArgs),
 
-    /// Show the jobs that run on this machine, live: rates, state, and what limits them
-    #[command(after_help = TOP_HELP)]
+    /// Monitor the jobs running on this machine: rates, state size and bottlenecks
+    #[command(after_help = help::TOP)]
     Top(TopArgs),
 
-    /// Ask files a question: the answer comes at once, as a table, CSV, JSON or Parquet
-    #[command(after_help = QUERY_HELP)]
+    /// Query files with SQL and print the result as a table, CSV, JSON or Parquet
+    #[command(after_help = help::QUERY)]
     Query(QueryArgs),
 
-    /// Print the CREATE TABLE that reads a file, to go on with in a job
-    #[command(after_help = SCHEMA_HELP)]
+    /// Infer a CREATE TABLE statement from a file
+    #[command(after_help = help::SCHEMA)]
     Schema(SchemaArgs),
 
-    /// Plan a job without running it, and say all that is wrong with it
-    #[command(after_help = CHECK_HELP)]
+    /// Check a job for errors without running it
+    #[command(after_help = help::CHECK)]
     Check(CheckArgs),
 
-    /// Show what a job would run: nodes, keys, time, state and whether it is bounded
-    #[command(after_help = EXPLAIN_HELP)]
+    /// Show a job's plan: operators, keys, time columns and state bounds
+    #[command(after_help = help::EXPLAIN)]
     Explain(ExplainArgs),
 
-    /// Test jobs: run their SQL over the rows of a test file, and compare what comes out with the rows wanted
-    #[command(after_help = TEST_HELP)]
+    /// Run jobs on test input and compare their output with the expected rows
+    #[command(after_help = help::TEST)]
     Test(TestArgs),
 
-    /// Be a worker's pod: run a job from mounted files, answer the operator, probes and Prometheus
-    #[command(after_help = SERVE_HELP, args = flags_of::<ServeFlags>())]
+    /// Run as a Kubernetes worker, with an admin API, health probes and metrics
+    #[command(after_help = help::SERVE)]
     Serve(ServeArgs),
 
-    /// List the functions that SQL may use
+    /// List the SQL functions
     Functions(ListArgs),
 
-    /// List the connectors, or one with its options
-    #[command(after_help = CONNECTORS_HELP)]
+    /// List the connectors and formats, or show the options of one
+    #[command(after_help = help::CONNECTORS)]
     Connectors(ConnectorArgs),
 
-    /// Show the page of an error code: what it means, an example, what to do
+    /// Explain an error code
     #[command(after_help = "Example:\n  tiderace error TR-1001")]
     Error(ErrorArgs),
 
-    /// Show what the files of a log or a checkpoint say, without changing them
-    #[command(after_help = INSPECT_HELP)]
+    /// Inspect, verify or repair log and checkpoint files
+    #[command(after_help = help::INSPECT)]
     Inspect(InspectArgs),
 
-    /// Print a script that completes commands and options in your shell
-    #[command(after_help = COMPLETIONS_HELP)]
+    /// Generate a shell completion script
+    #[command(after_help = help::COMPLETIONS)]
     Completions(CompletionArgs),
 
-    /// Write the manual pages into a folder, for packages
+    /// Drop the PostgreSQL replication slots of a job that will never run again
+    #[command(after_help = help::DROP_SLOTS)]
+    DropSlots(JobArgs),
+
+    /// Generate the man pages
     #[command(hide = true)]
     Man(ManArgs),
 }
@@ -116,178 +108,65 @@ pub enum Command {
 #[derive(Debug, Args)]
 #[non_exhaustive]
 pub struct TopArgs {
-    /// A job's name or process number; without it, all of your jobs
+    /// Job name or process ID [default: all of your jobs]
     pub job: Option<String>,
 
-    /// Print one page and end, as into a pipe
+    /// Print one snapshot and exit
     #[arg(long)]
     pub once: bool,
 }
 
-const TOP_HELP: &str = "\
-Examples:
-  tiderace top                                  all that `tiderace run` runs for you, until Ctrl-C
-  tiderace top orders --once                    one page of one job
-
-Rates are those of the last second. Jobs in a cluster are shown by `kubectl tiderace top`.";
-
-const RUN_HELP: &str = "\
-Examples:
-  tiderace run job.sql
-  tiderace run job.yaml -D input=/data/bids --cores 4 --memory 8Gi
-  tiderace run job.sql --query 'SELECT * FROM totals ORDER BY n DESC LIMIT 10'
-  tiderace run job.sql --workers 3 --cores 2 --checkpoint-dir checkpoints
-  tiderace run job.sql --log json 2>log.jsonl >rows.txt
-
-Rows of `print` sinks and of a bare SELECT go to stdout, all else to stderr.
-Ctrl-C or SIGTERM stops the sources and drains: every row taken in reaches the sinks before exit 0. A second one aborts at once:
-rows may be missing at the sinks, and the exit code is 128 + the signal's number. When the reader of a pipe goes away (`| head`), a job without other sinks ends.";
-
-const TEST_HELP: &str = "\
-Examples:
-  tiderace test --init orders.yaml              write orders.test.yaml, a first test of the job
-  tiderace test                                 run all *.test.yaml of this folder
-  tiderace test orders.yaml --filter late       the cases of one job with 'late' in their name
-  tiderace test --update                        take the rows that come as the rows wanted
-  tiderace test jobs --junit report.xml         for a pipeline
-
-A test file, JOB.test.yaml, stands beside its job:
-  cases:
-    - name: totals by region
-      given:
-        orders:
-          - {id: 1, region: north, amount: 12.50, at: 2026-01-01 12:00:05}
-      expect:
-        totals:
-          - {region: north, total: 12.50}
-
-Only lookup tables are opened, no other source or sink. docs/guide/testing.md has all keys.
-Exit codes: 0 all cases passed, 1 a case failed or a job or test file is wrong, 2 the command line is wrong or names no case.";
-
-const QUERY_HELP: &str = "\
-Examples:
-  tiderace query \"SELECT channel, count(*) FROM 'events.jsonl.gz' GROUP BY channel\"
-  tiderace query \"SELECT o.*, c.country FROM 'orders.csv' o JOIN 'customers.parquet' c USING (customer_id) ORDER BY o.id LIMIT 10\"
-  tiderace query \"DESCRIBE 'orders.csv'\"
-  tiderace query \"SELECT * FROM 'logs/*.json'\" -o logs.parquet
-  cat orders.csv | tiderace query \"SELECT sum(amount) FROM '-'\"
-
-A file, folder or glob stands in single quotes. Its format and columns are found from it. Joins, ORDER BY and OVER work, and values are
-those of a job. Without an argument, tiderace on a terminal is a shell for such questions.";
-
-const SCHEMA_HELP: &str = "\
-Examples:
-  tiderace schema events.jsonl.gz
-  tiderace schema 'data/dt=*/*.parquet' --name bids > job.sql";
-
-const CHECK_HELP: &str = "\
-Examples:
-  tiderace check job.yaml
-  tiderace check job.sql -D input=/data/bids --log json
-  tiderace check job.yaml --format json | jq .errors";
-
-const SERVE_HELP: &str = "\
-Examples:
-  tiderace serve                                the process of a pod: everything is where the operator mounts it
-  tiderace serve --planner                      plan only: answers /v1/plan:check and runs no job
-  tiderace serve --job-directory job --tls-directory tls --work-directory work --secrets-directory secrets
-  tiderace serve --workers 3 --ordinal 0 --peers 'orders-{ordinal}.orders:8444'
-
-SIGTERM stops the sources and drains inside --drain-seconds, then exit 0. A job that ends by itself leaves the process up, so that its
-end can be read. A job that fails leaves its cause in the termination log: exit 3.";
-
-const EXPLAIN_HELP: &str = "\
-Examples:
-  tiderace explain job.sql
-  tiderace explain job.yaml --format json | jq .
-  tiderace explain job.sql --format html > plan.html && xdg-open plan.html";
-
-const CONNECTORS_HELP: &str = "\
-Examples:
-  tiderace connectors
-  tiderace connectors filesystem";
-
-const INSPECT_HELP: &str = "\
-Examples:
-  tiderace inspect wal /data/wal --verify
-  tiderace inspect log /data/audit --entries 20
-  tiderace inspect checkpoint /data/core-0 --verify --json | jq .
-  tiderace inspect shard /data/core-0/manifest-00000000000000000007
-  tiderace inspect pages /data/core-0 --verify
-  tiderace inspect wal /data/wal --repair truncate     changes files, keeps copies
-  tiderace inspect pages /data/core-0 --repair set-aside
-
-Looking needs no lock, and may be done while a job runs; repairing is refused then. Exit code 3: --verify found damage.";
-
-const COMPLETIONS_HELP: &str = "\
-Examples:
-  tiderace completions bash > /etc/bash_completion.d/tiderace
-  tiderace completions zsh > ~/.zfunc/_tiderace
-  tiderace completions fish > ~/.config/fish/completions/tiderace.fish";
-
 /// Which job, and what its text refers to.
 #[derive(Args, Clone, Debug)]
 pub struct JobArgs {
-    /// A StreamingJob manifest (.yaml, .yml), SQL statements (.sql), a folder with job.yaml and job.sql, or '-' for stdin
+    /// A StreamingJob manifest (.yaml, .yml), a SQL file (.sql), a directory with job.yaml and job.sql, or '-' for stdin
     pub job: PathBuf,
 
     /// Set the value of ${NAME} in the SQL (may be repeated)
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", value_parser = variable)]
     pub variables: Vec<(String, String)>,
 
-    /// Set a configuration key, as SET does in SQL and `config` in a manifest; wins over the manifest (may be repeated)
+    /// Set a configuration key, like SET in SQL; overrides the manifest (may be repeated)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     pub settings: Vec<(String, String)>,
 
-    /// A folder with one file for each SECRET 'name' in the SQL
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory with one file for each SECRET 'name' in the SQL
+    #[arg(long, value_name = "DIR")]
     pub secrets: Option<PathBuf>,
 
-    /// Cores to run on, each with a thread [default: the manifest's, else all that affinity and cgroup allow]
+    /// Number of cores to use [default: from the manifest, or all available cores]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub cores: Option<u16>,
 }
 
 /// Arguments of `run`.
 #[derive(Args, Clone, Debug)]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     /// Which job.
     #[command(flatten)]
     pub job: JobArgs,
 
-    /// Bound on the state in memory: 8Gi, 512Mi [default: the manifest's, else half of what the machine or cgroup has]
+    /// Memory limit for state, such as 8Gi or 512Mi [default: from the manifest, or half of the available memory]
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub memory: Option<MemorySize>,
 
-    /// Where state goes that doesn't fit in memory: scratch, emptied at the start and the end [default: such a job fails]
-    #[arg(long, value_name = "DIR")]
+    /// Spill state that exceeds the memory limit to DIR, which is emptied on start and exit [default: fail instead]
+    #[arg(long, value_name = "DIR", value_parser = local_directory())]
     pub state_dir: Option<PathBuf>,
 
-    /// Where checkpoints go: started again with it, after whatever end, the job goes on from the last one [default: it begins anew]
-    #[arg(long, value_name = "DIR")]
+    /// Write checkpoints to DIR, and resume from the latest one there [default: no checkpoints]
+    #[arg(long, value_name = "DIR", value_parser = local_directory())]
     pub checkpoint_dir: Option<PathBuf>,
 
-    /// When the input has ended, print what this SELECT over materialized views says (may be repeated)
+    /// Query the job's materialized views after the input ends (may be repeated)
     #[arg(long, value_name = "SELECT")]
     pub query: Vec<String>,
 
-    /// Print each change of a bare SELECT as it comes, and not the final rows as a table when the input has ended
+    /// Print each change of a bare SELECT as it happens, instead of a final table
     #[arg(long)]
     pub changes: bool,
-}
 
-/// The arguments of `T`, to be added to a command whose own struct is public and so cannot gain fields.
-fn flags_of<T: Args>() -> Vec<Arg> {
-    /// They come after the command's own in its help.
-    const DISPLAY_ORDER: usize = 100;
-    let command = T::augment_args(clap::Command::new("flags"));
-    command.get_arguments().zip(DISPLAY_ORDER..).map(|(flag, order)| flag.clone().display_order(order)).collect()
-}
-
-/// More arguments of `run`.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct RunFlags {
-    /// Run on N worker processes, as on Kubernetes; --cores and --memory then apply to each [default: in this process]
+    /// Run on N worker processes, as on Kubernetes; --cores and --memory apply to each [default: run in this process]
     #[arg(long, value_name = "N", value_parser = worker_count())]
     pub workers: Option<u16>,
 
@@ -298,44 +177,9 @@ pub(crate) struct RunFlags {
 /// Whether cores are pinned to CPUs.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Pinning {
-    /// Never pin cores to CPUs [default: pin them if the process may use exactly as many CPUs as it has cores]
+    /// Do not pin cores to CPUs [default: pin them if the number of cores equals the number of available CPUs]
     #[arg(long, env = "TIDERACE_NO_PIN", hide_env = true, value_parser = clap::builder::FalseyValueParser::new())]
     pub no_pin: bool,
-}
-
-/// More arguments of `serve`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct ServeFlags {
-    /// How many workers run the job
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = worker_count())]
-    pub workers: u16,
-
-    /// The addresses of all workers: HOST:PORT with {ordinal} in it, or a list separated by commas
-    #[arg(long, value_name = "ADDRESSES")]
-    pub peers: Option<String>,
-
-    /// Which worker this is, from 0 [default: the number at the end of --pod-name]
-    #[arg(long, value_name = "N")]
-    pub ordinal: Option<u16>,
-
-    /// The name of the pod
-    #[arg(long, value_name = "NAME", env = admin::POD_NAME_VARIABLE, hide_env = true)]
-    pub pod_name: Option<String>,
-
-    /// The address of the pod. It is sent to the other workers, so that they need not wait for DNS
-    #[arg(long, value_name = "ADDRESS", env = admin::POD_IP_VARIABLE, hide_env = true)]
-    pub pod_ip: Option<IpAddr>,
-
-    /// The port for Raft and rows between workers, mTLS [default: that of this worker's address in --peers]
-    #[arg(long, value_name = "PORT")]
-    pub peer_port: Option<u16>,
-
-    /// How long another worker may be silent before the run is aborted
-    #[arg(long, value_name = "TIME", default_value = "5 s", env = LINK_TIMEOUT_VARIABLE, hide_env = true, value_parser = duration)]
-    pub link_timeout: Duration,
-
-    #[command(flatten)]
-    pub pinning: Pinning,
 }
 
 const LINK_TIMEOUT_VARIABLE: &str = "TIDERACE_LINK_TIMEOUT";
@@ -347,30 +191,30 @@ fn worker_count() -> clap::builder::RangedI64ValueParser<u16> {
 /// Arguments of `query`.
 #[derive(Args, Clone, Debug)]
 pub struct QueryArgs {
-    /// The statements, separated by `;`, or '-' to read them from stdin
+    /// SQL statements separated by `;`, or '-' to read them from stdin
     pub sql: String,
 
-    /// The form of the answer [default: by the name of -o's file, else a table]
+    /// Output format [default: inferred from the --output file name, or table]
     #[arg(long, value_enum)]
     pub format: Option<AnswerFormat>,
 
-    /// Write the answer to a file; it is there when it is whole
+    /// Write the result to FILE, atomically
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
 
-    /// Replace the file of -o if there is one
+    /// Overwrite the output file if it exists
     #[arg(long, requires = "output")]
     pub overwrite: bool,
 
-    /// How many rows a table shows, or 'all' [default: 100 on a terminal, else all]
+    /// Maximum number of rows in a table, or 'all' [default: 100 on a terminal, otherwise all]
     #[arg(long, value_name = "N", value_parser = rows_shown)]
     pub rows: Option<RowsShown>,
 
-    /// Set a configuration key, as SET does in SQL: table.local-time-zone=Europe/Berlin, on_error=skip (may be repeated)
+    /// Set a configuration key, such as table.local-time-zone=Europe/Berlin or on_error=skip (may be repeated)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     pub settings: Vec<(String, String)>,
 
-    /// Bound on memory: beyond it sorts and groups go on on disk, joins are refused [default: half of what the machine or cgroup has]
+    /// Memory limit; larger sorts and aggregations spill to disk, and larger joins fail [default: half of the available memory]
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub memory: Option<MemorySize>,
 }
@@ -393,16 +237,16 @@ pub(crate) fn format_extension(path: &std::path::Path) -> Option<String> {
     Some(name.strip_suffix(".gz").unwrap_or(&name).rsplit_once('.')?.1.to_owned())
 }
 
-/// The form of an answer.
+/// The output format of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AnswerFormat {
-    /// Aligned, for people
+    /// Aligned table
     Table,
-    /// An object a line
+    /// One JSON object per line
     Json,
-    /// With a header; NULL is nothing, the empty text is ""
+    /// CSV with a header; NULL is an empty field, and an empty string is ""
     Csv,
-    /// For programs
+    /// Apache Parquet
     Parquet,
 }
 
@@ -416,7 +260,7 @@ impl AnswerFormat {
             Some("parquet") => Self::Parquet,
             Some("txt") => Self::Table,
             _ => {
-                let message = format!("the name '{}' doesn't say in which form the answer is written", path.display());
+                let message = format!("cannot infer the output format from the file name '{}'", path.display());
                 return Err(Diagnostic::new(Code::InvalidConfig, message).hint("add --format csv, json, parquet or table"));
             }
         })
@@ -438,14 +282,14 @@ pub enum RowsShown {
 /// Arguments of `schema`.
 #[derive(Args, Clone, Debug)]
 pub struct SchemaArgs {
-    /// A file, a folder, a glob, or '-' for stdin
+    /// A file, a directory, a glob pattern, or '-' for stdin
     pub file: String,
 
-    /// What the table is called [default: as the file]
+    /// Name of the table [default: derived from the file name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
-    /// Look at all of each file, not at its start alone
+    /// Scan whole files instead of sampling their first rows
     #[arg(long)]
     pub all: bool,
 }
@@ -457,180 +301,211 @@ pub struct CheckArgs {
     #[command(flatten)]
     pub job: JobArgs,
 
-    /// The form of the answer: text on stderr, or on stdout what the admin API's plan:check answers
+    /// Output format: text on stderr, or the response of the admin API's plan:check on stdout
     #[arg(long, value_enum, default_value_t = CheckFormat::Text)]
     pub format: CheckFormat,
 
-    /// With --format json: also write the answer here, cut to the 4 KiB that a container may leave behind
+    /// With --format json, also write the result to FILE, truncated to the 4 KiB of a container's termination message
     #[arg(long, value_name = "FILE")]
     pub termination_log: Option<PathBuf>,
 }
 
-/// The form of a check's answer.
+/// The output format of `check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum CheckFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// For machines
+    /// JSON
     Json,
 }
 
 /// Arguments of `test`.
 #[derive(Args, Clone, Debug)]
 pub struct TestArgs {
-    /// Test files (JOB.test.yaml), jobs with one beside them, or folders [default: the current folder]
+    /// Test files (JOB.test.yaml), jobs that have one, or directories [default: the current directory]
     pub paths: Vec<PathBuf>,
 
-    /// Run only the cases whose name has this in it
+    /// Run only the cases whose name contains NAME
     #[arg(long, value_name = "NAME")]
     pub filter: Option<String>,
 
-    /// Set the value of ${NAME} in the SQL; wins over the test file's `variables` (may be repeated)
+    /// Set the value of ${NAME} in the SQL; overrides the test file's `variables` (may be repeated)
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", value_parser = variable)]
     pub variables: Vec<(String, String)>,
 
-    /// Set a configuration key; wins over the manifest (may be repeated)
+    /// Set a configuration key; overrides the manifest (may be repeated)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     pub settings: Vec<(String, String)>,
 
-    /// On how many cores each case runs, as threads: what comes out is the same
+    /// Number of cores (threads) for each case; the output does not depend on it
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub cores: u16,
 
-    /// How long a case may run
+    /// Time limit for each case
     #[arg(long, value_name = "TIME", default_value = "60 s", value_parser = duration)]
     pub timeout: Duration,
 
-    /// Also write the outcome as JUnit's XML
+    /// Also write a JUnit XML report to FILE
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
 
-    /// Write the rows that come into the test files, in place of rows wanted that differ
+    /// Replace the expected rows in the test files with the actual rows
     #[arg(long)]
     pub update: bool,
 
-    /// Write a first test file beside each job given
+    /// Create a test file next to each given job
     #[arg(long, conflicts_with_all = ["filter", "junit", "update"], requires = "paths")]
     pub init: bool,
 }
 
 /// Arguments of `serve`.
 #[derive(Args, Clone, Debug)]
-pub struct ServeArgs {
-    /// Plan only: answer /v1/plan:check, and run no job
+pub(crate) struct ServeArgs {
+    /// Only serve /v1/plan:check; do not run a job
     #[arg(long)]
     pub planner: bool,
 
-    /// The folder with job.yaml, and job.sql where the manifest takes the statements from a ConfigMap
-    #[arg(long, value_name = "FOLDER", default_value = admin::JOB_DIRECTORY, env = "TIDERACE_JOB_DIRECTORY", hide_env = true)]
+    /// Directory with job.yaml, and job.sql if the manifest refers to a ConfigMap
+    #[arg(long, value_name = "DIR", default_value = admin::JOB_DIRECTORY, env = "TIDERACE_JOB_DIRECTORY", hide_env = true)]
     pub job_directory: PathBuf,
 
-    /// The folder with ca.crt, tls.crt and tls.key; read anew when they change
-    #[arg(long, value_name = "FOLDER", default_value = admin::TLS_DIRECTORY, env = "TIDERACE_TLS_DIRECTORY", hide_env = true)]
+    /// Directory with ca.crt, tls.crt and tls.key, which are reloaded when they change
+    #[arg(long, value_name = "DIR", default_value = admin::TLS_DIRECTORY, env = "TIDERACE_TLS_DIRECTORY", hide_env = true)]
     pub tls_directory: PathBuf,
 
-    /// The folder with one file for each SECRET 'name' in the SQL; there need be none
-    #[arg(long, value_name = "FOLDER", default_value = admin::SECRETS_DIRECTORY, env = "TIDERACE_SECRETS_DIRECTORY", hide_env = true)]
+    /// Directory with one file for each SECRET 'name' in the SQL; it need not exist
+    #[arg(long, value_name = "DIR", default_value = admin::SECRETS_DIRECTORY, env = "TIDERACE_SECRETS_DIRECTORY", hide_env = true)]
     pub secrets_directory: PathBuf,
 
-    /// The folder for what outlives the process; it has one user
-    #[arg(long, value_name = "FOLDER", default_value = admin::WORK_DIRECTORY, env = "TIDERACE_WORK_DIRECTORY", hide_env = true)]
+    /// Directory for persistent data; only one process can use it at a time
+    #[arg(long, value_name = "DIR", default_value = admin::WORK_DIRECTORY, env = "TIDERACE_WORK_DIRECTORY", hide_env = true)]
     pub work_directory: PathBuf,
 
-    /// The address to listen on [default: all, IPv6 and IPv4]
+    /// Address to listen on [default: all IPv6 and IPv4 addresses]
     #[arg(long, value_name = "ADDRESS", env = "TIDERACE_LISTEN_ADDRESS", hide_env = true)]
     pub listen_address: Option<IpAddr>,
 
-    /// The port of the admin API, mTLS; 0 takes any
+    /// Port of the admin API (mTLS); 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = admin::ADMIN_PORT, env = "TIDERACE_ADMIN_PORT", hide_env = true)]
     pub admin_port: u16,
 
-    /// The port of /livez, /readyz, /startupz and /metrics, plain HTTP; 0 takes any
+    /// Port of /livez, /readyz, /startupz and /metrics (plain HTTP); 0 picks a free port
     #[arg(long, value_name = "PORT", default_value_t = admin::HEALTH_PORT, env = "TIDERACE_HEALTH_PORT", hide_env = true)]
     pub health_port: u16,
 
-    /// The number of this start of the job; calls that mean another are refused
+    /// Deploy epoch of the job; requests for another epoch are rejected
     #[arg(long, value_name = "N", default_value_t = 0, env = admin::EPOCH_VARIABLE, hide_env = true)]
     pub deploy_epoch: u64,
 
-    /// The uid of the job: what an earlier job of its name left in the working directory is not taken for its own
+    /// UID of the job, which distinguishes it from an earlier job of the same name in the working directory
     #[arg(long, value_name = "UID", env = admin::JOB_UID_VARIABLE, hide_env = true)]
     pub job_uid: Option<String>,
 
-    /// How long SIGTERM may drain before the rest is given up; shorter than the pod's grace period
+    /// Drain timeout after SIGTERM; should be shorter than the pod's grace period
     #[arg(long, value_name = "SECONDS", default_value_t = 25, env = "TIDERACE_DRAIN_SECONDS", hide_env = true, value_parser = clap::value_parser!(u64).range(1..=86400))]
     pub drain_seconds: u64,
 
-    /// Where the cause of a failure is left for the kubelet
+    /// File to which the cause of a failure is written, for the kubelet
     #[arg(long, value_name = "FILE", default_value = "/dev/termination-log", env = "TIDERACE_TERMINATION_LOG", hide_env = true)]
     pub termination_log: PathBuf,
 
-    /// Which messages are logged: error, warn, info, debug, or tracing's directives
+    /// Log level (error, warn, info, debug), or directives such as info,tiderace_engine=debug
     #[arg(long, value_name = "FILTER", default_value = "info", env = "TIDERACE_LOG", hide_env = true)]
     pub log_filter: String,
 
-    /// A collector that gets the spans, OTLP over HTTP: http://HOST:PORT
+    /// Send traces to the OTLP/HTTP collector at http://HOST:PORT
     #[arg(long, value_name = "URL", env = admin::OTLP_VARIABLE, hide_env = true)]
     pub otlp_endpoint: Option<tiderace_telemetry::Endpoint>,
 
-    /// What the spans' resource is called besides
+    /// Additional resource attributes for traces
     #[arg(long, value_name = "KEY=VALUE,…", default_value = "", env = admin::OTLP_ATTRIBUTES_VARIABLE, hide_env = true, hide_default_value = true)]
     pub otlp_attributes: String,
+
+    /// Number of workers of the job
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = worker_count())]
+    pub workers: u16,
+
+    /// Addresses of all workers: a HOST:PORT pattern containing {ordinal}, or a comma-separated list
+    #[arg(long, value_name = "ADDRESSES")]
+    pub peers: Option<String>,
+
+    /// Index of this worker, starting at 0 [default: the number at the end of --pod-name]
+    #[arg(long, value_name = "N")]
+    pub ordinal: Option<u16>,
+
+    /// Name of the pod
+    #[arg(long, value_name = "NAME", env = admin::POD_NAME_VARIABLE, hide_env = true)]
+    pub pod_name: Option<String>,
+
+    /// IP address of the pod, advertised to the other workers so that they need not wait for DNS
+    #[arg(long, value_name = "ADDRESS", env = admin::POD_IP_VARIABLE, hide_env = true)]
+    pub pod_ip: Option<IpAddr>,
+
+    /// Port for traffic between workers (mTLS) [default: this worker's port in --peers]
+    #[arg(long, value_name = "PORT")]
+    pub peer_port: Option<u16>,
+
+    /// Abort the current run when another worker is silent for this long
+    #[arg(long, value_name = "TIME", default_value = "5 s", env = LINK_TIMEOUT_VARIABLE, hide_env = true, value_parser = duration)]
+    pub link_timeout: Duration,
+
+    #[command(flatten)]
+    pub pinning: Pinning,
 }
 
 /// Arguments of `explain`.
 #[derive(Args, Clone, Debug)]
-pub struct ExplainArgs {
+pub(crate) struct ExplainArgs {
     /// Which job.
     #[command(flatten)]
     pub job: JobArgs,
 
-    /// The form of the plan
+    /// Output format
     #[arg(long, value_enum, default_value_t = PlanFormat::Text)]
     pub format: PlanFormat,
 }
 
-/// The form of a plan.
+/// The output format of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum PlanFormat {
-    /// A tree for people
+    /// Human-readable tree
     Text,
-    /// For machines
+    /// JSON
     Json,
-    /// For Graphviz
+    /// Graphviz source
     Dot,
-    /// A picture
+    /// SVG diagram
     Svg,
-    /// A page with the picture and all that is known of each node
+    /// HTML page with the diagram and the details of each node
     Html,
 }
 
 /// Arguments of `functions`.
 #[derive(Args, Clone, Debug)]
 pub struct ListArgs {
-    /// The form of the list
+    /// Output format
     #[arg(long, value_enum, default_value_t = ListFormat::Text)]
     pub format: ListFormat,
 }
 
-/// The form of a list.
+/// The output format of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ListFormat {
-    /// An aligned table
+    /// Aligned table
     Text,
-    /// For machines
+    /// JSON
     Json,
-    /// For the reference
+    /// Markdown
     Markdown,
 }
 
 /// Arguments of `connectors`.
 #[derive(Args, Clone, Debug)]
 pub struct ConnectorArgs {
-    /// The connector or format to show in full
+    /// Connector or format whose options to show
     pub name: Option<String>,
 
-    /// The form of the list.
+    /// The output format.
     #[command(flatten)]
     pub list: ListArgs,
 }
@@ -638,37 +513,37 @@ pub struct ConnectorArgs {
 /// Arguments of `error`.
 #[derive(Args, Clone, Debug)]
 pub struct ErrorArgs {
-    /// The code: TR-1001, or 1001
+    /// Error code, such as TR-1001 or 1001
     pub code: String,
 }
 
 /// Arguments of `inspect`.
 #[derive(Args, Clone, Debug)]
 pub struct InspectArgs {
-    /// What is there
+    /// What to inspect
     #[arg(value_enum)]
     pub kind: InspectKind,
 
-    /// Its directory, or one of its files
+    /// The directory, or one of its files
     pub path: PathBuf,
 
-    /// Write JSON
+    /// Print JSON
     #[arg(long)]
     pub json: bool,
 
-    /// Read all data and compare it with its checksums; damage is a failure
+    /// Verify the checksums of all data, and fail if any is damaged
     #[arg(long)]
     pub verify: bool,
 
-    /// Show so many entries of a log, from its beginning
+    /// Show the first N entries of a log
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub entries: usize,
 
-    /// The version of the checkpoint [default: the newest]
+    /// Checkpoint version [default: the latest]
     #[arg(long, value_name = "VERSION")]
     pub version: Option<u64>,
 
-    /// Make a damaged log, or a directory of checkpoints, one that opens: CHANGES FILES, keeps copies of them, and says what is lost
+    /// Repair a damaged log or checkpoint directory. MODIFIES FILES, keeps backups, and reports what was lost
     #[arg(long, value_enum, value_name = "POLICY")]
     pub repair: Option<RepairKind>,
 }
@@ -680,30 +555,30 @@ pub enum InspectKind {
     Wal,
     /// A log
     Log,
-    /// The tables of one checkpoint, by reading its data
+    /// The tables of one checkpoint (reads all of its data)
     Shard,
     /// All checkpoints of a directory
     Checkpoint,
     /// One checkpoint's manifest
     Manifest,
-    /// Checkpoints that a shard's own pages make up, and their segments
+    /// A shard's page-based checkpoints and their segments
     Pages,
     /// A checkpoint of a key-value store, with its sessions
     Kv,
-    /// What went wrong in a job, from its worker's working directory
+    /// The error history in a worker's working directory
     Exceptions,
-    /// How files of a directory are reached: io_uring or threads, found out by writing one there
+    /// The I/O backend of a directory, io_uring or threads (writes a temporary file)
     Device,
 }
 
 /// What a repair keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RepairKind {
-    /// All before the first damage
+    /// Keep everything before the first damaged record
     Truncate,
-    /// All that is whole, around the damage
+    /// Keep all intact records and skip the damaged ones
     Skip,
-    /// Of checkpoints: the newest that is whole; damaged ones above it get other names
+    /// For checkpoints: fall back to the latest intact one, and rename newer damaged ones
     SetAside,
 }
 
@@ -718,12 +593,24 @@ pub struct CompletionArgs {
 /// Arguments of `man`.
 #[derive(Args, Clone, Debug)]
 pub struct ManArgs {
-    /// The folder; it is made if need be
+    /// Output directory, created if it does not exist
     pub folder: PathBuf,
 }
 
+/// Rejects URLs such as `s3://bucket` or `file:/data`, which would otherwise become a directory named `s3:` or `file:`.
+fn local_directory() -> impl TypedValueParser<Value = PathBuf> {
+    let is_scheme = |text: &str| {
+        text.starts_with(|c: char| c.is_ascii_alphabetic())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+    };
+    PathBufValueParser::new().try_map(move |path| {
+        let is_url = path.to_string_lossy().trim_start().split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme));
+        if is_url { Err("expected the path of a local directory, not a URL") } else { Ok(path) }
+    })
+}
+
 fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("there must be a '=' between name and value")?;
+    let (key, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if key.trim().is_empty() {
         return Err("the name before '=' is empty".to_owned());
     }
@@ -733,13 +620,13 @@ fn pair(text: &str) -> Result<(String, String), String> {
 fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = pair(text)?;
     let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    if is_word { Ok((name, value)) } else { Err(format!("'{name}' is not a name: use letters, digits, '_', '-' and '.'")) }
+    if is_word { Ok((name, value)) } else { Err(format!("invalid name '{name}': use letters, digits, '_', '-' and '.'")) }
 }
 
 fn rows_shown(text: &str) -> Result<RowsShown, String> {
     match text {
         "all" => Ok(RowsShown::All),
-        _ => text.parse().map(RowsShown::First).map_err(|_| "must be a number, or 'all'".to_owned()),
+        _ => text.parse().map(RowsShown::First).map_err(|_| "expected a number or 'all'".to_owned()),
     }
 }
 
@@ -749,13 +636,12 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 fn duration(text: &str) -> Result<Duration, String> {
     let duration = tiderace_engine::connect::parse_duration(text).filter(|duration| !duration.is_zero());
-    duration.ok_or_else(|| "must be a duration such as '10 s' or '500ms'".to_owned())
+    duration.ok_or_else(|| "expected a duration such as '10 s' or '500ms'".to_owned())
 }
 
-fn memory(text: &str) -> Result<MemorySize, String> {
+pub(crate) fn memory(text: &str) -> Result<MemorySize, String> {
     // `GiB` is `Gi` to Kubernetes; people write both.
-    MemorySize::parse(text.strip_suffix('B').unwrap_or(text))
-        .ok_or_else(|| "must be an amount of memory such as 8Gi or 512Mi".to_owned())
+    MemorySize::parse(text.strip_suffix('B').unwrap_or(text)).ok_or_else(|| "expected a size such as 8Gi or 512Mi".to_owned())
 }
 
 #[cfg(test)]

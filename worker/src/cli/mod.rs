@@ -1,23 +1,27 @@
 //! The entry point: parses the arguments, dispatches the command and writes its output.
 
-pub mod args;
+pub(crate) mod args;
 pub mod exit;
+mod help;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::Path;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
+use clap::{CommandFactory, Parser};
+use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
 
-use crate::cli::args::{CheckArgs, CheckFormat, Cli, Command, ExplainArgs, JobArgs, LogFormat, PlanFormat, RunFlags, ServeFlags};
-use crate::cli::exit::Exit;
-use crate::job::job_file::{JobFile, SourceText};
+use self::args::{CheckArgs, CheckFormat, Cli, Command, ExplainArgs, JobArgs, LogFormat, PlanFormat};
+use self::exit::Exit;
+use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::{machine, plan_check, slots};
+use crate::output::console::Console;
+use crate::output::layout::printable;
 use crate::output::plan_picture;
-use crate::output::report::{self, Located, Style};
+use crate::output::progress::counted;
+use crate::output::report::Located;
 use crate::reference::{error_pages, listing};
 use crate::serve::termination;
 use crate::{inspect, job_test, query, run, serve, top, workers};
@@ -37,17 +41,8 @@ pub fn main_with_arguments() -> Exit {
     {
         return exit;
     }
-    let parsed = Cli::command().try_get_matches_from(crate::cli::args::process_arguments());
-    let ran = parsed.and_then(|matches| match matches.subcommand_matches(slots::COMMAND) {
-        Some(own) => {
-            let console = Console::new(own.get_one::<LogFormat>("log").copied().unwrap_or(LogFormat::Text));
-            JobArgs::from_arg_matches(own).map(|job| slots::run(&console, &job).err().unwrap_or(Exit::Success))
-        }
-        None => Cli::from_arg_matches(&matches)
-            .and_then(|cli| Console::new(cli.log).run(cli.command, matches.subcommand().map_or(&matches, |(_, own)| own))),
-    });
-    match ran {
-        Ok(exit) => exit,
+    match Cli::try_parse_from(args::process_arguments()) {
+        Ok(cli) => Console::new(cli.log).run(cli.command),
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Success };
             // If neither stream can be written, nothing can be reported.
@@ -56,47 +51,29 @@ pub fn main_with_arguments() -> Exit {
     }
 }
 
-/// Where a command writes.
-#[derive(Debug)]
-pub(crate) struct Console {
-    pub style: Style,
-    pub is_stdout_terminal: bool,
-}
-
 impl Console {
-    fn new(format: LogFormat) -> Self {
-        let is_terminal = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        let width =
-            rustix::termios::tcgetwinsize(io::stderr()).ok().map(|size| usize::from(size.ws_col)).filter(|width| *width > 0);
-        let style = Style { format, is_terminal, width: width.unwrap_or(100) };
-        Self { style, is_stdout_terminal: io::stdout().is_terminal() }
-    }
-
-    /// `own` has the flags that are not in the command's struct.
-    fn run(&self, command: Command, own: &ArgMatches) -> Result<Exit, clap::Error> {
-        Ok(match command {
-            Command::Run(arguments) => run::run(self, &arguments, &RunFlags::from_arg_matches(own)?),
+    fn run(&self, command: Command) -> Exit {
+        match command {
+            Command::Run(arguments) => run::run(self, &arguments),
             Command::Top(arguments) => top::run(self, &arguments),
             Command::Query(arguments) => query::run(self, &arguments),
             Command::Schema(arguments) => query::schema(self, &arguments),
             Command::Check(arguments) => self.check(&arguments),
             Command::Explain(arguments) => self.explain(&arguments),
             Command::Test(arguments) => job_test::run(self, &arguments),
-            Command::Serve(arguments) => serve::run(self, arguments, &ServeFlags::from_arg_matches(own)?),
+            Command::Serve(arguments) => serve::run(self, arguments),
             Command::Functions(arguments) => self.rows(&listing::functions_text(arguments.format)),
             Command::Connectors(arguments) => match listing::connectors_text(arguments.name.as_deref(), arguments.list.format) {
                 Ok(text) => self.rows(&text),
                 Err(hint) => {
                     let name = arguments.name.unwrap_or_default();
-                    self.refuse_alone(
-                        Diagnostic::new(Code::UnknownConnector, format!("there is no connector '{name}'")).hint(hint),
-                    )
+                    self.refuse_alone(Diagnostic::new(Code::UnknownConnector, format!("unknown connector '{name}'")).hint(hint))
                 }
             },
             Command::Error(arguments) => match error_pages::page(&arguments.code) {
                 Some(text) => self.rows(text),
                 None => self.refuse_alone(
-                    Diagnostic::new(Code::InvalidConfig, format!("there is no error code '{}'", arguments.code))
+                    Diagnostic::new(Code::InvalidConfig, format!("unknown error code '{}'", arguments.code))
                         .hint("codes look like TR-1001"),
                 ),
             },
@@ -107,7 +84,8 @@ impl Console {
                 self.rows(&String::from_utf8_lossy(&script))
             }
             Command::Man(arguments) => self.man(&arguments.folder),
-        })
+            Command::DropSlots(arguments) => slots::run(self, &arguments).err().unwrap_or(Exit::Success),
+        }
     }
 
     fn man(&self, folder: &Path) -> Exit {
@@ -129,12 +107,10 @@ impl Console {
             Ok((file, plan)) => {
                 plan_check::notes(&plan, &file).iter().for_each(|note| self.info(note));
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
-                let (sources, sinks) = (count(|r| matches!(r, Role::Source(_))), count(|r| matches!(r, Role::Sink(_))));
-                self.info(&format!(
-                    "{}: no errors; {sources} sources, {sinks} sinks, {} nodes",
-                    file.source.name,
-                    plan.graph.nodes.len()
-                ));
+                let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");
+                let sinks = counted(count(|role| matches!(role, Role::Sink(_))) as u64, "sink");
+                let nodes = counted(plan.graph.nodes.len() as u64, "node");
+                self.info(&format!("{}: no errors; {sources}, {sinks}, {nodes}", file.source.name));
                 Exit::Success
             }
             Err(exit) => exit,
@@ -160,15 +136,15 @@ impl Console {
             Err(exit) => return exit,
         };
         let text = match arguments.format {
-            PlanFormat::Text => Ok(plan.explain(ExplainFormat::Text)),
+            PlanFormat::Text => Ok(printable(&plan.explain(ExplainFormat::Text))),
             PlanFormat::Json => Ok(plan.explain(ExplainFormat::Json)),
-            PlanFormat::Dot => Ok(plan.explain(ExplainFormat::Dot)),
+            PlanFormat::Dot => Ok(printable(&plan.explain(ExplainFormat::Dot))),
             PlanFormat::Svg => plan_picture::svg(&plan.explain(ExplainFormat::Json)),
             PlanFormat::Html => plan_picture::html(&plan.explain(ExplainFormat::Json), &file.source.name),
         };
         match text {
             Ok(text) => self.rows(&format!("{}\n", text.trim_end())),
-            Err(error) => self.refuse_alone(Diagnostic::new(Code::Internal, format!("the plan can't be drawn: {error}"))),
+            Err(error) => self.refuse_alone(Diagnostic::new(Code::Internal, format!("cannot draw the plan: {error}"))),
         }
     }
 
@@ -186,56 +162,4 @@ impl Console {
             Err(errors) => Err(self.refuse(&Located::in_sql(&errors, &file), &errors)),
         }
     }
-
-    /// Reads the job's file, or reports why it can't be used.
-    pub fn read(&self, arguments: &JobArgs) -> Result<JobFile, Exit> {
-        JobFile::read(&arguments.job)
-            .map_err(|unusable| self.refuse(&Located::in_file(&unusable.diagnostics, &unusable.source), &unusable.diagnostics))
-    }
-
-    /// Prints an informational message.
-    pub fn info(&self, text: &str) {
-        self.note(&match self.style.format {
-            LogFormat::Text => format!("{text}\n"),
-            LogFormat::Json => format!("{}\n", serde_json::json!({"level": "info", "event": "note", "message": text})),
-        });
-    }
-
-    /// Writes to stdout. A closed pipe (`| head`) is not a failure.
-    pub fn rows(&self, text: &str) -> Exit {
-        let mut out = io::stdout().lock();
-        match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-            Ok(()) => Exit::Success,
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Success,
-            Err(error) => self.refuse_alone(Diagnostic::new(Code::SinkUnavailable, format!("stdout can't be written: {error}"))),
-        }
-    }
-
-    /// Writes to stderr, ignoring errors: there is nowhere left to report them.
-    pub fn note(&self, text: &str) {
-        let _nobody_left: io::Result<()> = io::stderr().lock().write_all(text.as_bytes());
-    }
-
-    /// Prints errors with their source locations.
-    pub fn refuse(&self, located: &[Located], diagnostics: &Diagnostics) -> Exit {
-        self.note(&report::render(located, self.style));
-        exit_of(diagnostics)
-    }
-
-    /// Prints errors without a source location.
-    pub fn refuse_all(&self, diagnostics: &Diagnostics) -> Exit {
-        let nowhere = SourceText { name: String::new(), text: String::new() };
-        self.refuse(&Located::in_file(diagnostics, &nowhere), diagnostics)
-    }
-
-    /// Prints an error without a source location.
-    pub fn refuse_alone(&self, diagnostic: Diagnostic) -> Exit {
-        self.refuse_all(&Diagnostics::from(diagnostic))
-    }
-}
-
-/// The exit code of a command whose job could not be started.
-fn exit_of(diagnostics: &Diagnostics) -> Exit {
-    let is_users = diagnostics.0.iter().any(|one| one.class() == Class::User);
-    if is_users { Exit::UserError } else { Exit::Failed }
 }

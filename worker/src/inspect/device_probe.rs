@@ -31,11 +31,11 @@ impl DeviceReport {
     /// The human-readable report.
     pub fn text(&self) -> String {
         let how = match (&self.because, self.without.as_slice()) {
-            (Some(because), _) => format!("threads read and write, as io_uring isn't available: {because}"),
+            (Some(because), _) => format!("thread pool (io_uring is not available: {because})"),
             (None, []) => "io_uring".to_owned(),
             (None, without) => format!("io_uring, without {}", without.join(", ")),
         };
-        format!("{}: {how}\n{PROBE_BYTES} bytes were on the disk after {} µs\n", self.directory, self.write_sync_us)
+        format!("{}: {how}\nwrote and synced {PROBE_BYTES} bytes in {} µs\n", self.directory, self.write_sync_us)
     }
 }
 
@@ -43,7 +43,7 @@ impl DeviceReport {
 pub(crate) fn probe(directory: &Path) -> Result<DeviceReport, Diagnostic> {
     let failed = |because: String| {
         Diagnostic::new(Code::FileUnreadable, format!("{}: {because}", directory.display()))
-            .hint("the directory must be there, and this process must be able to write in it")
+            .hint("the directory must exist and be writable")
     };
     let unique = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let folder = directory.join(format!(".tiderace-probe-{}-{unique}", std::process::id()));
@@ -52,7 +52,7 @@ pub(crate) fn probe(directory: &Path) -> Result<DeviceReport, Diagnostic> {
     let report = in_folder(&folder);
     let removed = std::fs::remove_dir_all(&folder);
     let (backend, write_sync_us) = report.map_err(|error| failed(error.to_string()))?;
-    removed.map_err(|error| failed(format!("{} can't be removed: {error}", folder.display())))?;
+    removed.map_err(|error| failed(format!("cannot remove {}: {error}", folder.display())))?;
     let (backend, without, because) = match backend {
         Backend::IoUring { without } => ("io_uring", without, None),
         Backend::Threads { because, .. } => ("threads", Vec::new(), Some(because)),
@@ -62,7 +62,7 @@ pub(crate) fn probe(directory: &Path) -> Result<DeviceReport, Diagnostic> {
 
 fn in_folder(folder: &Path) -> Result<(Backend, u64), DeviceError> {
     let wrong = |message: &str| DeviceError::Io { what: "probe".to_owned(), message: message.to_owned() };
-    let file = FileName::new("probe").ok_or_else(|| wrong("no file's name"))?;
+    let file = FileName::new("probe").ok_or_else(|| wrong("invalid file name"))?;
     let mut opened = open_device_with(folder, &DeviceOptions::default())?;
     let data: Vec<u8> = (0..PROBE_BYTES).map(|n| (n % 251) as u8).collect();
     opened.device.execute(DeviceOp::Create { file: file.clone() })?;
@@ -71,7 +71,7 @@ fn in_folder(folder: &Path) -> Result<(Backend, u64), DeviceError> {
     let write_sync_us = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
     match opened.device.execute(DeviceOp::Read { file: file.clone(), offset: 0, len: PROBE_BYTES })? {
         Done::Data(read) if read == data => {}
-        _ => return Err(wrong("what was read isn't what was written")),
+        _ => return Err(wrong("the data read back differs from the data written")),
     }
     opened.device.execute(DeviceOp::Remove { file })?;
     Ok((opened.backend, write_sync_us))

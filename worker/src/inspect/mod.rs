@@ -13,14 +13,14 @@ use tiderace_storage::inspect::{
 };
 use tiderace_storage::{FileDevice, Log, ReadOnlyDevice, RepairPolicy, RepairReport, Wal};
 
-use crate::cli::Console;
 use crate::cli::args::{InspectArgs, InspectKind, RepairKind};
 use crate::cli::exit::Exit;
+use crate::output::console::Console;
 use crate::output::text_table::TextTable;
 use crate::serve::exceptions;
 
 /// The findings as text and as JSON, and whether anything is damaged.
-struct Answer {
+struct Findings {
     text: String,
     json: serde_json::Value,
     is_damaged: bool,
@@ -38,13 +38,13 @@ pub(crate) fn inspect(console: &Console, arguments: &InspectArgs) -> Exit {
     }
 }
 
-fn answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
+fn answer(arguments: &InspectArgs) -> Result<Findings, Diagnostic> {
     match arguments.kind {
         InspectKind::Device => return device_answer(arguments),
         InspectKind::Exceptions => return exceptions_answer(arguments),
         _ => {}
     }
-    let (directory, version) = place(&arguments.path, arguments.version)?;
+    let (directory, version) = locate(&arguments.path, arguments.version)?;
     if let Some(policy) = arguments.repair {
         return repair(arguments.kind, &directory, policy);
     }
@@ -66,24 +66,24 @@ fn answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
 /// Rejects options that apply only to logs and checkpoints.
 fn reject_log_options(arguments: &InspectArgs) -> Result<(), Diagnostic> {
     if arguments.verify || arguments.entries > 0 || arguments.version.is_some() || arguments.repair.is_some() {
-        return Err(Diagnostic::new(Code::InvalidConfig, "`inspect device` and `inspect exceptions` take no option but --json"));
+        return Err(Diagnostic::new(Code::InvalidConfig, "`inspect device` and `inspect exceptions` accept only --json"));
     }
     Ok(())
 }
 
 /// Inspects the directory itself, unlike the other kinds, which inspect its files.
-fn device_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
+fn device_answer(arguments: &InspectArgs) -> Result<Findings, Diagnostic> {
     reject_log_options(arguments)?;
     let report = device_probe::probe(&arguments.path)?;
-    Ok(Answer { text: report.text(), json: json(&report), is_damaged: false })
+    Ok(Findings { text: report.text(), json: json(&report), is_damaged: false })
 }
 
 /// The exceptions that workers recorded in a working directory.
-fn exceptions_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
+fn exceptions_answer(arguments: &InspectArgs) -> Result<Findings, Diagnostic> {
     reject_log_options(arguments)?;
-    let (directory, _) = place(&arguments.path, None)?;
+    let (directory, _) = locate(&arguments.path, None)?;
     let found = exceptions::of_directory(&directory).map_err(|e| unreadable(&directory, &e.to_string()))?;
-    let found = found.ok_or_else(|| unreadable(&directory, "no worker has worked here, or nothing was written yet"))?;
+    let found = found.ok_or_else(|| unreadable(&directory, "no worker has written an error history here"))?;
     let time = |ms: i64| jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |at| format!("{at:.0}"));
     let mut table = TextTable::new(["last", "first", "count", "where", "code", "message"]).numeric([2]);
     for one in &found.exceptions {
@@ -91,11 +91,11 @@ fn exceptions_answer(arguments: &InspectArgs) -> Result<Answer, Diagnostic> {
         let message = one.problem.message.lines().next().unwrap_or_default().to_owned();
         table.row([time(one.at_ms), time(one.first_ms), one.count.to_string(), place, one.problem.code.clone(), message]);
     }
-    let mut text = if table.is_empty() { "Nothing went wrong.\n".to_owned() } else { table.plain() };
+    let mut text = if table.is_empty() { "No errors recorded.\n".to_owned() } else { table.plain() };
     if found.truncated {
-        text += "Older causes had to make room.\n";
+        text += "Older errors were discarded.\n";
     }
-    Ok(Answer { text, json: json(&found), is_damaged: false })
+    Ok(Findings { text, json: json(&found), is_damaged: false })
 }
 
 fn unreadable(path: &Path, because: &str) -> Diagnostic {
@@ -103,7 +103,7 @@ fn unreadable(path: &Path, because: &str) -> Diagnostic {
 }
 
 /// The directory to inspect, and the version implied by the file name.
-fn place(path: &Path, version: Option<u64>) -> Result<(PathBuf, Option<u64>), Diagnostic> {
+fn locate(path: &Path, version: Option<u64>) -> Result<(PathBuf, Option<u64>), Diagnostic> {
     let metadata = std::fs::metadata(path).map_err(|e| unreadable(path, &e.to_string()))?;
     if metadata.is_dir() {
         return Ok((path.to_owned(), version));
@@ -117,25 +117,25 @@ fn place(path: &Path, version: Option<u64>) -> Result<(PathBuf, Option<u64>), Di
     Ok((directory.to_owned(), version.or_else(|| digits.and_then(|d| d.parse().ok()))))
 }
 
-fn repair(kind: InspectKind, directory: &Path, policy: RepairKind) -> Result<Answer, Diagnostic> {
+fn repair(kind: InspectKind, directory: &Path, policy: RepairKind) -> Result<Findings, Diagnostic> {
     let is_log = matches!(kind, InspectKind::Wal | InspectKind::Log);
     let policy = match (is_log, policy) {
         (true, RepairKind::Truncate) => Some(RepairPolicy::Truncate),
         (true, RepairKind::Skip) => Some(RepairPolicy::Skip),
         (false, RepairKind::SetAside) => None,
         (true, RepairKind::SetAside) => {
-            return Err(Diagnostic::new(Code::InvalidConfig, "`--repair set-aside` is for checkpoints")
-                .hint("a wal or a log is repaired by `truncate` or `skip`"));
+            return Err(Diagnostic::new(Code::InvalidConfig, "`--repair set-aside` applies only to checkpoints")
+                .hint("use `--repair truncate` or `--repair skip` for a wal or a log"));
         }
         (false, RepairKind::Truncate | RepairKind::Skip) => {
-            return Err(Diagnostic::new(Code::InvalidConfig, "only a wal or a log is repaired by `truncate` or `skip`")
-                .hint("`--repair set-aside` makes the newest checkpoint that is whole the one that opens"));
+            return Err(Diagnostic::new(Code::InvalidConfig, "`truncate` and `skip` apply only to a wal or a log")
+                .hint("use `--repair set-aside` to fall back to the latest intact checkpoint"));
         }
     };
     let failed = |because: String| unreadable(directory, &because);
     // Takes the directory's lock, so files in use are never repaired.
     if !directory.is_dir() {
-        return Err(failed("there is no such directory".to_owned()));
+        return Err(failed("no such directory".to_owned()));
     }
     let mut device = FileDevice::open(directory).map_err(|e| failed(e.to_string()))?;
     let Some(policy) = policy else {
@@ -152,22 +152,22 @@ fn repair(kind: InspectKind, directory: &Path, policy: RepairKind) -> Result<Ans
     Ok(repair_answer(&report.map_err(|e| failed(e.to_string()))?))
 }
 
-fn set_aside_answer(report: &SetAsideReport) -> Answer {
+fn set_aside_answer(report: &SetAsideReport) -> Findings {
     let mut text = String::new();
     if report.set_aside.is_empty() {
-        let _infallible = writeln!(text, "Version {}, the newest, is whole. Nothing was changed.", report.kept);
+        let _infallible = writeln!(text, "The latest version, {}, is intact. Nothing was changed.", report.kept);
     } else {
-        let mut table = TextTable::new(["version", "what is wrong", "its manifest is now"]).numeric([0]);
+        let mut table = TextTable::new(["version", "problem", "manifest renamed to"]).numeric([0]);
         for ((version, what), copy) in report.set_aside.iter().zip(&report.copies) {
             table.row([version.to_string(), what.clone(), copy.clone()]);
         }
         text += &table.plain();
-        let _infallible = writeln!(text, "\nVersion {} opens now; what was done after it is lost with those above.", report.kept);
+        let _infallible = writeln!(text, "\nVersion {} is now the latest. Changes made after it are lost.", report.kept);
     }
-    Answer { text, json: json(report), is_damaged: false }
+    Findings { text, json: json(report), is_damaged: false }
 }
 
-fn pages_answer(report: &PagesReport) -> Answer {
+fn pages_answer(report: &PagesReport) -> Findings {
     let mut text = String::new();
     let mut manifests = TextTable::new(["version", "shard", "tables", "pages", "bytes", "note bytes", "state"]).numeric(0..6);
     let mut tables = TextTable::new(["version", "table", "kind", "pages", "bytes", "live", "written", "tombstones"])
@@ -179,7 +179,7 @@ fn pages_answer(report: &PagesReport) -> Answer {
         let state = match (m.is_verified, report.problems.is_empty()) {
             (true, true) => "verified",
             (true, false) => "see below",
-            (false, _) => "manifest is whole",
+            (false, _) => "manifest intact",
         };
         manifests.row(numbers.iter().map(u64::to_string).chain([state.to_owned()]));
         for t in &m.tables {
@@ -187,7 +187,7 @@ fn pages_answer(report: &PagesReport) -> Answer {
             tables.row(row.into_iter().chain([shown(t.live_records), shown(t.written_records), shown(t.tombstones)]));
         }
     }
-    let mut segments = TextTable::new(["segment", "bytes", "named bytes", "manifests"]).numeric(1..4);
+    let mut segments = TextTable::new(["segment", "bytes", "referenced bytes", "manifests"]).numeric(1..4);
     for s in &report.segments {
         segments.row([s.file.clone(), s.file_bytes.to_string(), s.named_bytes.to_string(), s.manifests.to_string()]);
     }
@@ -198,14 +198,14 @@ fn pages_answer(report: &PagesReport) -> Answer {
         }
     }
     problems_text(&mut text, &report.problems);
-    Answer { text, json: json(report), is_damaged: !report.problems.is_empty() }
+    Findings { text, json: json(report), is_damaged: !report.problems.is_empty() }
 }
 
-fn kv_answer(report: &KvReport) -> Answer {
+fn kv_answer(report: &KvReport) -> Findings {
     let mut text = head(&report.checkpoint);
     let _infallible = writeln!(
         text,
-        "\n{} sessions, the next is number {}; values of {} B are changed in place",
+        "\n{} sessions, next session {}; values of {} B are updated in place",
         report.sessions.len(),
         report.next_session,
         report.value_bytes
@@ -216,37 +216,37 @@ fn kv_answer(report: &KvReport) -> Answer {
         text += &sessions.plain();
     }
     problems_text(&mut text, &report.checkpoint.problems);
-    Answer { text, json: json(report), is_damaged: !report.checkpoint.problems.is_empty() }
+    Findings { text, json: json(report), is_damaged: !report.checkpoint.problems.is_empty() }
 }
 
 fn json<T: serde::Serialize>(report: &T) -> serde_json::Value {
     serde_json::to_value(report).unwrap_or_else(|e| serde_json::json!({ "error": e.to_string() }))
 }
 
-fn repair_answer(report: &RepairReport) -> Answer {
+fn repair_answer(report: &RepairReport) -> Findings {
     let mut text = String::new();
     if report.findings.is_empty() {
-        text += "Nothing is damaged, nothing was changed.\n";
+        text += "No damage found. Nothing was changed.\n";
     } else {
-        let mut table = TextTable::new(["file", "offset", "lost bytes", "what", "done"]).numeric([1, 2]);
+        let mut table = TextTable::new(["file", "offset", "lost bytes", "problem", "action"]).numeric([1, 2]);
         for f in &report.findings {
             let lost = f.lost_bytes.map_or_else(|| "unknown".to_owned(), |b| b.to_string());
             table.row([f.file.clone(), f.offset.to_string(), lost, f.what.clone(), f.remedy.clone()]);
         }
         text += &table.plain();
-        let _infallible = writeln!(text, "\n{} records are kept. As they were before:", report.records_kept);
+        let _infallible = writeln!(text, "\nKept {} records. Backups of the original files:", report.records_kept);
         for copy in &report.copies {
             let _infallible = writeln!(text, "  {copy}");
         }
     }
-    Answer { text, json: json(report), is_damaged: false }
+    Findings { text, json: json(report), is_damaged: false }
 }
 
 fn problems_text(text: &mut String, problems: &[Problem]) {
     if problems.is_empty() {
         return;
     }
-    let mut table = TextTable::new(["DAMAGED file", "offset", "what"]).numeric([1]);
+    let mut table = TextTable::new(["DAMAGED file", "offset", "problem"]).numeric([1]);
     for p in problems {
         table.row([p.file.clone(), p.offset.map_or_else(String::new, |o| o.to_string()), p.what.clone()]);
     }
@@ -254,10 +254,10 @@ fn problems_text(text: &mut String, problems: &[Problem]) {
     *text += &table.plain();
 }
 
-fn segments_answer(report: &SegmentsReport) -> Answer {
+fn segments_answer(report: &SegmentsReport) -> Findings {
     let mut text = String::new();
     let mut table =
-        TextTable::new(["segment", "base", "end", "records", "payload bytes", "own records", "torn bytes"]).numeric(1..7);
+        TextTable::new(["segment", "base", "end", "records", "payload bytes", "control records", "torn bytes"]).numeric(1..7);
     for s in &report.segments {
         let numbers = [s.base, s.end, s.records, s.payload_bytes, s.control_records, s.torn_bytes];
         table.row(std::iter::once(s.file.clone()).chain(numbers.iter().map(u64::to_string)));
@@ -275,7 +275,7 @@ fn segments_answer(report: &SegmentsReport) -> Answer {
     if let Some(commit) = &report.last_commit {
         let watermark = commit.watermark_us.map_or_else(|| "none".to_owned(), |us| format!("{us} µs"));
         let _infallible =
-            writeln!(text, "{} commits, the newest of epoch {}, watermark {watermark}", report.commits, commit.epoch);
+            writeln!(text, "{} commits, the latest in epoch {}, watermark {watermark}", report.commits, commit.epoch);
         let mut offsets = TextTable::new(["source", "partition", "offset"]).numeric([0]);
         commit.offsets.iter().for_each(|(s, p, o)| offsets.row([s.to_string(), p.clone(), o.clone()]));
         if !offsets.is_empty() {
@@ -289,7 +289,7 @@ fn segments_answer(report: &SegmentsReport) -> Answer {
         text += &iterators.plain();
     }
     if !report.entries.is_empty() {
-        let mut entries = TextTable::new(["position", "kind", "bytes", "begins with"]).numeric([0, 2]);
+        let mut entries = TextTable::new(["position", "kind", "bytes", "preview"]).numeric([0, 2]);
         for e in &report.entries {
             entries.row([e.position.to_string(), e.kind.to_owned(), e.bytes.to_string(), e.preview.clone()]);
         }
@@ -297,10 +297,10 @@ fn segments_answer(report: &SegmentsReport) -> Answer {
         text += &entries.plain();
     }
     problems_text(&mut text, &report.problems);
-    Answer { text, json: json(report), is_damaged: !report.problems.is_empty() }
+    Findings { text, json: json(report), is_damaged: !report.problems.is_empty() }
 }
 
-fn checkpoints_answer(reports: &[CheckpointReport]) -> Answer {
+fn checkpoints_answer(reports: &[CheckpointReport]) -> Findings {
     let mut table = TextTable::new(["version", "records", "vnodes", "data bytes", "blocks", "note bytes", "state"]).numeric(0..6);
     let mut problems = Vec::new();
     for r in reports {
@@ -308,14 +308,14 @@ fn checkpoints_answer(reports: &[CheckpointReport]) -> Answer {
         let state = match (r.problems.is_empty(), r.is_verified) {
             (false, _) => "DAMAGED",
             (true, true) => "verified",
-            (true, false) => "manifest is whole",
+            (true, false) => "manifest intact",
         };
         table.row(numbers.iter().map(u64::to_string).chain([state.to_owned()]));
         problems.extend(r.problems.iter().cloned());
     }
     let mut text = table.plain();
     problems_text(&mut text, &problems);
-    Answer { text, json: json(&reports), is_damaged: !problems.is_empty() }
+    Findings { text, json: json(&reports), is_damaged: !problems.is_empty() }
 }
 
 fn head(r: &CheckpointReport) -> String {
@@ -325,12 +325,12 @@ fn head(r: &CheckpointReport) -> String {
     table.row(["records".to_owned(), r.records.to_string()]);
     table.row(["data bytes".to_owned(), r.data_bytes.to_string()]);
     table.row(["blocks".to_owned(), r.blocks.to_string()]);
-    table.row(["of ordered tables".to_owned(), r.ordered_blocks.to_string()]);
+    table.row(["ordered blocks".to_owned(), r.ordered_blocks.to_string()]);
     table.row(["note bytes".to_owned(), r.note_bytes.to_string()]);
     format!("{}{}", r.file, table.plain())
 }
 
-fn manifest_answer(r: &CheckpointReport) -> Answer {
+fn manifest_answer(r: &CheckpointReport) -> Findings {
     let mut text = head(r);
     if !r.largest_vnodes.is_empty() {
         let mut table = TextTable::new(["largest vnodes", "bytes"]).numeric([0, 1]);
@@ -339,10 +339,10 @@ fn manifest_answer(r: &CheckpointReport) -> Answer {
         text += &table.plain();
     }
     problems_text(&mut text, &r.problems);
-    Answer { text, json: json(r), is_damaged: !r.problems.is_empty() }
+    Findings { text, json: json(r), is_damaged: !r.problems.is_empty() }
 }
 
-fn shard_answer(r: &CheckpointReport) -> Answer {
+fn shard_answer(r: &CheckpointReport) -> Findings {
     let mut text = head(r);
     let mut table = TextTable::new(["table", "kind", "records", "key bytes", "value bytes"]).numeric([0, 2, 3, 4]);
     for t in &r.tables {
@@ -352,7 +352,7 @@ fn shard_answer(r: &CheckpointReport) -> Answer {
     text.push('\n');
     text += &table.plain();
     problems_text(&mut text, &r.problems);
-    Answer { text, json: json(r), is_damaged: !r.problems.is_empty() }
+    Findings { text, json: json(r), is_damaged: !r.problems.is_empty() }
 }
 
 #[cfg(test)]
@@ -382,7 +382,7 @@ mod tests {
         all.keep_in(folder.path(), "orders");
         let write = |all: &mut exceptions::Exceptions| all.take_write(true, 0, str::to_owned).unwrap().write().unwrap();
         write(&mut all);
-        assert_eq!(answer(&arguments).unwrap().text, "Nothing went wrong.\n");
+        assert_eq!(answer(&arguments).unwrap().text, "No errors recorded.\n");
         let problem = tiderace_crds::admin::Problem {
             code: "TR-3008".into(),
             message: "the folder\nis away".into(),

@@ -32,12 +32,12 @@ pub(crate) fn kind_name(kind: NodeKind) -> &'static str {
 pub(crate) struct Waits(BTreeSet<String>);
 
 impl Waits {
-    pub fn news(&mut self, now: &[ConnectorReport]) -> Vec<String> {
+    pub fn changes(&mut self, now: &[ConnectorReport]) -> Vec<String> {
         let change = |(kind, name, status): &ConnectorReport| {
             let who = format!("{} `{name}`", kind_name(*kind));
             match &status.waits_for {
-                Some(what) => self.0.insert(who.clone()).then(|| format!("{who} waits for {what}")),
-                None => self.0.remove(&who).then(|| format!("{who} goes on")),
+                Some(what) => self.0.insert(who.clone()).then(|| format!("{who} is waiting for {what}")),
+                None => self.0.remove(&who).then(|| format!("{who} has resumed")),
             }
         };
         now.iter().filter_map(change).collect()
@@ -49,12 +49,12 @@ pub(crate) fn at_end(now: &[ConnectorReport]) -> Vec<String> {
     let mut lines = Vec::new();
     for (kind, name, status) in now {
         if let (NodeKind::Sink, Some(rows @ 1..)) = (kind, status.behind) {
-            lines.push(format!("sink `{name}`: {rows} rows are not known to be sent"));
+            lines.push(format!("sink `{name}`: delivery of {rows} rows is unconfirmed"));
         }
         let counts = status.counts.iter().filter(|(_, count)| *count > 0);
-        let fate = if *kind == NodeKind::Sink { "were dropped" } else { "became no rows" };
+        let fate = if *kind == NodeKind::Sink { "were dropped" } else { "were skipped" };
         lines.extend(counts.map(|(cause, count)| {
-            let hint = if *cause == "tombstone" { "; if they are to delete their keys, that is 'upsert-kafka'" } else { "" };
+            let hint = if *cause == "tombstone" { "; use 'upsert-kafka' to treat them as deletes" } else { "" };
             format!("{} `{name}`: {count} records {fate} ({cause}){hint}", kind_name(*kind))
         }));
     }

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
 
-use tiderace_crds::{Cores, Manifest, MemorySize};
+use tiderace_crds::v1alpha1::{Cores, Manifest, MemorySize};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::format::encoding::{text_of, with_plain_line_ends};
 
@@ -56,8 +56,8 @@ pub struct JobFile {
 enum SqlLines {
     /// The SQL is the file.
     Whole,
-    /// Offsets in the file of the lines of the SQL.
-    Block(Vec<usize>),
+    /// Where each line of the SQL starts, in the SQL and in the file.
+    Block { in_sql: Vec<usize>, in_file: Vec<usize> },
     /// The SQL doesn't appear verbatim in the file.
     Apart,
     /// The SQL is a file of its own.
@@ -127,14 +127,17 @@ impl JobFile {
             refuse(diagnostics.collect())
         })?;
         let (sql, lines, statements) = match (manifest.sql, statements) {
-            (Some(sql), _) => (sql.text, sql.line_offsets.map_or(SqlLines::Apart, SqlLines::Block), None),
+            (Some(sql), _) => {
+                let in_sql = std::iter::once(0).chain(sql.text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+                (sql.text, sql.line_offsets.map_or(SqlLines::Apart, |in_file| SqlLines::Block { in_sql, in_file }), None)
+            }
             (None, Some(statements)) => (statements.text.clone(), SqlLines::Other, Some(statements)),
             (None, None) => {
-                let place = word_at(&source.text, manifest.sql_place.offset(&source.text));
+                let place = word_at(&source.text, manifest.sql_position.offset(&source.text));
                 return Err(refuse(vec![
                     Diagnostic::new(
                         Code::InvalidManifest,
-                        "spec.sql.configMapKeyRef names a ConfigMap of a cluster, and there is none here",
+                        "spec.sql.configMapKeyRef refers to a ConfigMap, which cannot be read outside a cluster",
                     )
                     .at(place)
                     .hint("put the statements into spec.sql.inline, or run them from a .sql file"),
@@ -164,7 +167,7 @@ impl JobFile {
     #[must_use]
     pub fn quoted(&self) -> SourceText {
         match self.lines {
-            SqlLines::Whole | SqlLines::Block(_) => self.source.clone(),
+            SqlLines::Whole | SqlLines::Block { .. } => self.source.clone(),
             SqlLines::Other => self.statements.clone().unwrap_or_else(|| self.source.clone()),
             SqlLines::Apart => SourceText { name: format!("{}, spec.sql.inline", self.source.name), text: self.sql.clone() },
         }
@@ -188,11 +191,9 @@ impl JobFile {
 
     fn offset(&self, at: usize) -> usize {
         let at = at.min(self.sql.len());
-        let SqlLines::Block(offsets) = &self.lines else { return at };
-        let before = &self.sql.as_bytes()[..at];
-        let line = before.iter().filter(|b| **b == b'\n').count();
-        let column = at - before.iter().rposition(|b| *b == b'\n').map_or(0, |i| i + 1);
-        offsets.get(line).map_or(self.source.text.len(), |start| (start + column).min(self.source.text.len()))
+        let SqlLines::Block { in_sql, in_file } = &self.lines else { return at };
+        let (line, end) = (in_sql.partition_point(|start| *start <= at) - 1, self.source.text.len());
+        in_file.get(line).map_or(end, |start| (start + at - in_sql[line]).min(end))
     }
 }
 
@@ -206,13 +207,16 @@ pub(crate) fn read_text(path: &Path) -> Result<(SourceText, bool), Unusable> {
     let name = if is_stdin { "<stdin>".to_owned() } else { path.display().to_string() };
     let bytes = if is_stdin { limited(std::io::stdin().lock()) } else { std::fs::File::open(path).and_then(limited) };
     let unreadable = |reason: String, hint: &str| Unusable {
-        diagnostics: Diagnostic::new(Code::FileUnreadable, format!("{name} can't be read: {reason}")).hint(hint).into(),
+        diagnostics: Diagnostic::new(Code::FileUnreadable, format!("cannot read {name}: {reason}")).hint(hint).into(),
         source: SourceText { name: name.clone(), text: String::new() },
     };
     let bytes =
         bytes.map_err(|error| unreadable(error.to_string(), "give the path of a .sql or .yaml file, or '-' for stdin"))?;
     if bytes.len() as u64 > JOB_BYTES_MAX {
-        return Err(unreadable(format!("it has more than {JOB_BYTES_MAX} bytes"), "is this really a job?"));
+        return Err(unreadable(
+            format!("it is larger than {JOB_BYTES_MAX} bytes"),
+            "check that the path is that of a job, not of its data",
+        ));
     }
     // Editors and shells on Windows write UTF-16, or a byte order mark.
     let text = text_of(bytes).map_err(|no_text| unreadable(format!("it {}", no_text.what), &no_text.hint))?;

@@ -1,7 +1,8 @@
 //! Plans a job without running it, for the machine-readable reply of `/v1/plan:check` and of `tiderace check --format json`.
 
 use sha2::{Digest, Sha256};
-use tiderace_crds::admin::{PlanCheckReply, PlanCheckRequest, Problem};
+use tiderace_crds::admin::Problem;
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
@@ -44,13 +45,9 @@ fn check_file(file: &JobFile, given: &Given) -> Result<PlanCheckReply, Vec<Probl
     let plan = planning::plan_for_workers(file, given, file.replicas, planned_cores(file))
         .map_err(|errors| problems_in(&errors, file))?;
     let warnings: Vec<_> = plan.notes.iter().cloned().chain(of_folders(&plan, file, given)).collect();
-    let reply = PlanCheckReply {
-        valid: true,
-        plan_hash: Some(plan_hash(&plan, file)),
-        engine_version: env!("CARGO_PKG_VERSION").to_owned(),
-        errors: Vec::new(),
-        warnings: bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len()),
-    };
+    let mut reply = PlanCheckReply::new(true, env!("CARGO_PKG_VERSION"));
+    reply.plan_hash = Some(plan_hash(&plan, file));
+    reply.warnings = bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len());
     Ok(reply)
 }
 
@@ -93,12 +90,14 @@ pub(crate) fn notes(plan: &JobPlan, file: &JobFile) -> Vec<String> {
         let hint = one.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
         format!("note {}: {place}{}{hint}", one.code, one.message)
     };
-    plan.notes.iter().map(line).collect()
+    let more = plan.notes.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0);
+    plan.notes.iter().take(PROBLEMS_MAX).map(line).chain(more.map(|more| format!("… and {more} more notes"))).collect()
 }
 
 fn refused(errors: Vec<Problem>) -> PlanCheckReply {
-    let engine_version = env!("CARGO_PKG_VERSION").to_owned();
-    PlanCheckReply { valid: false, plan_hash: None, engine_version, errors, warnings: Vec::new() }
+    let mut reply = PlanCheckReply::new(false, env!("CARGO_PKG_VERSION"));
+    reply.errors = errors;
+    reply
 }
 
 /// Problems with their locations in the job's SQL.
@@ -114,7 +113,7 @@ pub(crate) fn problems_of(errors: &Diagnostics) -> Vec<Problem> {
 fn bounded(problems: impl Iterator<Item = Problem>, count: usize) -> Vec<Problem> {
     let mut out: Vec<Problem> = problems.take(PROBLEMS_MAX).collect();
     if let (Some(more), Some(last)) = (count.checked_sub(PROBLEMS_MAX).filter(|more| *more > 0), out.last_mut()) {
-        last.hint = Some(format!("{}and {more} errors more", last.hint.take().map(|hint| hint + "; ").unwrap_or_default()));
+        last.hint = Some(format!("{}and {more} more errors", last.hint.take().map(|hint| hint + "; ").unwrap_or_default()));
     }
     out
 }
@@ -157,7 +156,7 @@ mod tests {
             "metadata": {"name": "orders", "managedFields": [], "resourceVersion": "7"},
             "spec": {"sql": {"inline": sql}, "resources": {"cpu": 2}},
         });
-        check_request(&PlanCheckRequest { job, sql: None })
+        check_request(&PlanCheckRequest::new(job))
     }
 
     const SOURCE: &str = "CREATE TABLE t (a INT) WITH (connector = 'datagen', 'number-of-rows' = '1');\n";
@@ -194,7 +193,7 @@ mod tests {
             let mut job =
                 json!({"apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob", "metadata": {"name": "a"}, "spec": more});
             job["spec"]["sql"] = json!({"inline": sql});
-            let checked = check_request(&PlanCheckRequest { job, sql: None });
+            let checked = check_request(&PlanCheckRequest::new(job));
             assert!(checked.valid, "{checked:?}");
             checked.warnings.into_iter().map(|one| format!("{} {}", one.code, one.message)).collect::<Vec<_>>().join("\n")
         };
@@ -204,13 +203,13 @@ mod tests {
             json!({"template": {"spec": {"volumes": [volume], "containers": [container]}}})
         };
         let claim = json!({"name": "out", "persistentVolumeClaim": {"claimName": "results"}});
-        let goes = "TR-3010 table `o` is written to '/var/lib/tiderace/o', which goes with the worker's pod";
+        let goes = "TR-3010 table `o` is written to '/var/lib/tiderace/o', which is deleted with the worker's pod";
         assert_eq!(warnings("/var/lib/tiderace/o", json!({})), goes);
         assert_eq!(warnings("/var/lib/tiderace/o", storage.clone()), "");
-        assert!(warnings("/tmp/o", storage).contains("which goes with"));
-        assert!(warnings("totals", json!({})).contains("where a worker's pod can't write"));
+        assert!(warnings("/tmp/o", storage).contains("which is deleted with"));
+        assert!(warnings("totals", json!({})).contains("which is not writable in a worker's pod"));
         assert_eq!(warnings("/out/o", template(claim)), "");
-        assert!(warnings("/out/o", template(json!({"name": "out", "emptyDir": {}}))).contains("which goes with"));
+        assert!(warnings("/out/o", template(json!({"name": "out", "emptyDir": {}}))).contains("which is deleted with"));
     }
 
     #[test]
@@ -230,11 +229,11 @@ mod tests {
                 "secretRefs": {"where": {"name": "n", "key": "k"}},
             }},
         });
-        let checked = check_request(&PlanCheckRequest { job: job.clone(), sql: None });
+        let checked = check_request(&PlanCheckRequest::new(job.clone()));
         assert!(checked.valid, "{checked:?}");
         let mut without = job;
         without["spec"]["sql"]["secretRefs"] = json!({});
-        let refused = check_request(&PlanCheckRequest { job: without, sql: None });
+        let refused = check_request(&PlanCheckRequest::new(without));
         assert_eq!((refused.errors[0].code.as_str(), refused.errors[0].line), ("TR-7010", Some(1)), "{refused:?}");
     }
 
@@ -244,10 +243,11 @@ mod tests {
             "apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob", "metadata": {"name": "orders"},
             "spec": {"sql": {"configMapKeyRef": {"name": "a", "key": "b"}}},
         });
-        let sql = Some("SELECT * FROM\n missing".to_owned());
-        let bad = check_request(&PlanCheckRequest { job: job.clone(), sql });
+        let mut request = PlanCheckRequest::new(job.clone());
+        request.sql = Some("SELECT * FROM\n missing".to_owned());
+        let bad = check_request(&request);
         assert_eq!((bad.errors[0].line, bad.errors[0].column), (Some(2), Some(2)));
-        let without = check_request(&PlanCheckRequest { job, sql: None });
+        let without = check_request(&PlanCheckRequest::new(job));
         assert_eq!(without.errors[0].code, "TR-7000");
     }
 
@@ -257,6 +257,6 @@ mod tests {
         assert!(long.errors[0].message.len() <= PROBLEM_TEXT_BYTES_MAX);
         let many = reply(&"SELECT * FROM missing;".repeat(PROBLEMS_MAX + 3));
         assert_eq!(many.errors.len(), PROBLEMS_MAX);
-        assert!(many.errors.last().unwrap().hint.as_ref().unwrap().contains("and 3 errors more"));
+        assert!(many.errors.last().unwrap().hint.as_ref().unwrap().contains("and 3 more errors"));
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tiderace_engine::connect::Secrets;
+use arrow::datatypes::SchemaRef;
+use tiderace_engine::connect::memory::MemoryOutput;
+use tiderace_engine::connect::{Connectors, Secrets, SinkRef, SourceRef, TableSpec};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{self, Edition, JobPlan, PlanOptions};
 use tiderace_engine::runtime::JobOptions;
@@ -28,15 +30,15 @@ impl Demand {
         let most = available.min(JobOptions::CORES_MAX).min(file.max_parallelism as usize).max(1);
         if let Some(asked) = asked.map(usize::from) {
             if asked > most {
-                let message = format!("--cores {asked} was asked for, and there are {most}");
-                return Err(Diagnostic::new(Code::NotEnoughCores, message).hint(format!("ask for {most} or fewer")));
+                let message = format!("cannot use --cores {asked}: the maximum here is {most}");
+                return Err(Diagnostic::new(Code::NotEnoughCores, message).hint(format!("use --cores {most} or fewer")));
             }
             return Ok(Self { cores: asked, note: None });
         }
         let wanted = file.cores.map(tiderace_crds::Cores::count);
         let note = wanted
             .filter(|wanted| *wanted > most)
-            .map(|wanted| format!("the manifest asks for {wanted} cores, and there are {most}: the job runs on {most}"));
+            .map(|wanted| format!("the manifest requests {wanted} cores; using the {most} available"));
         Ok(Self { cores: wanted.unwrap_or(most).min(most), note })
     }
 
@@ -141,6 +143,43 @@ pub(crate) fn plan_in(
     )
 }
 
+/// Plans the job with each table's source passed through `replace`, and bare queries collected in memory.
+pub(crate) fn plan_with_sources(
+    file: &JobFile,
+    given: &Given,
+    cores: usize,
+    replace: &(dyn Fn(&str, SourceRef) -> SourceRef + Sync),
+) -> Result<JobPlan, Diagnostics> {
+    let (variables, secrets) = (given.variables.clone(), given.secrets.clone());
+    let options = PlanOptions { variables, secrets, config: config(file, given), cores, collect_results: true };
+    let connectors = crate::job::connectors::all();
+    plan::plan_for(Some(&ReplacedSources(&connectors, replace)), &connectors, Edition::default(), &file.sql, &options)
+}
+
+struct ReplacedSources<'a>(&'a Connectors, &'a (dyn Fn(&str, SourceRef) -> SourceRef + Sync));
+
+impl std::fmt::Debug for ReplacedSources<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ReplacedSources")
+    }
+}
+
+impl plan::Program for ReplacedSources<'_> {
+    fn source(&self, table: &TableSpec<'_>) -> Result<Option<SourceRef>, Diagnostic> {
+        let name = table.options.iter().find(|(key, _)| *key == "connector").map(|(_, name)| name);
+        let make = name.and_then(|name| self.0.connector(&name)?.spec().source);
+        make.map(|make| Ok(self.1(table.name, make(table)?))).transpose()
+    }
+
+    fn sink(&self, _table: &TableSpec<'_>) -> Result<Option<SinkRef>, Diagnostic> {
+        Ok(None)
+    }
+
+    fn result(&self, _name: &str, _schema: &SchemaRef) -> SinkRef {
+        MemoryOutput::default().sink()
+    }
+}
+
 /// The settings of the manifest and of the command line.
 pub(crate) fn config(file: &JobFile, given: &Given) -> BTreeMap<String, String> {
     let mut config = file.config.clone();
@@ -215,7 +254,7 @@ mod tests {
         assert_eq!(Demand::decide(&file, None, 8).unwrap(), Demand { cores: 4, note: None });
         assert_eq!(Demand::decide(&file, Some(2), 8).unwrap().cores, 2);
         let less = Demand::decide(&file, None, 2).unwrap();
-        assert!(less.cores == 2 && less.note.unwrap().contains("asks for 4 cores, and there are 2"));
+        assert!(less.cores == 2 && less.note.unwrap().contains("requests 4 cores; using the 2 available"));
         assert_eq!(Demand::decide(&file, Some(9), 8).unwrap_err().code, Code::NotEnoughCores);
     }
 

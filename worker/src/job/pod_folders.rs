@@ -2,8 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use tiderace_crds::StreamingJobSpec;
 use tiderace_crds::admin::WORK_DIRECTORY;
+use tiderace_crds::v1alpha1::StreamingJobSpec;
 use tiderace_engine::error::{Code, Diagnostic};
 
 /// The pod's writable folders, and whether their contents outlive it.
@@ -50,14 +50,14 @@ impl PodFolders {
             self.mounts.iter().filter(|(path, _)| folder.starts_with(path)).max_by_key(|(path, _)| path.components().count());
         let what = match mount {
             Some((_, true)) => return None,
-            Some((_, false)) => "which goes with the worker's pod",
-            None => "where a worker's pod can't write",
+            Some((_, false)) => "which is deleted with the worker's pod",
+            None => "which is not writable in a worker's pod",
         };
         let message = format!("table `{table}` is written to '{}', {what}", folder.display());
         Some(Diagnostic::new(Code::OutputNotKept, message).hint(if self.has_storage {
-            format!("write below {WORK_DIRECTORY}, the job's volume, or mount another by spec.template")
+            format!("write under {WORK_DIRECTORY} (the job's volume), or mount another volume with spec.template")
         } else {
-            format!("give the job a volume (spec.storage) and write below {WORK_DIRECTORY}, or mount one by spec.template")
+            format!("set spec.storage and write under {WORK_DIRECTORY}, or mount a volume with spec.template")
         }))
     }
 }

@@ -17,9 +17,8 @@ pub(crate) const SECRETS_MAX: usize = 256;
 /// Reads every file of `folder` whose name doesn't begin with a dot (the kubelet keeps its own things there). One line break at the end of
 /// a file is not part of the value: editors and `echo` put it there.
 pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
-    let unreadable = |path: &Path, error: io::Error| {
-        Diagnostic::new(Code::FileUnreadable, format!("{} can't be read: {error}", path.display()))
-    };
+    let unreadable =
+        |path: &Path, error: io::Error| Diagnostic::new(Code::FileUnreadable, format!("cannot read {}: {error}", path.display()));
     let mut values = BTreeMap::new();
     for entry in std::fs::read_dir(folder).map_err(|error| unreadable(folder, error))? {
         let path = entry.map_err(|error| unreadable(folder, error))?.path();
@@ -31,10 +30,10 @@ pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
         let file = File::open(&path).map_err(|error| unreadable(&path, error))?;
         file.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| unreadable(&path, error))?;
         if bytes.len() as u64 > SECRET_BYTES_MAX {
-            return Err(unreadable(&path, io::Error::other(format!("a secret may have {SECRET_BYTES_MAX} bytes"))));
+            return Err(unreadable(&path, io::Error::other(format!("a secret is limited to {SECRET_BYTES_MAX} bytes"))));
         }
         // A detailed error could leak part of the secret.
-        let mut value = text_of(bytes).map_err(|_| unreadable(&path, io::Error::other("a secret must be text in UTF-8")))?;
+        let mut value = text_of(bytes).map_err(|_| unreadable(&path, io::Error::other("a secret must be UTF-8 text")))?;
         if value.ends_with('\n') {
             value.pop();
             if value.ends_with('\r') {
@@ -43,7 +42,7 @@ pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
         }
         values.insert(name.to_owned(), value);
         if values.len() > SECRETS_MAX {
-            return Err(unreadable(folder, io::Error::other(format!("there may be {SECRETS_MAX} secrets"))));
+            return Err(unreadable(folder, io::Error::other(format!("a job is limited to {SECRETS_MAX} secrets"))));
         }
     }
     Ok(Secrets::new(values))

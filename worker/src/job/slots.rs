@@ -1,17 +1,14 @@
 //! The replication slots of a job's sources, and `tiderace drop-slots`.
 
-use clap::Args;
 use tiderace_engine::connect::{Slot, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::graph::Graph;
 
-use crate::cli::Console;
 use crate::cli::args::JobArgs;
 use crate::cli::exit::Exit;
 use crate::job::planning::{self, Given};
+use crate::output::console::Console;
 use crate::output::report::Located;
-
-pub(crate) const COMMAND: &str = "drop-slots";
 
 /// The sources that may have a slot, by name.
 #[derive(Clone, Debug, Default)]
@@ -35,13 +32,6 @@ impl Slots {
     }
 }
 
-/// This is not a variant of `Command`, which programs may match exhaustively.
-pub(crate) fn command() -> clap::Command {
-    JobArgs::augment_args(clap::Command::new(COMMAND))
-        .about("Drop the PostgreSQL replication slots of a job that is gone for good")
-        .after_help("The server then frees the WAL that it kept, and the job can't go on from any of its checkpoints.")
-}
-
 pub(crate) fn run(console: &Console, arguments: &JobArgs) -> Result<(), Exit> {
     let file = console.read(arguments)?;
     let given = Given::by(arguments).map_err(|error| console.refuse_alone(error))?;
@@ -51,11 +41,11 @@ pub(crate) fn run(console: &Console, arguments: &JobArgs) -> Result<(), Exit> {
         && std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
     {
         let error = Diagnostic::new(Code::InvalidConfig, format!("the checkpoints in {} need the slots", directory.display()));
-        return Err(console.refuse_alone(error.hint("if the job is never to go on from them, move that directory away first")));
+        return Err(console.refuse_alone(error.hint("if the job will never resume from them, move that directory away first")));
     }
     let answers = Slots::of(&plan.graph).drop_all();
     if answers.is_empty() {
-        console.info("no source of the job has a slot");
+        console.info("the job has no replication slots");
     }
     let mut outcome = Ok(());
     for answer in answers {

@@ -17,11 +17,10 @@ use tiderace_engine::sql::closest_name;
 use super::cells::{Columns, texts};
 use super::changes::Present;
 use super::decimals;
-use super::document::invalid;
-use super::job::{TestedJob, given_columns};
+use super::job::{Input, TableRows, TestedJob, given_columns};
 use super::sink_rows::{SinkColumns, SinkRow};
-use super::test_file::{Case, Named, Row, Rows, Step, Wanted};
-use crate::cli::Console;
+use super::test_file::{Case, Named, Row, Rows, Step, Wanted, invalid};
+use crate::output::console::Console;
 
 /// The limit on a case's input rows, and on its expected rows per sink.
 pub(super) const ROWS_MAX: usize = 100_000;
@@ -29,6 +28,8 @@ pub(super) const ROWS_MAX: usize = 100_000;
 /// A case resolved against its job.
 pub(super) struct Bound {
     pub timeline: Timeline,
+    /// For lookup joins, which see all rows of a table from the start.
+    pub tables: TableRows,
     /// In the order of [`Case::wanted`].
     pub wanted: Vec<BoundWanted>,
 }
@@ -49,11 +50,11 @@ fn find<'n>(name: &str, names: impl Iterator<Item = &'n str> + Clone) -> Option<
 }
 
 fn unknown<'n>(what: &str, named: &Named, names: impl Iterator<Item = &'n str> + Clone) -> Diagnostic {
-    let error = invalid(format!("{what} `{}`", named.name), &named.place);
+    let error = invalid(format!("{what} `{}`", named.name), &named.span);
     match closest_name(&named.name, names.clone()) {
         Some(near) => error.hint(format!("did you mean `{near}`?")),
-        None if names.clone().next().is_none() => error.hint("there is none"),
-        None => error.hint(format!("there are: {}", names.collect::<Vec<_>>().join(", "))),
+        None if names.clone().next().is_none() => error.hint("the job has none"),
+        None => error.hint(format!("expected one of: {}", names.collect::<Vec<_>>().join(", "))),
     }
 }
 
@@ -61,7 +62,7 @@ impl Bound {
     /// Resolves all names in the case; file paths are relative to `folder`.
     pub fn new(case: &Case, job: &TestedJob, folder: &Path, console: &Console) -> Result<Self, Diagnostics> {
         let mut problems = Vec::new();
-        let timeline = timeline(case, job, folder, console, &mut problems);
+        let (timeline, tables) = timeline(case, job, folder, console, &mut problems);
         let outputs = job.outputs();
         let mut wanted: Vec<BoundWanted> = Vec::new();
         for one in &case.wanted {
@@ -70,7 +71,7 @@ impl Bound {
                 Err(found) => problems.extend(found),
             }
         }
-        if problems.is_empty() { Ok(Self { timeline, wanted }) } else { Err(Diagnostics(problems)) }
+        if problems.is_empty() { Ok(Self { timeline, tables, wanted }) } else { Err(Diagnostics(problems)) }
     }
 }
 
@@ -78,6 +79,7 @@ impl Bound {
 struct Source<'j> {
     table: &'j JobTable,
     is_append_only: bool,
+    is_lookup: bool,
     /// The declared columns, and a nullable copy: a deletion specifies only the key.
     declared: SchemaRef,
     schema: SchemaRef,
@@ -90,16 +92,21 @@ fn nullable(schema: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect::<Vec<_>>()))
 }
 
-fn timeline(case: &Case, job: &TestedJob, folder: &Path, console: &Console, problems: &mut Vec<Diagnostic>) -> Timeline {
-    let mut timeline = Timeline::new(case.start_us);
-    let mut sources: Vec<Source<'_>> =
-        job.sources().map(|(table, spec)| Source::new(table, spec.source.is_append_only())).collect();
+fn timeline(
+    case: &Case,
+    job: &TestedJob,
+    folder: &Path,
+    console: &Console,
+    problems: &mut Vec<Diagnostic>,
+) -> (Timeline, TableRows) {
+    let (mut timeline, mut tables) = (Timeline::new(case.start_us), TableRows::new());
+    let mut sources: Vec<Source<'_>> = job.inputs().map(Source::new).collect();
     let names: Vec<String> = sources.iter().map(|source| source.table.name.clone()).collect();
     let mut rows = 0;
     for step in &case.given {
         match step {
-            Step::MoveTo(us, place) if *us < timeline.now_us() => {
-                problems.push(invalid("the clock can't go back", place));
+            Step::MoveTo(us, span) if *us < timeline.now_us() => {
+                problems.push(invalid("the clock cannot move backwards", span));
             }
             Step::MoveTo(us, _) => timeline.move_to(*us),
             Step::Advance(time) => {
@@ -107,18 +114,26 @@ fn timeline(case: &Case, job: &TestedJob, folder: &Path, console: &Console, prob
             }
             Step::Rows(named, given) => {
                 let Some(at) = find(&named.name, names.iter().map(String::as_str)) else {
-                    problems.push(unknown("the job reads no table", named, names.iter().map(String::as_str)));
+                    problems.push(unknown("the job does not read a table", named, names.iter().map(String::as_str)));
                     continue;
                 };
+                if sources[at].is_lookup && tables.contains_key(&names[at]) {
+                    let error = invalid(format!("the lookup table `{}` cannot change during a case", names[at]), &named.span);
+                    problems.push(error.hint("give all of its rows in one step"));
+                    continue;
+                }
                 match sources[at].steps(given, job, folder, console, ROWS_MAX.saturating_sub(rows)) {
                     Ok(steps) => {
                         rows += steps.iter().map(|step| step.rows.num_rows()).sum::<usize>();
-                        steps.into_iter().for_each(|step| timeline.give(&names[at], step));
+                        tables.entry(names[at].clone()).or_default().extend(steps.iter().cloned());
+                        if !sources[at].is_lookup {
+                            steps.into_iter().for_each(|step| timeline.give(&names[at], step));
+                        }
                     }
                     Err(found) => problems.extend(found),
                 }
                 if rows > ROWS_MAX {
-                    problems.push(invalid(format!("a case may give {ROWS_MAX} rows, and this has more"), &named.place));
+                    problems.push(invalid(format!("a case is limited to {ROWS_MAX} input rows"), &named.span));
                     break;
                 }
             }
@@ -127,15 +142,24 @@ fn timeline(case: &Case, job: &TestedJob, folder: &Path, console: &Console, prob
     if case.is_open {
         timeline.stay_open();
     }
-    timeline
+    (timeline, tables)
 }
 
 impl<'j> Source<'j> {
-    fn new(table: &'j JobTable, is_append_only: bool) -> Self {
+    fn new(Input { table, is_append_only, is_lookup }: Input<'j>) -> Self {
         let (declared, computed) = given_columns(table);
         let names = table.primary_key.iter().map(|column| table.schema.field(*column).name());
         let key = names.filter_map(|name| declared.fields().iter().position(|field| field.name() == name)).collect();
-        Self { table, is_append_only, schema: nullable(&declared), declared, computed, key, present: Present::default() }
+        Self {
+            table,
+            is_append_only,
+            is_lookup,
+            schema: nullable(&declared),
+            declared,
+            computed,
+            key,
+            present: Present::default(),
+        }
     }
 
     /// Converts `rows` to steps, epoch by epoch.
@@ -154,7 +178,7 @@ impl<'j> Source<'j> {
                 let read = file.read(folder, console, name, &self.physical(), rows_max).map_err(|problem| vec![problem])?;
                 let mut steps: Vec<_> = read.steps().map(|rows| GivenRows { rows, rejected: Vec::new() }).collect();
                 if self.is_append_only && steps.iter().any(|step| has_deletion(&step.rows)) {
-                    return Err(vec![self.only_adds(&file.place)]);
+                    return Err(vec![self.append_only_error(&file.span)]);
                 }
                 if !read.rejected.is_empty() {
                     // Bad records go before all rows: if the job skips them, their position is unobservable.
@@ -172,7 +196,7 @@ impl<'j> Source<'j> {
             let one = read.slice(at, 1);
             let is_added = !matches!(row.kind, Some(RowKind::UpdateBefore | RowKind::Delete));
             if self.is_append_only && row.kind.is_some_and(|kind| kind != RowKind::Insert) {
-                problems.push(self.only_adds(&row.place));
+                problems.push(self.append_only_error(&row.span));
                 continue;
             }
             if is_added {
@@ -184,8 +208,8 @@ impl<'j> Source<'j> {
                     .find(|(field, column)| !field.is_nullable() && column.is_null(0));
                 if let Some((field, _)) = missing {
                     problems.push(invalid(
-                        format!("`{name}`.`{}` is NOT NULL, and the row has no value for it", field.name()),
-                        &row.place,
+                        format!("`{name}`.`{}` is NOT NULL, but the row has no value for it", field.name()),
+                        &row.span,
                     ));
                     continue;
                 }
@@ -212,9 +236,9 @@ impl<'j> Source<'j> {
         Arc::new(Schema::new(fields.cloned().collect::<Vec<_>>()))
     }
 
-    fn only_adds(&self, place: &std::ops::Range<usize>) -> Diagnostic {
-        invalid(format!("the source of `{}` only adds rows: none is changed or deleted", self.table.name), place)
-            .hint("formats with changes are debezium-json and changelog-json")
+    fn append_only_error(&self, span: &std::ops::Range<usize>) -> Diagnostic {
+        invalid(format!("`{}` is append-only, so its rows cannot be updated or deleted", self.table.name), span)
+            .hint("updates and deletes need a format such as debezium-json or changelog-json")
     }
 }
 
@@ -235,26 +259,26 @@ impl BoundWanted {
             return Err(vec![unknown("the job has no sink or materialized view", &wanted.sink, names)]);
         };
         let whole = Columns { of: sink, schema: all.clone(), computed: &[], zone: job.plan.settings.zone };
-        let mut places: Vec<usize> = Vec::new();
+        let mut indexes: Vec<usize> = Vec::new();
         let mut problems = Vec::new();
         for named in wanted.columns.iter().flatten() {
             match whole.find(&named.name) {
-                Some(at) => places.push(at),
-                None => problems.push(whole.unknown(&named.name, &named.place)),
+                Some(at) => indexes.push(at),
+                None => problems.push(whole.unknown(&named.name, &named.span)),
             }
         }
         if !problems.is_empty() {
             return Err(problems);
         }
-        if places.is_empty() {
-            places = (0..all.fields().len()).collect();
+        if indexes.is_empty() {
+            indexes = (0..all.fields().len()).collect();
         }
-        let schema = Arc::new(all.project(&places).map_err(|error| vec![invalid(error.to_string(), &wanted.sink.place)])?);
+        let schema = Arc::new(all.project(&indexes).map_err(|error| vec![invalid(error.to_string(), &wanted.sink.span)])?);
         let read = |schema: &SchemaRef| {
             let rows = match &wanted.rows {
                 Rows::Inline(inline) if inline.rows.len() > ROWS_MAX => {
-                    let message = format!("a sink may be compared with {ROWS_MAX} rows, and here are {}", inline.rows.len());
-                    return Err(vec![invalid(message, &wanted.sink.place)]);
+                    let message = format!("a sink is limited to {ROWS_MAX} expected rows, found {}", inline.rows.len());
+                    return Err(vec![invalid(message, &wanted.sink.span)]);
                 }
                 Rows::Inline(inline) => {
                     let columns = Columns { schema: schema.clone(), ..whole };
@@ -282,15 +306,15 @@ impl BoundWanted {
         if let Some(Ok(written)) = decimals::as_strings(&schema).map(|strings| read(&strings)) {
             decimals::restore(&mut rows, &written, &schema);
         }
-        Ok(Self { sink: sink.clone(), columns: SinkColumns::new(&schema, places), rows })
+        Ok(Self { sink: sink.clone(), columns: SinkColumns::new(&schema, indexes), rows })
     }
 }
 
 fn kind_of(row: &Row, wanted: &Wanted) -> Result<Option<RowKind>> {
     match row.kind {
         Some(kind) if !wanted.is_changes => {
-            Err(invalid(format!("`{}` stands before a change, and final rows are compared here", kind.short()), &row.place)
-                .hint("write `changes: true` beside `rows:` to compare each change"))
+            Err(invalid(format!("`{}` marks a change, but this list is compared with the final rows", kind.short()), &row.span)
+                .hint("add `changes: true` next to `rows:` to compare each change"))
         }
         kind => Ok(wanted.is_changes.then(|| kind.unwrap_or(RowKind::Insert))),
     }

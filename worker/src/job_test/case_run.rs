@@ -17,7 +17,7 @@ use super::sink_rows::{SinkRow, Written, of_view, sort};
 /// How long to wait for an aborted job before abandoning its threads.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a view of a job that has ended may take to answer.
-const VIEW_PATIENCE: Duration = Duration::from_secs(10);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// The state memory budget of a case; ample for any test of SQL.
 const STATE_BYTES: usize = 1 << 30;
 
@@ -107,7 +107,7 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
     };
     let mut views = BTreeMap::new();
     for (name, view) in &plan.views {
-        match view.snapshot(VIEW_PATIENCE).and_then(|(_, batches)| of_view(&batches)) {
+        match view.snapshot(VIEW_TIMEOUT).and_then(|(_, batches)| of_view(&batches)) {
             Ok(rows) => drop(views.insert(name.clone(), rows)),
             Err(error) => return Ending::Failed(error),
         }
@@ -129,10 +129,10 @@ impl Ran {
             }
             (None, Some(view)) if !is_changes => rows.clone_from(view),
             (None, Some(_)) => {
-                let message = format!("`{sink}` is a materialized view, which has rows and no changes");
-                return Err(Diagnostic::new(Code::InvalidTest, message).hint("leave out `changes: true`"));
+                let message = format!("cannot compare the changes of `{sink}`, which is a materialized view");
+                return Err(Diagnostic::new(Code::InvalidTest, message).hint("remove `changes: true`"));
             }
-            (None, None) => return Err(Diagnostic::new(Code::Internal, format!("nothing is known of the sink `{sink}`"))),
+            (None, None) => return Err(Diagnostic::new(Code::Internal, format!("unknown sink `{sink}`"))),
         }
         sort(&mut rows);
         Ok(rows)

@@ -9,8 +9,7 @@ use tiderace_engine::connect::RowKind;
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
 use super::cells::texts;
-use super::document::invalid;
-use super::test_file::Row;
+use super::test_file::{Row, invalid};
 
 /// The current rows, by key; without a key, by all of their columns.
 #[derive(Default)]
@@ -28,7 +27,7 @@ impl Present {
         let id: Vec<String> = if key.is_empty() { all } else { key.iter().map(|at| all[*at].clone()).collect() };
         let kind = row.kind.unwrap_or(RowKind::Insert);
         if self.old.is_some() && kind != RowKind::UpdateAfter {
-            return Err(invalid("behind a `-U` comes the new row, as `+U`", &row.place));
+            return Err(invalid("`-U` must be followed by `+U` with the new row", &row.span));
         }
         match kind {
             RowKind::Insert => {
@@ -46,15 +45,15 @@ impl Present {
             }
             RowKind::UpdateBefore | RowKind::Delete => {
                 let Some(old) = self.rows.get_mut(&id).and_then(Vec::pop) else {
-                    let what = if key.is_empty() { "this row is not there" } else { "there is no row with this key" };
-                    return Err(invalid(format!("{what}, so it can't be retracted"), &row.place)
-                        .hint("give the row first; with a PRIMARY KEY, naming the key's columns is enough"));
+                    let what = if key.is_empty() { "no such row exists" } else { "no row has this key" };
+                    return Err(invalid(format!("cannot retract the row: {what}"), &row.span)
+                        .hint("insert the row first; with a PRIMARY KEY, the key columns are enough to retract it"));
                 };
                 if kind == RowKind::Delete {
                     return Ok(Some(DeltaBatch::new(old, Weights::from_vec(vec![-1]))));
                 }
                 if is_last {
-                    return Err(invalid("behind a `-U` comes the new row, as `+U`", &row.place));
+                    return Err(invalid("`-U` must be followed by `+U` with the new row", &row.span));
                 }
                 self.old = Some(old);
                 Ok(None)

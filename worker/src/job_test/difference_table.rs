@@ -25,16 +25,16 @@ impl Differences<'_> {
     pub fn render(&self, is_terminal: bool) -> String {
         if self.comparison.is_out_of_order {
             return format!(
-                "{}: the rows are as wanted, their order is not; they came so:\n{}",
+                "{}: the rows match, but their order differs; actual order:\n{}",
                 self.sink,
-                self.as_they_came(is_terminal)
+                self.in_actual_order(is_terminal)
             );
         }
         let differences = &self.comparison.differences;
         let count = |is: fn(&Difference) -> bool| differences.iter().filter(|one| is(one)).count();
         let (missing, extra) = (count(|d| matches!(d, Difference::Missing(_))), count(|d| matches!(d, Difference::Extra(_))));
         let changed = differences.len() - missing - extra;
-        let told = [(missing, "missing"), (extra, "not wanted"), (changed, "changed (wanted -> came)")];
+        let told = [(missing, "missing"), (extra, "unexpected"), (changed, "changed (expected -> actual)")];
         let told: Vec<_> =
             told.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{} {what}", grouped(*n as u64))).collect();
         let equal = self.wanted.len() - missing - changed;
@@ -42,7 +42,7 @@ impl Differences<'_> {
         for difference in differences.iter().take(SHOWN_MAX) {
             let (mark, kind, cells) = match *difference {
                 Difference::Missing(at) => ("missing", self.wanted[at].kind, shown(&self.wanted[at].cells)),
-                Difference::Extra(at) => ("not wanted", self.came[at].kind, shown(&self.came[at].cells)),
+                Difference::Extra(at) => ("unexpected", self.came[at].kind, shown(&self.came[at].cells)),
                 Difference::Changed(at, other) => {
                     let both = self.wanted[at].cells.iter().zip(&self.came[other].cells);
                     let cell = |(wanted, came): (&String, &String)| match wanted == came {
@@ -56,11 +56,11 @@ impl Differences<'_> {
         }
         let more = differences.len().saturating_sub(SHOWN_MAX);
         let more = if more > 0 { format!("… and {} more\n", grouped(more as u64)) } else { String::new() };
-        format!("{}: {}; {} as wanted\n{}{more}", self.sink, told.join(", "), grouped(equal as u64), table.with_rule())
+        format!("{}: {}; {} matching\n{}{more}", self.sink, told.join(", "), grouped(equal as u64), table.with_rule())
     }
 
-    fn as_they_came(&self, is_terminal: bool) -> String {
-        let mut table = self.table("moment", is_terminal);
+    fn in_actual_order(&self, is_terminal: bool) -> String {
+        let mut table = self.table("step", is_terminal);
         let mut moment = 0;
         for together in self.came.chunk_by(|a, b| a.moment == b.moment) {
             moment += 1;
@@ -85,11 +85,6 @@ impl Differences<'_> {
 
 fn shown(cells: &[String]) -> Vec<String> {
     cells.iter().map(|cell| for_people(cell)).collect()
-}
-
-/// Formats a row count.
-pub(super) fn rows(count: u64) -> String {
-    if count == 1 { "1 row".to_owned() } else { format!("{} rows", grouped(count)) }
 }
 
 /// The prefix that marks a row's change kind in a test file.

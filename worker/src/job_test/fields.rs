@@ -1,9 +1,10 @@
 //! Reads the keys of a map in a test file. Any key that is never looked up is an error.
 
+use tiderace_crds::yaml::{Entry, Node};
 use tiderace_engine::error::Diagnostic;
 use tiderace_engine::sql::closest_name;
 
-use super::document::{Entry, Node, invalid};
+use super::test_file::invalid;
 
 /// The entries of a map while they are read.
 pub(super) struct Fields<'n> {
@@ -19,7 +20,7 @@ impl<'n> Fields<'n> {
         let of = of.into();
         match node.entries() {
             Some(entries) => Ok(Self { entries, of, known: Vec::new() }),
-            None => Err(invalid(format!("{of} must be a map, not {}", node.kind()), &node.place)),
+            None => Err(invalid(format!("{of} must be a map, not {}", node.kind()), &node.span)),
         }
     }
 
@@ -41,7 +42,7 @@ impl<'n> Fields<'n> {
         let value = node.text().and_then(parse);
         if value.is_none() {
             let found = node.text().map_or_else(|| node.kind().to_owned(), |text| format!("'{text}'"));
-            problems.push(invalid(format!("`{key}` must be {wanted}, not {found}"), &node.place));
+            problems.push(invalid(format!("`{key}` must be {wanted}, not {found}"), &node.span));
         }
         value
     }
@@ -59,10 +60,10 @@ impl<'n> Fields<'n> {
     /// Reports the keys that were never looked up.
     pub fn finish(self, problems: &mut Vec<Diagnostic>) {
         for entry in self.entries.iter().filter(|entry| !self.known.contains(&entry.key.as_str())) {
-            let error = invalid(format!("{} has no key `{}`", self.of, entry.key), &entry.key_place);
+            let error = invalid(format!("unknown key `{}` in {}", entry.key, self.of), &entry.key_span);
             problems.push(error.hint(match closest_name(&entry.key, self.known.iter().copied()) {
                 Some(near) => format!("did you mean `{near}`?"),
-                None => format!("there are: {}", self.known.join(", ")),
+                None => format!("expected one of: {}", self.known.join(", ")),
             }));
         }
     }

@@ -11,9 +11,8 @@ use tiderace_engine::ids::CoreId;
 use tiderace_engine::infer::{self, Given, folded};
 use tiderace_engine::sql::closest_name;
 
-use super::document::invalid;
-use super::test_file::FileRows;
-use crate::cli::Console;
+use super::test_file::{FileRows, invalid};
+use crate::output::console::Console;
 
 /// The number of rows requested per poll.
 const POLL_ROWS: usize = 8192;
@@ -49,10 +48,10 @@ impl FileRows {
 
     /// Reads the file, whose path is relative to `folder`, as columns of `schema`; at most about `rows_max` rows.
     pub fn read(&self, folder: &Path, console: &Console, table: &str, schema: &SchemaRef, rows_max: usize) -> Result<Read> {
-        let at_file = |error: Diagnostic| Diagnostic { span: invalid("", &self.place).span, ..error };
+        let at_file = |error: Diagnostic| Diagnostic { span: invalid("", &self.span).span, ..error };
         let Some(format) = self.format.as_deref().or_else(|| format_of(&self.path)) else {
-            return Err(invalid(format!("the name of '{}' doesn't say its format", self.path), &self.place)
-                .hint("write `format:` beside `file:`, such as csv, json, parquet or debezium-json"));
+            return Err(invalid(format!("cannot infer the format of '{}' from its name", self.path), &self.span)
+                .hint("add `format:` next to `file:`, such as csv, json, parquet or debezium-json"));
         };
         let path = folder.join(&self.path);
         let mut values = vec![
@@ -60,11 +59,11 @@ impl FileRows {
             ("path".to_owned(), path.display().to_string(), None),
             ("format".to_owned(), format.to_owned(), None),
         ];
-        for (key, value, place) in &self.options {
+        for (key, value, span) in &self.options {
             if ["path", "format", "connector"].contains(&key.as_str()) {
-                return Err(invalid(format!("`{key}` is no option of a file's format"), place));
+                return Err(invalid(format!("`{key}` cannot be set in `options`"), span));
             }
-            values.push((key.clone(), value.clone(), invalid("", place).span));
+            values.push((key.clone(), value.clone(), invalid("", span).span));
         }
         // Test CSV files have a header by default.
         if format.eq_ignore_ascii_case("csv") && !values.iter().any(|(key, ..)| key == "csv.header") {
@@ -85,7 +84,7 @@ impl FileRows {
             options: &options,
         };
         let source = connector("filesystem").and_then(|filesystem| filesystem.source);
-        let source = source.ok_or_else(|| Diagnostic::new(Code::Internal, "there is no connector 'filesystem'"))?;
+        let source = source.ok_or_else(|| Diagnostic::new(Code::Internal, "the filesystem connector is missing"))?;
         let source = source(&spec).map_err(|error| if error.span.is_some() { error } else { at_file(error) })?;
         options.pass_over("connector");
         if let Err(mut unknown) = options.finish(&table_options::options_of(&options)) {
@@ -105,7 +104,7 @@ impl FileRows {
                 }
             }
             if rows > rows_max {
-                return Err(invalid(format!("'{}' has more than {rows_max} rows, the most for a case", self.path), &self.place));
+                return Err(invalid(format!("'{}' has more than {rows_max} rows, the limit for a case", self.path), &self.span));
             }
             if polled == SourcePoll::Finished {
                 return Ok(read);
@@ -135,14 +134,17 @@ impl Read {
         if let Some(bad) = self.rejected.first() {
             let message = bad.message.replace(['\u{2068}', '\u{2069}'], "");
             let line = bad.position.map(|line| format!(", line {line}")).unwrap_or_default();
-            return Err(invalid(format!("'{}'{line}: {message}", file.path), &file.place));
+            return Err(invalid(format!("'{}'{line}: {message}", file.path), &file.span));
         }
         let is_append = |batch: &DeltaBatch| match &batch.weights {
             Weights::Ones(_) => true,
             Weights::Signed(weights) => weights.iter().all(|weight| *weight == 1),
         };
         if !self.batches.iter().all(is_append) {
-            return Err(invalid(format!("'{}' retracts rows, and rows wanted are those that are there", file.path), &file.place));
+            return Err(invalid(
+                format!("'{}' contains retractions, which a file of expected rows cannot have", file.path),
+                &file.span,
+            ));
         }
         Ok(self.batches.iter().map(|batch| batch.rows.clone()).collect())
     }

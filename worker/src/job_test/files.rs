@@ -34,7 +34,7 @@ pub(super) fn find(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
 
 fn in_folder(folder: &Path) -> Result<Vec<PathBuf>> {
     let unreadable =
-        |error: std::io::Error| Diagnostic::new(Code::FileUnreadable, format!("{} can't be read: {error}", folder.display()));
+        |error: std::io::Error| Diagnostic::new(Code::FileUnreadable, format!("cannot read {}: {error}", folder.display()));
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
@@ -55,13 +55,13 @@ fn of_job(job: &Path) -> Result<PathBuf> {
     let test = beside(job);
     let other = job.with_extension("test.yml");
     if !job.exists() {
-        return Err(Diagnostic::new(Code::FileUnreadable, format!("there is no file {}", job.display()))
-            .hint("give a test file (JOB.test.yaml), a job that has one beside it, or a folder"));
+        return Err(Diagnostic::new(Code::FileUnreadable, format!("{} does not exist", job.display()))
+            .hint("pass a test file (JOB.test.yaml), a job that has one, or a directory"));
     }
     match [test, other].into_iter().find(|file| file.exists()) {
         Some(file) => Ok(file),
-        None => Err(Diagnostic::new(Code::FileUnreadable, format!("{} has no test file beside it", job.display()))
-            .hint(format!("write a first one: tiderace test --init {}", job.display()))),
+        None => Err(Diagnostic::new(Code::FileUnreadable, format!("{} has no test file", job.display()))
+            .hint(format!("create one with: tiderace test --init {}", job.display()))),
     }
 }
 
@@ -77,9 +77,9 @@ pub(super) fn job_of(test: &Path, named: Option<&str>) -> Result<PathBuf> {
         let tried: Vec<_> = tried.iter().map(|path| path.display().to_string()).collect();
         return Err(Diagnostic::new(
             Code::InvalidTest,
-            format!("{} has no job: there is no {}", test.display(), tried.join(" or ")),
+            format!("cannot find the job of {}: tried {}", test.display(), tried.join(" or ")),
         )
-        .hint("write `job:` with its path into the test file"));
+        .hint("set `job:` in the test file to the path of the job"));
     };
     // The statements of a folder's job may be in a file next to its manifest.
     let is_of_folder = job.file_name() == Some(OsStr::new("job.yaml")) && folder.join("job.sql").exists();

@@ -3,7 +3,7 @@
 use arrow::datatypes::{DataType, TimeUnit};
 use tiderace_engine::plan::JobTable;
 
-use super::cells::is_plain;
+use super::cells::key_for_yaml as key;
 use super::job::{TestedJob, given_columns};
 
 /// How many rows each source gets.
@@ -12,11 +12,11 @@ const ROWS: usize = 2;
 /// The text of a file for `job`, which is called `name`.
 pub(super) fn text(job: &TestedJob, name: &str) -> String {
     let mut text = format!(
-        "# Tests of {name}: `tiderace test` runs them, `tiderace test --update` takes the rows that come as the rows wanted.\n\
+        "# Tests of {name}: `tiderace test` runs them, `tiderace test --update` replaces the expected rows with the actual ones.\n\
          cases:\n  - name: two rows\n    given:"
     );
     let mut has_sources = false;
-    for (table, _) in job.sources() {
+    for table in job.inputs().map(|input| input.table) {
         has_sources = true;
         text += &format!("\n      {}:\n", key(&table.name));
         let rows: Vec<_> = (0..ROWS).map(|row| format!("        - {}", example(table, row))).collect();
@@ -28,10 +28,6 @@ pub(super) fn text(job: &TestedJob, name: &str) -> String {
     }
     text.push('\n');
     text
-}
-
-fn key(name: &str) -> String {
-    if is_plain(name) { name.to_owned() } else { serde_json::Value::from(name).to_string() }
 }
 
 fn example(table: &JobTable, row: usize) -> String {

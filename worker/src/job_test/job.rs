@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use tiderace_engine::catalog::ColumnSource;
-use tiderace_engine::connect::{Options, Secrets};
+use tiderace_engine::connect::memory::GivenRows;
+use tiderace_engine::connect::{Options, Secrets, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::{JobPlan, JobTable};
-use tiderace_engine::runtime::graph::{NodeSpec, Role, SourceSpec};
+use tiderace_engine::runtime::graph::{NodeSpec, Role};
 use tiderace_engine::sql::{self, StatementKind};
 
+use super::stand_in::StandIn;
 use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Given};
 use crate::output::report::Located;
@@ -24,9 +27,22 @@ const UNNEEDED: &str = "1";
 pub(super) struct TestedJob {
     pub file: JobFile,
     pub plan: JobPlan,
+    /// The tables that it reads, as sources or in lookup joins, and whether each is append-only.
+    read: BTreeMap<String, bool>,
     given: Given,
     cores: usize,
 }
+
+/// A table that a case can give rows to.
+pub(super) struct Input<'j> {
+    pub table: &'j JobTable,
+    pub is_append_only: bool,
+    /// Only lookup joins read it.
+    pub is_lookup: bool,
+}
+
+/// The rows that a case gives to each table, in order.
+pub(super) type TableRows = BTreeMap<String, Vec<GivenRows>>;
 
 /// Why a job or a test file can't be used, with source locations to quote.
 pub(super) struct Refusal {
@@ -49,8 +65,13 @@ impl TestedJob {
         let unneeded = Unneeded::in_sql(&file.sql, &variables);
         let mut given = Given { variables, settings, secrets: Secrets::named(unneeded.secrets.iter().cloned()) };
         given.variables.extend(unneeded.variables.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
-        match planning::plan(&file, &given, cores, true) {
-            Ok(plan) => Ok(Self { file, plan, given, cores }),
+        let read = Mutex::new(BTreeMap::new());
+        let record = |table: &str, real: SourceRef| -> SourceRef {
+            read.lock().unwrap_or_else(PoisonError::into_inner).insert(table.to_owned(), real.is_append_only());
+            Arc::new(StandIn { real, given: Vec::new() })
+        };
+        match planning::plan_with_sources(&file, &given, cores, &record) {
+            Ok(plan) => Ok(Self { file, plan, read: read.into_inner().unwrap_or_else(PoisonError::into_inner), given, cores }),
             Err(errors) => {
                 let errors = Diagnostics(errors.0.into_iter().map(|error| unneeded.explain(error)).collect());
                 Err(Refusal { located: Located::in_sql(&errors, &file), diagnostics: errors })
@@ -58,16 +79,19 @@ impl TestedJob {
         }
     }
 
-    /// A fresh plan for another run, since materialized views keep the rows of the previous one.
-    pub fn plan_anew(&self) -> Result<JobPlan, Diagnostics> {
-        planning::plan(&self.file, &self.given, self.cores, true)
+    /// A fresh plan for a case, whose lookup joins read `rows`.
+    pub fn plan_for(&self, rows: &TableRows) -> Result<JobPlan, Diagnostics> {
+        let replace = |table: &str, real: SourceRef| -> SourceRef {
+            Arc::new(StandIn { real, given: rows.get(table).cloned().unwrap_or_default() })
+        };
+        planning::plan_with_sources(&self.file, &self.given, self.cores, &replace)
     }
 
-    /// The tables that the job reads, with their sources.
-    pub fn sources(&self) -> impl Iterator<Item = (&JobTable, &SourceSpec)> {
-        self.plan.graph.nodes.iter().filter_map(|node| match &node.role {
-            Role::Source(spec) => Some((self.plan.tables.iter().find(|table| table.name == node.name)?, spec)),
-            Role::Operator(_) | Role::Union | Role::Sink(_) => None,
+    /// The tables that the job reads.
+    pub fn inputs(&self) -> impl Iterator<Item = Input<'_>> {
+        self.plan.tables.iter().filter_map(|table| {
+            let is_lookup = !self.plan.graph.sources().any(|(name, _)| name == table.name);
+            Some(Input { table, is_append_only: *self.read.get(&table.name)?, is_lookup })
         })
     }
 
@@ -90,7 +114,7 @@ pub(super) fn sink_name<'n>(nodes: &'n [NodeSpec], node: &'n NodeSpec) -> &'n st
 /// The schema used for comparison: all columns are nullable, and intervals are strings.
 fn shown(schema: &SchemaRef) -> SchemaRef {
     let nullable: Vec<Field> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
-    let schema = std::sync::Arc::new(Schema::new(nullable));
+    let schema = Arc::new(Schema::new(nullable));
     with_interval_texts(&RecordBatch::new_empty(schema.clone())).map_or(schema, |rows| rows.schema())
 }
 
@@ -99,7 +123,7 @@ pub(super) fn given_columns(table: &JobTable) -> (SchemaRef, Vec<String>) {
     let columns = table.schema.fields().iter().zip(&table.sources);
     let (computed, given): (Vec<_>, Vec<_>) = columns.partition(|(_, source)| matches!(source, ColumnSource::Computed(_)));
     let given: Vec<_> = given.into_iter().map(|(field, _)| field.clone()).collect();
-    (std::sync::Arc::new(Schema::new(given)), computed.into_iter().map(|(field, _)| field.name().clone()).collect())
+    (Arc::new(Schema::new(given)), computed.into_iter().map(|(field, _)| field.name().clone()).collect())
 }
 
 /// References in a job's text that a test doesn't have to supply.
@@ -122,9 +146,9 @@ impl Unneeded {
         all.extend(unbound.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
         let script = sql::parse_partial(text, &all).script;
         let options: Vec<&Options> = script.statements.iter().filter_map(|statement| options_of(&statement.kind)).collect();
-        let places: Vec<Span> =
+        let spans: Vec<Span> =
             options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.span(key))).collect();
-        let is_in_option = |span: &Span| places.iter().any(|place| place.start <= span.start && span.end <= place.end);
+        let is_in_option = |span: &Span| spans.iter().any(|option| option.start <= span.start && span.end <= option.end);
         // A variable that also appears elsewhere affects the query.
         let elsewhere: Vec<String> =
             unbound.iter().filter(|(_, span)| !is_in_option(span)).map(|(name, _)| name.clone()).collect();
@@ -137,13 +161,13 @@ impl Unneeded {
 
     /// Adds an explanation to an error caused by a placeholder value.
     fn explain(&self, error: Diagnostic) -> Diagnostic {
-        let meets = |span: &Span| error.span.is_some_and(|place| place.start < span.end && span.start < place.end);
+        let meets = |span: &Span| error.span.is_some_and(|own| own.start < span.end && span.start < own.end);
         match self.variables.iter().find(|(_, span)| meets(span)) {
             Some((name, span)) if error.code != Code::UnboundVariable => {
-                let message = format!("the variable ${{{name}}} has no value, and the plan depends on it");
+                let message = format!("the variable ${{{name}}} has no value, but the plan depends on it");
                 Diagnostic::new(Code::UnboundVariable, message)
                     .at(*span)
-                    .hint(format!("give it one under `variables` in the test file, or with -D {name}=VALUE"))
+                    .hint(format!("set it under `variables` in the test file, or with -D {name}=VALUE"))
             }
             _ => error,
         }

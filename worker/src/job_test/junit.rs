@@ -62,7 +62,7 @@ fn write_suite(writer: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
             let Some(error) = &suite.error else { return Ok(()) };
             writer
                 .create_element("testcase")
-                .with_attributes([("name", "the file and its job"), ("classname", file.as_str())])
+                .with_attributes([("name", "loading the test file and its job"), ("classname", file.as_str())])
                 .write_inner_content(|writer| write_fault(writer, "error", error))?;
             Ok(())
         })?;

@@ -1,7 +1,7 @@
 //! `tiderace test`: runs a job's own SQL over given rows and compares the output with the expected rows.
 //!
 //! ```text
-//! JOB.test.yaml ─ document ─▶ test_file ─ binding ─▶ Timeline (rows, clock)  ─ case_run ─▶ rows of sinks ─ comparison ─▶ outcome
+//! JOB.test.yaml ─── yaml ───▶ test_file ─ binding ─▶ Timeline (rows, clock)  ─ case_run ─▶ rows of sinks ─ comparison ─▶ outcome
 //! JOB.yaml ─ job ─▶ plan ────────┴───────────────▶ graph, sources and sinks replaced ┘            update ◀─┴─▶ difference_table
 //! ```
 //! No external system is opened: the graph is planned with the job's connectors, which do no I/O before they are opened, and runs
@@ -14,7 +14,6 @@ mod changes;
 mod comparison;
 mod decimals;
 mod difference_table;
-mod document;
 mod fields;
 mod file_rows;
 mod files;
@@ -24,6 +23,7 @@ mod junit;
 mod one_core_source;
 mod outcome;
 mod sink_rows;
+mod stand_in;
 mod test_file;
 mod update;
 
@@ -37,15 +37,16 @@ use tiderace_engine::plan::JobPlan;
 use self::binding::Bound;
 use self::case_run::{Ending, Ran};
 use self::comparison::{Comparison, Rule};
-use self::difference_table::{Differences, rows};
-use self::job::{Refusal, TestedJob};
+use self::difference_table::Differences;
+use self::job::{Input, Refusal, TestedJob};
 use self::outcome::{Outcome, Suite};
 use self::test_file::{Case, Count, Rows, TestFile};
 use self::update::Edit;
-use crate::cli::Console;
 use crate::cli::args::{LogFormat, TestArgs};
 use crate::cli::exit::Exit;
 use crate::job::job_file::{SourceText, read_text};
+use crate::output::console::Console;
+use crate::output::progress::counted;
 use crate::output::report::Located;
 
 /// Runs the tests that `arguments` name.
@@ -59,28 +60,28 @@ pub(crate) fn run(console: &Console, arguments: &TestArgs) -> Exit {
         Err(error) => return console.refuse_alone(error),
     };
     if files.is_empty() {
-        console.info("there is no test file (JOB.test.yaml) here: tiderace test --init JOB writes a first one");
+        console.info("no test files (JOB.test.yaml) found; create one with: tiderace test --init JOB");
         return Exit::Usage;
     }
     let suites: Vec<Suite> = files.iter().map(|file| Tester { console, arguments }.suite(file)).collect();
     if suites.iter().all(|suite| suite.outcomes.is_empty() && suite.error.is_none()) {
-        console.info(&format!("no case has '{}' in its name", arguments.filter.as_deref().unwrap_or_default()));
+        console.info(&format!("no case name contains '{}'", arguments.filter.as_deref().unwrap_or_default()));
         return Exit::Usage;
     }
-    let (summary, is_well) = outcome::summary(&suites, started.elapsed(), console.style.format);
-    tell(console, &summary);
+    let (summary, has_passed) = outcome::summary(&suites, started.elapsed(), console.style.format);
+    print_outcome(console, &summary);
     if let Some(path) = &arguments.junit {
         let written = junit::document(&suites, started.elapsed()).and_then(|document| std::fs::write(path, document));
         if let Err(error) = written {
             return console
-                .refuse_alone(Diagnostic::new(Code::FileUnreadable, format!("{} can't be written: {error}", path.display())));
+                .refuse_alone(Diagnostic::new(Code::FileUnreadable, format!("cannot write {}: {error}", path.display())));
         }
     }
-    if is_well { Exit::Success } else { Exit::UserError }
+    if has_passed { Exit::Success } else { Exit::UserError }
 }
 
 /// Outcomes are the command's result and go to stdout; in JSON mode they are ordinary log events.
-fn tell(console: &Console, text: &str) {
+fn print_outcome(console: &Console, text: &str) {
     match console.style.format {
         LogFormat::Text => {
             let _nobody_reads_them: Exit = console.rows(text);
@@ -93,9 +94,9 @@ fn tell(console: &Console, text: &str) {
 fn init(console: &Console, arguments: &TestArgs) -> Exit {
     for job in &arguments.paths {
         let path = files::beside(job);
-        let failed = |what: String| Diagnostic::new(Code::FileUnreadable, format!("{} {what}", path.display()));
+        let failed = |what: String| Diagnostic::new(Code::FileUnreadable, format!("cannot create {}: {what}", path.display()));
         if path.exists() {
-            return console.refuse_alone(failed("is there already".to_owned()).hint("add cases to it, or remove it first"));
+            return console.refuse_alone(failed("it already exists".to_owned()).hint("add cases to it, or remove it first"));
         }
         let tester = Tester { console, arguments };
         let name = job.file_name().map_or_else(|| job.display().to_string(), |name| name.to_string_lossy().into_owned());
@@ -104,17 +105,15 @@ fn init(console: &Console, arguments: &TestArgs) -> Exit {
             Err(refusal) => return console.refuse(&refusal.located, &refusal.diagnostics),
         };
         if let Err(error) = std::fs::write(&path, text) {
-            return console.refuse_alone(failed(format!("can't be written: {error}")));
+            return console.refuse_alone(failed(error.to_string()));
         }
         let filled = TestArgs { update: true, ..arguments.clone() };
         let suite = Tester { console, arguments: &filled }.suite(&path);
         if suite.error.is_some() {
             return Exit::UserError;
         }
-        console.info(&format!(
-            "{}: a first case with example rows. Write yours, and see that the rows wanted are what you want.",
-            path.display()
-        ));
+        console
+            .info(&format!("created {} with an example case; replace its input, and review the expected rows", path.display()));
     }
     Exit::Success
 }
@@ -170,61 +169,72 @@ impl Tester<'_> {
             return Err(refuse(&source, Diagnostics(errors)));
         }
         let is_chosen = |case: &Case| self.arguments.filter.as_ref().is_none_or(|part| case.name.contains(part.as_str()));
+        let has_colours = self.console.is_stdout_terminal && self.console.style.is_terminal;
+        let print =
+            |outcome: &Outcome| print_outcome(self.console, &outcome.render(name, self.console.style.format, has_colours));
         let mut edits = Vec::new();
         for (case, bound) in cases.into_iter().filter(|(case, _)| is_chosen(case)) {
-            let plan = job.plan_anew().map_err(|errors| refuse(&nowhere, errors))?;
+            let plan = job.plan_for(&bound.tables).map_err(|errors| refuse(&nowhere, errors))?;
             let (outcome, changed) = self.case(&source.text, case, &bound, &job, plan);
-            let has_colours = self.console.is_stdout_terminal && self.console.style.is_terminal;
-            tell(self.console, &outcome.render(name, self.console.style.format, has_colours));
+            // A case is reported as updated only once the file is written.
+            if !outcome.is_updated {
+                print(&outcome);
+            }
             outcomes.push(outcome);
             edits.extend(changed);
         }
-        if !edits.is_empty() {
-            write(path, &source.text, edits).map_err(|error| refuse(&nowhere, error.into()))?;
+        let written = if edits.is_empty() { Ok(()) } else { write(path, &source.text, edits) };
+        for outcome in outcomes.iter_mut().filter(|outcome| outcome.is_updated) {
+            outcome.is_updated = written.is_ok();
+            print(outcome);
         }
-        Ok(())
+        written.map_err(|error| refuse(&nowhere, error.into()))
     }
 
     /// Runs one case. With `--update`, returns the file edits that make it pass.
     fn case(&self, text: &str, case: &Case, bound: &Bound, job: &TestedJob, plan: JobPlan) -> (Outcome, Vec<Edit>) {
         let started = Instant::now();
         let ending = case_run::run(job, plan, &bound.timeline, usize::from(self.arguments.cores), self.arguments.timeout);
-        let mut judged = Judged::default();
+        let mut verdict = Verdict::default();
         match (ending, case.fails) {
             (Ending::Failed(error), Some(code)) if error.code == code => {}
-            (Ending::Failed(error), _) => judged.fail(format!("the job failed: {error}")),
-            (Ending::TimedOut, _) => {
-                judged.fail(format!("the job didn't end within {}, and was ended", limit(self.arguments.timeout)))
-            }
-            (Ending::Ended(_), Some(code)) => judged.fail(format!("the job was to fail with {code}, and didn't")),
+            (Ending::Failed(error), _) => verdict.fail(format!("the job failed: {error}")),
+            (Ending::TimedOut, _) => verdict.fail(format!("timed out after {}", limit(self.arguments.timeout))),
+            (Ending::Ended(_), Some(code)) => verdict.fail(format!("expected the job to fail with {code}, but it succeeded")),
             (Ending::Ended(ran), None) => {
-                if let Err(error) = judged.rows(text, case, bound, &ran, self.console.is_stdout_terminal) {
-                    judged.fail(error.to_string());
+                if let Err(error) = verdict.rows(text, case, bound, &ran, self.console.is_stdout_terminal) {
+                    verdict.fail(error.to_string());
                 }
-                judged.count("too late", case.late.as_ref(), ran.late);
-                judged.count("rejected", case.rejected.as_ref(), ran.rejected);
-                (judged.late, judged.rejected) = (ran.late, ran.rejected);
+                verdict.count("late", case.late.as_ref(), ran.late);
+                verdict.count("rejected", case.rejected.as_ref(), ran.rejected);
+                (verdict.late, verdict.rejected) = (ran.late, ran.rejected);
             }
         }
-        if self.arguments.update && judged.edits_shared_text(text) {
-            judged.fail("not updated: an alias repeats these values elsewhere, so change them by hand".to_owned());
+        if self.arguments.update && verdict.edits_shared_text(text) {
+            verdict.fail("not updated: an alias repeats these values elsewhere, so change them by hand".to_owned());
         }
-        let is_updated = self.arguments.update && !judged.failures.is_empty() && !judged.is_beyond_update;
+        if !verdict.failures.is_empty() {
+            let empty = job.inputs().filter(|input| input.is_lookup && !bound.tables.contains_key(&input.table.name));
+            let note =
+                |input: Input<'_>| format!("note: the lookup table `{}` is empty; add its rows under `given`", input.table.name);
+            verdict.failures.extend(empty.map(note));
+        }
+        let is_updated = self.arguments.update && !verdict.failures.is_empty() && !verdict.is_beyond_update;
         let outcome = Outcome {
             name: case.name.clone(),
             elapsed: started.elapsed(),
-            failures: judged.failures,
-            late: if case.late.is_none() { judged.late } else { 0 },
-            rejected: if case.rejected.is_none() { judged.rejected } else { 0 },
+            failures: verdict.failures,
+            late: if case.late.is_none() { verdict.late } else { 0 },
+            rejected: if case.rejected.is_none() { verdict.rejected } else { 0 },
             is_updated,
         };
-        (outcome, if is_updated { judged.edits } else { Vec::new() })
+        (outcome, if is_updated { verdict.edits } else { Vec::new() })
     }
 }
 
 /// The mismatches of a case, and the edits that would fix them.
 #[derive(Default)]
-struct Judged {
+struct Verdict {
     failures: Vec<String>,
     edits: Vec<Edit>,
     /// Where the edited lists start.
@@ -235,15 +245,15 @@ struct Judged {
     rejected: u64,
 }
 
-impl Judged {
+impl Verdict {
     /// Whether the edits would also change the meaning of an alias.
     fn edits_shared_text(&self, text: &str) -> bool {
         let mut shared = Vec::new();
         !self.edits.is_empty()
-            && document::Node::parse_with_shared(text, &mut shared).is_ok()
-            && shared.iter().any(|place| {
-                self.lists.iter().any(|start| place.contains(start) || place.end == *start)
-                    || self.edits.iter().any(|edit| edit.place.start < place.end && place.start < edit.place.end)
+            && tiderace_crds::yaml::Node::parse_with_shared(text, &mut shared).is_ok()
+            && shared.iter().any(|span| {
+                self.lists.iter().any(|start| span.contains(start) || span.end == *start)
+                    || self.edits.iter().any(|edit| edit.span.start < span.end && span.start < edit.span.end)
             })
     }
 
@@ -265,7 +275,7 @@ impl Judged {
             self.failures.push(differences.render(is_terminal));
             match &wanted.rows {
                 Rows::Inline(list) => {
-                    self.lists.push(list.place.start);
+                    self.lists.push(list.span.start);
                     self.edits.extend(update::edits(text, list, columns, &came, &comparison));
                 }
                 Rows::File(_) => self.is_beyond_update = true,
@@ -276,8 +286,8 @@ impl Judged {
 
     fn count(&mut self, what: &str, wanted: Option<&Count>, came: u64) {
         if let Some(wanted) = wanted.filter(|wanted| wanted.rows != came) {
-            self.failures.push(format!("{} wanted that {what}, and there were {came}", rows(wanted.rows)));
-            self.edits.push(Edit { place: wanted.place.clone(), text: came.to_string() });
+            self.failures.push(format!("expected {}, got {came}", counted(wanted.rows, &format!("{what} row"))));
+            self.edits.push(Edit { span: wanted.span.clone(), text: came.to_string() });
         }
     }
 }
@@ -288,16 +298,18 @@ fn limit(time: Duration) -> String {
 
 /// Writes the edited text in the file's own form.
 fn write(path: &Path, text: &str, edits: Vec<Edit>) -> Result<()> {
-    let failed = |what: String| Diagnostic::new(Code::FileUnreadable, format!("{} can't be updated: {what}", path.display()));
+    let failed = |what: String| Diagnostic::new(Code::FileUnreadable, format!("cannot update {}: {what}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
     let edited = update::apply(text, edits);
-    TestFile::parse(&edited).map_err(|errors| failed(format!("it would be no test file any more: {errors}")))?;
+    TestFile::parse(&edited).map_err(|errors| failed(format!("the result would be invalid: {errors}")))?;
     let form: fn(&str) -> String = if bytes == text.as_bytes() {
         str::to_owned
     } else if bytes == text.replace('\n', "\r\n").as_bytes() {
         |text| text.replace('\n', "\r\n")
     } else {
-        return Err(failed("it is not plain UTF-8, or was changed meanwhile".to_owned()).hint("save it as UTF-8 and try again"));
+        return Err(
+            failed("it is not plain UTF-8, or it changed during the run".to_owned()).hint("save it as UTF-8 and try again")
+        );
     };
     // Replace the file atomically, following symlinks.
     let replace = || {

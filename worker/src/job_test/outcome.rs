@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::json;
 
-use super::difference_table::rows;
 use crate::cli::args::LogFormat;
+use crate::output::progress::counted;
 
 /// One case.
 #[derive(Debug)]
@@ -53,12 +53,12 @@ impl Outcome {
             });
             return format!("{line}\n");
         }
-        let left_out = [(self.late, "too late"), (self.rejected, "rejected")];
-        let left_out: String =
-            left_out.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!(", {} {what}", rows(*n))).collect();
+        let dropped = [(self.late, "late row"), (self.rejected, "rejected row")];
+        let dropped: String =
+            dropped.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!(", {}", counted(*n, what))).collect();
         let colour = if self.has_passed() { AnsiColor::Green } else { AnsiColor::Red };
         let style = if has_colours { colour.on_default() } else { Style::new() };
-        let mut text = format!("{style}{word:<8}{style:#}{file}: {} ({ms} ms{left_out})\n", one_line(&self.name));
+        let mut text = format!("{style}{word:<8}{style:#}{file}: {} ({ms} ms{dropped})\n", one_line(&self.name));
         if !self.is_updated {
             for line in self.failures.iter().flat_map(|failure| failure.lines()) {
                 text += format!("        {line}").trim_end();
@@ -75,20 +75,20 @@ pub(super) fn summary(suites: &[Suite], elapsed: Duration, format: LogFormat) ->
     let passed = outcomes().filter(|one| one.has_passed()).count();
     let failed = outcomes().count() - passed;
     let errors = suites.iter().filter(|suite| suite.error.is_some()).count();
-    let is_well = failed == 0 && errors == 0;
+    let has_passed = failed == 0 && errors == 0;
     if format == LogFormat::Json {
-        let level = if is_well { "info" } else { "error" };
+        let level = if has_passed { "info" } else { "error" };
         let ms = elapsed.as_millis() as u64;
         let line =
             json!({"level": level, "event": "tests", "passed": passed, "failed": failed, "unusable_files": errors, "ms": ms});
-        return (format!("{line}\n"), is_well);
+        return (format!("{line}\n"), has_passed);
     }
     let unusable = match errors {
         0 => String::new(),
-        1 => ", 1 file can't be used".to_owned(),
-        n => format!(", {n} files can't be used"),
+        1 => ", 1 invalid file".to_owned(),
+        n => format!(", {n} invalid files"),
     };
-    (format!("{passed} passed, {failed} failed{unusable}, in {:.2} s\n", elapsed.as_secs_f64()), is_well)
+    (format!("{passed} passed, {failed} failed{unusable}, in {:.2} s\n", elapsed.as_secs_f64()), has_passed)
 }
 
 /// Makes a name safe to print on one line.

@@ -107,7 +107,7 @@ impl Written {
         let mut last = Vec::new();
         for (cells, (count, moment)) in rows {
             let count = usize::try_from(count)
-                .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the job retracts a row that was never there"))?;
+                .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the job retracts a row that was never inserted"))?;
             last.extend(std::iter::repeat_n(SinkRow { kind: None, cells, moment }, count));
         }
         Ok(last)

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use tiderace_crds::yaml::{Entry, Node, Value};
 use tiderace_engine::connect::{RowKind, parse_duration};
-use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
+use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 
-use super::document::{Entry, Node, Value, invalid};
 use super::fields::Fields;
 
 /// A test file.
@@ -26,7 +26,7 @@ pub(super) struct TestFile {
 #[derive(Debug)]
 pub(super) struct Case {
     pub name: String,
-    pub place: Range<usize>,
+    pub span: Range<usize>,
     /// The initial time of the case's clock, in µs since 1970.
     pub start_us: i64,
     pub given: Vec<Step>,
@@ -43,14 +43,14 @@ pub(super) struct Case {
 #[derive(Clone, Debug)]
 pub(super) struct Count {
     pub rows: u64,
-    pub place: Range<usize>,
+    pub span: Range<usize>,
 }
 
 /// A name and its source span.
 #[derive(Clone, Debug)]
 pub(super) struct Named {
     pub name: String,
-    pub place: Range<usize>,
+    pub span: Range<usize>,
 }
 
 /// One step of a case.
@@ -72,7 +72,7 @@ pub(super) enum Rows {
 pub(super) struct InlineRows {
     pub rows: Vec<Row>,
     /// The span of the list.
-    pub place: Range<usize>,
+    pub span: Range<usize>,
     /// Whether the list is in flow style (or omitted), and whether it is nested in a flow collection.
     pub is_flow: bool,
     pub is_in_flow: bool,
@@ -84,14 +84,14 @@ pub(super) struct Row {
     /// The change kind, if specified.
     pub kind: Option<RowKind>,
     pub columns: Vec<Entry>,
-    pub place: Range<usize>,
+    pub span: Range<usize>,
 }
 
 /// A file of rows.
 #[derive(Debug)]
 pub(super) struct FileRows {
     pub path: String,
-    pub place: Range<usize>,
+    pub span: Range<usize>,
     /// Inferred from the file name if not specified.
     pub format: Option<String>,
     /// Options of the format or of the connector `filesystem`, with their spans.
@@ -116,10 +116,15 @@ pub(super) struct Wanted {
 /// The change kinds that a test file can name.
 const KINDS: [RowKind; 4] = [RowKind::Insert, RowKind::UpdateBefore, RowKind::UpdateAfter, RowKind::Delete];
 
+/// An error at a location in the test file.
+pub(super) fn invalid(message: impl Into<String>, span: &Range<usize>) -> Diagnostic {
+    Diagnostic::new(Code::InvalidTest, message).at(Span { start: span.start, end: span.end })
+}
+
 impl TestFile {
     /// Parses a test file, reporting all errors at once.
     pub fn parse(text: &str) -> Result<Self, Diagnostics> {
-        let root = Node::parse(text)?;
+        let root = Node::parse(text).map_err(|error| invalid(error.message, &error.span))?;
         let mut problems = Vec::new();
         let mut fields = Fields::of(&root, "a test file")?;
         let job = fields.parsed("job", "the path of a job", &mut problems, |text| Some(text.to_owned()));
@@ -132,7 +137,7 @@ impl TestFile {
                 for item in items {
                     match Case::read(item, &mut problems) {
                         Ok(case) if cases.iter().any(|other| other.name == case.name) => {
-                            problems.push(invalid(format!("two cases are called '{}'", case.name), &case.place));
+                            problems.push(invalid(format!("duplicate case name '{}'", case.name), &case.span));
                         }
                         Ok(case) => cases.push(case),
                         Err(problem) => problems.push(problem),
@@ -140,8 +145,8 @@ impl TestFile {
                 }
             }
             _ => {
-                let place = listed.map_or(0..0, |node| node.place.clone());
-                problems.push(invalid("the file has no cases", &place).hint(
+                let span = listed.map_or(0..0, |node| node.span.clone());
+                problems.push(invalid("the file has no cases", &span).hint(
                     "write\ncases:\n  - name: what is tested\n    given: {SOURCE: [{COLUMN: VALUE}]}\n    expect: {SINK: [{COLUMN: VALUE}]}",
                 ));
             }
@@ -152,14 +157,14 @@ impl TestFile {
 
 fn variables(node: &Node, problems: &mut Vec<Diagnostic>) -> BTreeMap<String, String> {
     let Some(entries) = node.entries() else {
-        problems.push(invalid(format!("`variables` must be a map, not {}", node.kind()), &node.place));
+        problems.push(invalid(format!("`variables` must be a map, not {}", node.kind()), &node.span));
         return BTreeMap::new();
     };
     let mut values = BTreeMap::new();
     for entry in entries {
         match &entry.value.value {
             Value::Scalar { text, .. } => drop(values.insert(entry.key.clone(), text.clone())),
-            _ => problems.push(invalid(format!("the variable `{}` must be a text", entry.key), &entry.value.place)),
+            _ => problems.push(invalid(format!("the variable `{}` must be a string", entry.key), &entry.value.span)),
         }
     }
     values
@@ -168,7 +173,7 @@ fn variables(node: &Node, problems: &mut Vec<Diagnostic>) -> BTreeMap<String, St
 impl Case {
     fn read(node: &Node, problems: &mut Vec<Diagnostic>) -> Result<Self, Diagnostic> {
         let mut fields = Fields::of(node, "a case")?;
-        let name = fields.parsed("name", "a text", problems, |text| Some(text.to_owned()));
+        let name = fields.parsed("name", "a string", problems, |text| Some(text.to_owned()));
         let start_us = fields.parsed("at", TIME, problems, time_us).unwrap_or(0);
         let mut given = Vec::new();
         match fields.get("given") {
@@ -186,13 +191,13 @@ impl Case {
                         entries.iter().filter_map(|entry| Wanted::read(entry, problems).map_err(|e| problems.push(e)).ok()),
                     );
                 }
-                None => problems.push(invalid(format!("`expect` must be a map of sinks, not {}", node.kind()), &node.place)),
+                None => problems.push(invalid(format!("`expect` must be a map of sinks, not {}", node.kind()), &node.span)),
             }
         }
         let mut count = |key| {
-            let place = fields.get(key)?.place.clone();
+            let span = fields.get(key)?.span.clone();
             let rows = fields.parsed(key, "a number of rows", problems, |text| text.parse().ok())?;
-            Some(Count { rows, place })
+            Some(Count { rows, span })
         };
         let (late, rejected) = (count("late"), count("rejected"));
         let fails = fields.parsed("fails", "the code of an error, such as TR-2002", problems, |text| {
@@ -204,21 +209,21 @@ impl Case {
             _ => None,
         });
         fields.finish(problems);
-        let Some(name) = name else { return Err(invalid("the case has no `name`", &node.place)) };
+        let Some(name) = name else { return Err(invalid("the case has no `name`", &node.span)) };
         if wanted.is_empty() && late.is_none() && rejected.is_none() && fails.is_none() && problems.is_empty() {
-            return Err(invalid(format!("the case '{name}' expects nothing"), &node.place)
-                .hint("write `expect:` with a sink and its rows; `[]` when none may come"));
+            return Err(invalid(format!("the case '{name}' expects nothing"), &node.span)
+                .hint("add `expect:` with a sink and its rows, or `[]` for no rows"));
         }
         if fails.is_some() && (!wanted.is_empty() || late.is_some() || rejected.is_some()) {
-            return Err(invalid(format!("the case '{name}' expects rows of a job that fails"), &node.place)
-                .hint("`fails` stands alone: what a failed job has written says nothing"));
+            return Err(invalid(format!("the case '{name}' expects both a failure and rows"), &node.span)
+                .hint("`fails` cannot be combined with `expect`, `late` or `rejected`"));
         }
         let is_open = is_open.unwrap_or(false);
-        Ok(Self { name, place: node.place.clone(), start_us, given, wanted, late, rejected, fails, is_open })
+        Ok(Self { name, span: node.span.clone(), start_us, given, wanted, late, rejected, fails, is_open })
     }
 }
 
-const TIME: &str = "a time such as 2026-01-01 12:00:00, in UTC unless an offset stands behind it";
+const TIME: &str = "a time such as 2026-01-01 12:00:00, in UTC unless it has an offset";
 
 /// µs since 1970.
 fn time_us(text: &str) -> Option<i64> {
@@ -233,7 +238,7 @@ fn time_us(text: &str) -> Option<i64> {
 fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec<Diagnostic>) {
     let Some(entries) = node.entries() else {
         let wanted = if has_clock { "a map of sources, `at` or `advance`" } else { "a map of sources, or a list of steps" };
-        problems.push(invalid(format!("`given` must be {wanted}, not {}", node.kind()), &node.place));
+        problems.push(invalid(format!("`given` must be {wanted}, not {}", node.kind()), &node.span));
         return;
     };
     for entry in entries {
@@ -241,13 +246,13 @@ fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec
         let text = entry.value.text().filter(|_| has_clock);
         let step = match (entry.key.as_str(), text) {
             ("at", Some(text)) => time_us(text)
-                .map(|us| Step::MoveTo(us, entry.value.place.clone()))
-                .ok_or_else(|| invalid(format!("`at` must be {TIME}, not '{text}'"), &entry.value.place)),
+                .map(|us| Step::MoveTo(us, entry.value.span.clone()))
+                .ok_or_else(|| invalid(format!("`at` must be {TIME}, not '{text}'"), &entry.value.span)),
             ("advance", Some(text)) => parse_duration(text)
                 .map(Step::Advance)
-                .ok_or_else(|| invalid(format!("`advance` must be a duration such as 10 s, not '{text}'"), &entry.value.place)),
+                .ok_or_else(|| invalid(format!("`advance` must be a duration such as 10 s, not '{text}'"), &entry.value.span)),
             ("at" | "advance", None) if entry.value.text().is_some() => {
-                Err(invalid(format!("`{}` is a step: `given` must be a list", entry.key), &entry.key_place)
+                Err(invalid(format!("`{}` is a step, so `given` must be a list", entry.key), &entry.key_span)
                     .hint("write\ngiven:\n  - SOURCE: [{COLUMN: VALUE}]\n  - advance: 10 s\n  - SOURCE: [{COLUMN: VALUE}]"))
             }
             _ => Rows::read(&entry.value, problems).map(|rows| Step::Rows(named(entry), rows)),
@@ -260,7 +265,7 @@ fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec
 }
 
 fn named(entry: &Entry) -> Named {
-    Named { name: entry.key.clone(), place: entry.key_place.clone() }
+    Named { name: entry.key.clone(), span: entry.key_span.clone() }
 }
 
 impl Rows {
@@ -282,19 +287,19 @@ impl Rows {
         match (rows, file) {
             (Some(rows), None) if format.is_none() && options.is_none() => InlineRows::read(rows, problems).map(Self::Inline),
             (None, Some(file)) => {
-                let Some(path) = file.text() else { return Err(invalid("`file` must be a path", &file.place)) };
-                let no_texts = |node: &Node| invalid("`options` must be a map of texts", &node.place);
+                let Some(path) = file.text() else { return Err(invalid("`file` must be a path", &file.span)) };
+                let no_texts = |node: &Node| invalid("`options` must be a map of strings", &node.span);
                 let mut texts = Vec::new();
                 if let Some(options) = options {
                     for entry in options.entries().ok_or_else(|| no_texts(options))? {
                         let text = entry.value.text().ok_or_else(|| no_texts(&entry.value))?;
-                        texts.push((entry.key.clone(), text.to_owned(), entry.key_place.clone()));
+                        texts.push((entry.key.clone(), text.to_owned(), entry.key_span.clone()));
                     }
                 }
-                Ok(Self::File(FileRows { path: path.to_owned(), place: file.place.clone(), format, options: texts }))
+                Ok(Self::File(FileRows { path: path.to_owned(), span: file.span.clone(), format, options: texts }))
             }
-            (None, None) => Err(invalid("there must be rows: a list of maps, or `file:` with a path", &node.place)),
-            _ => Err(invalid("rows stand here, or in a `file` with its `format` and `options`, not both", &node.place)),
+            (None, None) => Err(invalid("expected a list of rows, or `file:` with a path", &node.span)),
+            _ => Err(invalid("`rows` cannot be combined with `file`, `format` or `options`", &node.span)),
         }
     }
 }
@@ -302,29 +307,29 @@ impl Rows {
 impl InlineRows {
     fn read(node: &Node, problems: &mut Vec<Diagnostic>) -> Result<Self, Diagnostic> {
         let Some(items) = node.items() else {
-            return Err(invalid(format!("rows must be a list of maps, not {}", node.kind()), &node.place));
+            return Err(invalid(format!("rows must be a list of maps, not {}", node.kind()), &node.span));
         };
         let rows = items.iter().filter_map(|item| Row::read(item).map_err(|problem| problems.push(problem)).ok()).collect();
         let is_flow = !matches!(&node.value, Value::List { is_flow: false, .. });
-        Ok(Self { rows, place: node.place.clone(), is_flow, is_in_flow: node.is_in_flow })
+        Ok(Self { rows, span: node.span.clone(), is_flow, is_in_flow: node.is_in_flow })
     }
 }
 
 impl Row {
     fn read(node: &Node) -> Result<Self, Diagnostic> {
         let Some(entries) = node.entries() else {
-            return Err(invalid(format!("a row must be a map of columns, not {}", node.kind()), &node.place)
+            return Err(invalid(format!("a row must be a map of columns, not {}", node.kind()), &node.span)
                 .hint("write {COLUMN: VALUE, …}"));
         };
         if let [only] = entries
             && let Some(kind) = KINDS.into_iter().find(|kind| kind.short() == only.key)
         {
             let Some(columns) = only.value.entries() else {
-                return Err(invalid(format!("behind `{}` there must be a map of columns", only.key), &only.value.place));
+                return Err(invalid(format!("`{}` must be followed by a map of columns", only.key), &only.value.span));
             };
-            return Ok(Self { kind: Some(kind), columns: columns.to_vec(), place: node.place.clone() });
+            return Ok(Self { kind: Some(kind), columns: columns.to_vec(), span: node.span.clone() });
         }
-        Ok(Self { kind: None, columns: entries.to_vec(), place: node.place.clone() })
+        Ok(Self { kind: None, columns: entries.to_vec(), span: node.span.clone() })
     }
 }
 
@@ -336,19 +341,19 @@ impl Wanted {
             let rows = Rows::Inline(InlineRows::read(node, problems)?);
             return Ok(Self { sink, rows, is_ordered: false, is_changes: false, columns: None, tolerance: 0.0 });
         }
-        let mut fields = Fields::of(node, "what a sink must get")?;
+        let mut fields = Fields::of(node, "a sink's expected output")?;
         let rows = Rows::in_fields(&mut fields, node, problems);
         let is_ordered = fields.flag("ordered", problems);
         let is_changes = fields.flag("changes", problems);
-        let tolerance = fields.parsed("tolerance", "a number from 0", problems, |text| {
+        let tolerance = fields.parsed("tolerance", "a non-negative number", problems, |text| {
             text.parse().ok().filter(|tolerance: &f64| tolerance.is_finite() && *tolerance >= 0.0)
         });
         let columns = fields.get("columns").map(|node| {
             let names: Option<Vec<Named>> = node
                 .items()
-                .map(|items| items.iter().map(|item| Some(Named { name: item.text()?.to_owned(), place: item.place.clone() })))
+                .map(|items| items.iter().map(|item| Some(Named { name: item.text()?.to_owned(), span: item.span.clone() })))
                 .and_then(Iterator::collect);
-            names.filter(|names| !names.is_empty()).ok_or_else(|| invalid("`columns` must be a list of names", &node.place))
+            names.filter(|names| !names.is_empty()).ok_or_else(|| invalid("`columns` must be a list of names", &node.span))
         });
         fields.finish(problems);
         Ok(Self { sink, rows: rows?, is_ordered, is_changes, columns: columns.transpose()?, tolerance: tolerance.unwrap_or(0.0) })
@@ -400,11 +405,11 @@ cases:
     #[test]
     fn nothing_is_accepted_and_ignored() {
         let found = problems("casez: []\ncases:\n  - nam: a\n    expect: {s: {rowz: []}}\n  - name: b\n    late: many\n");
-        let told: Vec<_> = found.iter().map(|(message, place)| format!("{place}: {message}")).collect();
+        let told: Vec<_> = found.iter().map(|(message, span)| format!("{span}: {message}")).collect();
         for wanted in [
-            "casez: a test file has no key `casez`",
-            "nam: a case has no key `nam`",
-            "rowz: what a sink must get has no key `rowz`",
+            "casez: unknown key `casez` in a test file",
+            "nam: unknown key `nam` in a case",
+            "rowz: unknown key `rowz` in a sink's expected output",
             "many: `late` must be a number of rows, not 'many'",
         ] {
             assert!(told.iter().any(|one| one == wanted), "{wanted}\n{told:#?}");

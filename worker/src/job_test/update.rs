@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::cells::{for_yaml, is_plain};
+use super::cells::{for_yaml, key_for_yaml};
 use super::comparison::{Comparison, Difference};
 use super::difference_table::prefix;
 use super::sink_rows::{SinkColumns, SinkRow};
@@ -11,28 +11,27 @@ use super::test_file::InlineRows;
 /// A replacement of a range of text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Edit {
-    pub place: Range<usize>,
+    pub span: Range<usize>,
     pub text: String,
 }
 
 /// Applies the edits, whose ranges must not overlap.
 pub(super) fn apply(text: &str, mut edits: Vec<Edit>) -> String {
-    edits.sort_by_key(|edit| (edit.place.start, edit.place.end));
+    edits.sort_by_key(|edit| (edit.span.start, edit.span.end));
     let mut out = String::with_capacity(text.len());
     let mut at = 0;
     for edit in edits {
-        out.push_str(&text[at..edit.place.start.max(at)]);
+        out.push_str(&text[at..edit.span.start.max(at)]);
         out.push_str(&edit.text);
-        at = edit.place.end.max(at);
+        at = edit.span.end.max(at);
     }
     out + &text[at..]
 }
 
 /// Formats a row for a test file.
 pub(super) fn row_text(columns: &[String], row: &SinkRow) -> String {
-    let name = |name: &String| if is_plain(name) { name.clone() } else { serde_json::Value::from(name.as_str()).to_string() };
     let cells: Vec<_> =
-        columns.iter().zip(&row.cells).map(|(column, cell)| format!("{}: {}", name(column), for_yaml(cell))).collect();
+        columns.iter().zip(&row.cells).map(|(column, cell)| format!("{}: {}", key_for_yaml(column), for_yaml(cell))).collect();
     format!("{}{{{}}}", prefix(row.kind), cells.join(", "))
 }
 
@@ -45,7 +44,7 @@ pub(super) fn edits(
     comparison: &Comparison,
 ) -> Vec<Edit> {
     let row = |at: usize| row_text(&columns.names, &came[at]);
-    let marker = list.rows.first().and_then(|first| marker(text, first.place.start));
+    let marker = list.rows.first().and_then(|first| marker(text, first.span.start));
     let Some(marker) = marker.filter(|_| !list.is_flow && !comparison.is_out_of_order) else {
         return vec![whole(text, list, came.iter().map(|row| row_text(&columns.names, row)).collect())];
     };
@@ -57,51 +56,51 @@ pub(super) fn edits(
     let mut added = String::new();
     for difference in &comparison.differences {
         match *difference {
-            Difference::Changed(at, other) => edits.push(Edit { place: list.rows[at].place.clone(), text: row(other) }),
+            Difference::Changed(at, other) => edits.push(Edit { span: list.rows[at].span.clone(), text: row(other) }),
             Difference::Missing(at) => {
-                let place = &list.rows[at].place;
-                edits.push(Edit { place: line_start(text, place.start)..line_end(text, place.end), text: String::new() });
+                let span = &list.rows[at].span;
+                edits.push(Edit { span: line_start(text, span.start)..line_end(text, span.end), text: String::new() });
             }
             Difference::Extra(other) => added += &format!("{marker}- {}\n", row(other)),
         }
     }
     if !added.is_empty() {
         // Append after the last row, even if that row is removed.
-        let end = line_end(text, list.place.end);
+        let end = line_end(text, list.span.end);
         if !text[..end].ends_with('\n') {
             added = format!("\n{}", added.trim_end());
         }
-        edits.push(Edit { place: end..end, text: added });
+        edits.push(Edit { span: end..end, text: added });
     }
     edits
 }
 
 /// Rewrites the whole list.
 fn whole(text: &str, list: &InlineRows, rows: Vec<String>) -> Edit {
-    let mut place = list.place.clone();
-    let is_nothing = place.is_empty();
+    let mut span = list.span.clone();
+    let is_nothing = span.is_empty();
     if is_nothing {
         // For a key without a value, the span may start at the colon.
-        let is_colon = text[place.start..].starts_with(':');
-        let colon = if is_colon { Some(place.start) } else { text[..place.start].rfind(':') };
-        let colon = colon.map_or(place.start, |colon| colon + 1);
-        place = colon..colon;
+        let is_colon = text[span.start..].starts_with(':');
+        let colon = if is_colon { Some(span.start) } else { text[..span.start].rfind(':') };
+        let colon = colon.map_or(span.start, |colon| colon + 1);
+        span = colon..colon;
     }
     let blank = if is_nothing { " " } else { "" };
     if rows.is_empty() || list.is_in_flow {
-        return Edit { place, text: format!("{blank}[{}]", rows.join(", ")) };
+        return Edit { span, text: format!("{blank}[{}]", rows.join(", ")) };
     }
-    let line = &text[line_start(text, place.start)..place.start];
+    let line = &text[line_start(text, span.start)..span.start];
     if !list.is_flow {
         // It begins at its first `-`.
-        return Edit { place, text: format!("- {}", rows.join(&format!("\n{line}- "))) };
+        return Edit { span, text: format!("- {}", rows.join(&format!("\n{line}- "))) };
     }
     // List items are indented deeper than their key, which may itself follow the `-` of an outer list.
     let depth = line.chars().take_while(|c| *c == ' ' || *c == '-').count() + 2;
     let lines: String = rows.iter().map(|row| format!("\n{}- {row}", " ".repeat(depth))).collect();
     // Also remove the whitespace before the brackets.
-    let start = place.start - (text[..place.start].len() - text[..place.start].trim_end_matches(' ').len());
-    Edit { place: start..place.end, text: lines }
+    let start = span.start - (text[..span.start].len() - text[..span.start].trim_end_matches(' ').len());
+    Edit { span: start..span.end, text: lines }
 }
 
 /// The indentation before the `-` of the item at `start`; `None` if anything else precedes it.

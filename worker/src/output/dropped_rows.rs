@@ -9,12 +9,12 @@ use tiderace_engine::runtime::{JobProgress, NodeProgress};
 use crate::cli::args::LogFormat;
 use crate::output::progress::grouped;
 
-/// The nodes that left out more rows than they kept; never empty.
+/// The nodes that dropped more rows than they kept; never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LeftOut(Vec<OfNode>);
+pub(crate) struct LeftOut(Vec<NodeDrops>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct OfNode {
+struct NodeDrops {
     name: String,
     rows_in: u64,
     /// Row counts by cause, largest first.
@@ -23,7 +23,7 @@ struct OfNode {
     examples: Vec<LastRejected>,
 }
 
-impl OfNode {
+impl NodeDrops {
     fn of(node: &NodeProgress) -> Self {
         let mut causes = node.rejected.clone();
         if node.late_rows > 0 {
@@ -53,7 +53,7 @@ pub(crate) fn unit(origin: &str) -> &'static str {
 impl LeftOut {
     /// The nodes to warn of.
     pub fn of(progress: &JobProgress) -> Option<Self> {
-        let nodes = progress.nodes.iter().map(OfNode::of);
+        let nodes = progress.nodes.iter().map(NodeDrops::of);
         let nodes: Vec<_> =
             nodes.filter(|node| node.rows() > 0 && node.rows() > node.rows_in.saturating_sub(node.rows())).collect();
         (!nodes.is_empty()).then_some(Self(nodes))
@@ -78,13 +78,13 @@ impl LeftOut {
     }
 }
 
-fn text(node: &OfNode) -> String {
-    let (left, all) = (grouped(node.rows()), grouped(node.rows_in));
-    let mut text = format!("warning: {left} of {all} rows were left out at {}, more than were kept\n", node.name);
+fn text(node: &NodeDrops) -> String {
+    let (dropped, all) = (grouped(node.rows()), grouped(node.rows_in));
+    let mut text = format!("warning: {} dropped most of its input ({dropped} of {all} rows)\n", node.name);
     for (code, rows) in &node.causes {
-        text.push_str(&format!("  {} by {code} {}\n", grouped(*rows), code.title()));
+        text.push_str(&format!("  {} with {code} {}\n", grouped(*rows), code.title()));
         if let Some(example) = node.example(*code) {
-            text.push_str(&format!("    as in {example}\n"));
+            text.push_str(&format!("    for example {example}\n"));
         }
     }
     text
@@ -103,7 +103,7 @@ mod tests {
     fn progress(rows_in: u64, rejected: u64, late_rows: u64) -> JobProgress {
         let example = LastRejected {
             code: Code::FieldType,
-            message: "field 'price' is no INT".to_owned(),
+            message: "invalid price".to_owned(),
             origin: "bids.csv".to_owned(),
             position: Some(7),
         };
@@ -119,10 +119,10 @@ mod tests {
         assert_eq!(LeftOut::of(&progress(2000, 1000, 0)), None);
         let warning = LeftOut::of(&progress(2000, 1000, 1)).unwrap();
         insta::assert_snapshot!(warning.render(LogFormat::Text), @r"
-        warning: 1 001 of 2 000 rows were left out at bids, more than were kept
-          1 000 by TR-3105 Field type mismatch
-            as in bids.csv, line 7: field 'price' is no INT
-          1 by TR-2007 Late row
+        warning: bids dropped most of its input (1 001 of 2 000 rows)
+          1 000 with TR-3105 Field type mismatch
+            for example bids.csv, line 7: invalid price
+          1 with TR-2007 Late row
         ");
         let line: serde_json::Value = serde_json::from_str(&warning.render(LogFormat::Json)).unwrap();
         assert_eq!((&line["rows"], &line["causes"][0]["code"]), (&1001.into(), &"TR-3105".into()));

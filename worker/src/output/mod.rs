@@ -1,6 +1,10 @@
 //! What commands print: errors, progress, tables and pictures.
 
+pub(crate) mod console;
 pub(crate) mod dropped_rows;
+pub(crate) mod events;
+mod excerpt;
+pub(crate) mod layout;
 pub(crate) mod plan_picture;
 pub mod progress;
 pub mod report;

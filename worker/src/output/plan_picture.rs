@@ -21,11 +21,11 @@ const LINES_MAX: usize = 12;
 const LEGEND: [(&str, &str); 5] = [
     ("source", "source"),
     ("sink", "sink"),
-    ("", "keeps no state"),
-    ("state", "keeps state"),
-    ("unbounded", "keeps state that grows with its input"),
+    ("", "stateless"),
+    ("state", "bounded state"),
+    ("unbounded", "state grows with the input"),
 ];
-const ARROW_LEGEND: &str = "thick arrow: rows go to the core that owns their key";
+const ARROW_LEGEND: &str = "thick arrow: rows are shuffled between cores";
 
 const STYLE: &str = "\
 svg{font:12px ui-monospace,Menlo,Consolas,monospace;background:#fff}
@@ -79,7 +79,7 @@ struct Input {
 
 /// A node's position.
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct NodeBox {
     lines: Vec<String>,
     x: usize,
     y: usize,
@@ -130,7 +130,7 @@ pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
          td,th{{border-top:1px solid #d1d9e0;padding:.4rem .8rem;text-align:left;vertical-align:top}}\n\
          </style>\n<h1>{title}</h1>\n\
          <figure>\n{}</figure>\n\
-         <table>\n<tr><th>node<th>what it does<th>columns\n",
+         <table>\n<tr><th>node<th>details<th>columns\n",
         draw(&plan)
     );
     for node in &plan.nodes {
@@ -147,10 +147,10 @@ pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
 }
 
 fn draw(plan: &Plan) -> String {
-    let places = arrange(plan);
-    let width = places.iter().map(|place| place.x + place.width).max().unwrap_or(0) + GAP_X;
+    let boxes = arrange(plan);
+    let width = boxes.iter().map(|place| place.x + place.width).max().unwrap_or(0) + GAP_X;
     let width = width.max(ARROW_LEGEND.len() * CHARACTER + 2 * GAP_X);
-    let legend_y = places.iter().map(|place| place.y + place.height).max().unwrap_or(0) + GAP_X;
+    let legend_y = boxes.iter().map(|place| place.y + place.height).max().unwrap_or(0) + GAP_X;
     let height = legend_y + LEGEND.len() * LINE + GAP_X;
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\">\n\
@@ -158,10 +158,10 @@ fn draw(plan: &Plan) -> String {
          markerWidth=\"10\" markerHeight=\"10\" orient=\"auto\"><path d=\"M0 0 8 4 0 8z\"/></marker></defs>\n"
     );
     for node in &plan.nodes {
-        let to = &places[node.id];
+        let to = &boxes[node.id];
         let count = node.inputs.len();
         for (at, input) in node.inputs.iter().enumerate() {
-            let from = &places[input.from];
+            let from = &boxes[input.from];
             let (x1, y1) = (from.x + from.width / 2, from.y + from.height);
             let (x2, y2) = (to.x + to.width * (at + 1) / (count + 1), to.y);
             let middle = usize::midpoint(y1, y2);
@@ -181,7 +181,7 @@ fn draw(plan: &Plan) -> String {
         }
     }
     for node in &plan.nodes {
-        let Place { lines, x, y, width, height } = &places[node.id];
+        let NodeBox { lines, x, y, width, height } = &boxes[node.id];
         let all = escaped(&node.facts().join("\n"));
         let _ = writeln!(
             out,
@@ -205,8 +205,8 @@ fn draw(plan: &Plan) -> String {
     out
 }
 
-/// Places each node in a row below all of its inputs, and horizontally near them.
-fn arrange(plan: &Plan) -> Vec<Place> {
+/// NodeBoxs each node in a row below all of its inputs, and horizontally near them.
+fn arrange(plan: &Plan) -> Vec<NodeBox> {
     let count = plan.nodes.len();
     let mut rows: Vec<Vec<usize>> = Vec::new();
     let mut row_of = vec![0; count];
@@ -219,7 +219,7 @@ fn arrange(plan: &Plan) -> Vec<Place> {
         }
         rows[row].push(node.id);
     }
-    let mut places: Vec<Place> = vec![Place::default(); count];
+    let mut boxes: Vec<NodeBox> = vec![NodeBox::default(); count];
     for node in &plan.nodes {
         let facts = node.facts();
         let mut lines: Vec<String> = std::iter::once(&node.name).chain(&facts).flat_map(|line| wrapped(line)).collect();
@@ -228,29 +228,29 @@ fn arrange(plan: &Plan) -> Vec<Place> {
             lines.push("…".to_owned());
         }
         let longest = lines.iter().map(|line| line.chars().count()).max().unwrap_or(0);
-        let place = &mut places[node.id];
+        let place = &mut boxes[node.id];
         (place.width, place.height) = (longest * CHARACTER + 2 * PADDING + 8, lines.len() * LINE + 2 * PADDING);
         place.lines = lines;
     }
-    let row_width = |row: &[usize], places: &[Place]| row.iter().map(|id| places[*id].width + GAP_X).sum::<usize>();
-    let widest = rows.iter().map(|row| row_width(row, &places)).max().unwrap_or(0);
+    let row_width = |row: &[usize], boxes: &[NodeBox]| row.iter().map(|id| boxes[*id].width + GAP_X).sum::<usize>();
+    let widest = rows.iter().map(|row| row_width(row, &boxes)).max().unwrap_or(0);
     let mut y = GAP_X;
     for row in &mut rows {
         let middle = |id: &usize| {
             let inputs = &plan.nodes[*id].inputs;
-            let sum: usize = inputs.iter().map(|input| places[input.from].x + places[input.from].width / 2).sum();
+            let sum: usize = inputs.iter().map(|input| boxes[input.from].x + boxes[input.from].width / 2).sum();
             sum / inputs.len().max(1)
         };
         row.sort_by_key(middle);
-        let mut x = GAP_X + (widest - row_width(row, &places)) / 2;
-        let height = row.iter().map(|id| places[*id].height).max().unwrap_or(0);
+        let mut x = GAP_X + (widest - row_width(row, &boxes)) / 2;
+        let height = row.iter().map(|id| boxes[*id].height).max().unwrap_or(0);
         for id in row.iter() {
-            (places[*id].x, places[*id].y) = (x, y);
-            x += places[*id].width + GAP_X;
+            (boxes[*id].x, boxes[*id].y) = (x, y);
+            x += boxes[*id].width + GAP_X;
         }
         y += height + GAP_Y;
     }
-    places
+    boxes
 }
 
 /// Wraps a line to fit a box, at spaces where possible.
@@ -291,8 +291,8 @@ fn escaped(text: &str) -> String {
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
             '"' => out.push_str("&quot;"),
-            // XML can't represent other control characters.
-            c if c.is_control() && c != '\n' => out.push('\u{fffd}'),
+            // XML can't represent other control characters, nor U+FFFE and U+FFFF.
+            c if (c.is_control() && c != '\n') || matches!(c, '\u{fffe}' | '\u{ffff}') => out.push('\u{fffd}'),
             c => out.push(c),
         }
     }
@@ -320,10 +320,10 @@ mod tests {
             node(0, "Source", "left", &[]), node(1, "Source", "right", &[]),
             node(2, "Union", "both", &[(0, "local"), (1, "hash(a)")]), node(3, "Sink", "out", &[(2, "local")]),
         ]});
-        let places = arrange(&serde_json::from_value(plan.clone()).unwrap());
-        let is_below = |a: usize, b: usize| places[a].y >= places[b].y + places[b].height;
+        let boxes = arrange(&serde_json::from_value(plan.clone()).unwrap());
+        let is_below = |a: usize, b: usize| boxes[a].y >= boxes[b].y + boxes[b].height;
         assert!(is_below(2, 0) && is_below(2, 1) && is_below(3, 2));
-        assert!(places[1].x >= places[0].x + places[0].width, "sources overlap");
+        assert!(boxes[1].x >= boxes[0].x + boxes[0].width, "sources overlap");
         let picture = svg(&plan.to_string()).unwrap();
         assert_eq!(picture.matches("<rect").count(), 4 + LEGEND.len());
         assert_eq!(picture.matches("marker-end").count(), 3);
@@ -332,9 +332,12 @@ mod tests {
 
     #[test]
     fn text_of_the_job_stays_text() {
-        let plan = json!({"nodes": [node(0, "Source", "<script>alert(1)</script>", &[])]}).to_string();
+        let plan = json!({"nodes": [node(0, "Source", "<script>alert(1)</script>\u{fffe}\u{ffff}", &[])]}).to_string();
         let page = html(&plan, "a<b").unwrap();
-        assert!(!page.contains("<script>") && !page.contains('\u{1b}') && !page.contains("<b>"), "{page}");
+        assert!(
+            !page.contains("<script>") && !page.contains(['\u{1b}', '\u{fffe}', '\u{ffff}']) && !page.contains("<b>"),
+            "{page}"
+        );
         assert!(page.contains("a&lt;b") && page.contains("&lt;b&gt; INT NOT NULL"), "{page}");
     }
 

@@ -10,6 +10,9 @@ use serde::Serialize;
 use tiderace_crds::admin::SilentSource as SilentReply;
 use tiderace_engine::operators::Watermark;
 use tiderace_engine::runtime::SilentSource;
+use unicode_width::UnicodeWidthStr;
+
+use super::layout::{pad, truncate};
 
 /// The job at one moment. Counts are totals since the start.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -113,7 +116,7 @@ pub fn source_line(source: &SourceObservation, rate: f64, now_us: i64) -> String
         }
     }
     if let Some(rows) = source.lag_rows {
-        line += &format!("  {} rows waiting", grouped(rows));
+        line += &format!("  {} rows behind", grouped(rows));
     }
     line
 }
@@ -123,12 +126,12 @@ pub fn source_line(source: &SourceObservation, rate: f64, now_us: i64) -> String
 pub fn silence_text(silent: &SilentSource) -> String {
     let SilentSource { source, split, core, watermark, .. } = silent;
     let time = duration(silent.time);
-    let way_out = format!("'scan.watermark.idle-timeout' = '30 s' in the WITH of `{source}` lets windows close without it");
+    let remedy = format!("set 'scan.watermark.idle-timeout' = '30 s' on `{source}`");
     if *watermark == Watermark::MIN && split.is_none() {
         // Nothing was read there yet: all files or partitions may be on other cores.
         return format!(
-            "core {core} has had nothing to read of `{source}` for {time}: no window that reads it can close until a file or partition comes \
-             there. {way_out}; so do fewer cores"
+            "core {core} has had no input from `{source}` for {time}: windows cannot close until it is assigned a file or \
+             partition. To let them close, {remedy} or use fewer cores"
         );
     }
     let whose = match split {
@@ -136,10 +139,10 @@ pub fn silence_text(silent: &SilentSource) -> String {
         None => format!("`{source}` has had no new rows"),
     };
     let until = match *watermark {
-        Watermark::MIN => "no window that reads it can close".to_owned(),
+        Watermark::MIN => "windows cannot close".to_owned(),
         Watermark(us) => format!("windows that end after {} stay open", timestamp(us)),
     };
-    format!("{whose} for {time}: {until} until later rows come there. Where other files, partitions or tables go on, {way_out}")
+    format!("{whose} for {time}: {until} until newer rows arrive. To let other files, partitions or tables close them, {remedy}")
 }
 
 /// Describes a silent source for the admin API.
@@ -157,9 +160,9 @@ pub(crate) fn silent_reply(silent: &SilentSource) -> SilentReply {
 #[derive(Debug, Default)]
 pub struct Silences {
     /// By source, how long the last reported silence had lasted.
-    said: BTreeMap<String, Duration>,
+    reported: BTreeMap<String, Duration>,
     /// The sources that are silent now.
-    holds: BTreeMap<String, String>,
+    current: BTreeMap<String, String>,
 }
 
 /// How long a source is silent before it is reported.
@@ -168,11 +171,11 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 impl Silences {
     /// Messages for the silences that are due to be reported.
     pub fn news(&mut self, now: &[SilentSource]) -> Vec<String> {
-        self.holds.retain(|source, _| now.iter().any(|silent| silent.source == *source));
+        self.current.retain(|source, _| now.iter().any(|silent| silent.source == *source));
         let mut news = Vec::new();
         for silent in now {
-            let is_new = !self.holds.contains_key(&silent.source);
-            let least = self.said.get(&silent.source).map_or(REPORT_AFTER, |said| 2 * *said);
+            let is_new = !self.current.contains_key(&silent.source);
+            let least = self.reported.get(&silent.source).map_or(REPORT_AFTER, |last| 2 * *last);
             if is_new && silent.time < least {
                 continue;
             }
@@ -180,8 +183,8 @@ impl Silences {
             if is_new {
                 news.push(text.clone());
             }
-            self.said.insert(silent.source.clone(), silent.time);
-            self.holds.insert(silent.source.clone(), text);
+            self.reported.insert(silent.source.clone(), silent.time);
+            self.current.insert(silent.source.clone(), text);
         }
         news
     }
@@ -189,7 +192,7 @@ impl Silences {
     /// The sources that were silent when the job was stopped, which explains why some rows appear in no emitted window.
     #[must_use]
     pub fn at_end(self) -> Vec<String> {
-        self.holds.into_values().collect()
+        self.current.into_values().collect()
     }
 }
 
@@ -270,6 +273,11 @@ pub fn grouped(number: u64) -> String {
     out
 }
 
+/// `1 row`, `20 000 rows`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
 /// `950`, `12.3 k`, `4.56 M`.
 #[must_use]
 pub fn short_count(number: f64) -> String {
@@ -329,13 +337,13 @@ impl Live {
     #[must_use]
     pub fn new(sources: &[SourceObservation]) -> Self {
         let board = MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(10));
-        let width = sources.iter().map(|s| s.name.chars().count()).max().unwrap_or(0).max(3);
+        let width = sources.iter().map(|s| s.name.width()).max().unwrap_or(0).clamp(3, NAME_WIDTH_MAX);
         let line = |name: &str, template: &str, total: Option<u64>| {
             let bar = board.add(ProgressBar::new(total.unwrap_or(0)));
             // The templates are constants of this file; a test builds each.
             let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner());
             bar.set_style(style.progress_chars("━━╌"));
-            bar.set_prefix(format!("{name:<width$}"));
+            bar.set_prefix(pad(&truncate(name, width), width, false));
             bar
         };
         let bars = sources
@@ -385,6 +393,7 @@ impl Drop for Live {
     }
 }
 
+const NAME_WIDTH_MAX: usize = 40;
 const TEMPLATE_KNOWN: &str = "{prefix:.cyan} {bar:20.green} {msg}";
 const TEMPLATE_OPEN: &str = "{prefix:.cyan} {spinner:.green} {msg}";
 
@@ -448,10 +457,7 @@ mod tests {
         );
         assert!(text.contains("'scan.watermark.idle-timeout' = '30 s'"), "{text}");
         let text = silence_text(&silent(125, None, Watermark::MIN));
-        assert!(
-            text.starts_with("core 1 has had nothing to read of `bids` for 2 min 5 s: no window that reads it can close"),
-            "{text}"
-        );
+        assert!(text.starts_with("core 1 has had no input from `bids` for 2 min 5 s: windows cannot close"), "{text}");
     }
 
     #[test]

@@ -2,23 +2,31 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
-use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, ReportHandler, Severity, SourceCode};
+use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, ReportHandler, Severity, SourceCode};
 use serde::Serialize;
 use tiderace_engine::error::{Diagnostic, Diagnostics};
 
+use super::excerpt::Excerpt;
+use super::layout::truncate;
 use crate::cli::args::LogFormat;
 use crate::job::job_file::{JobFile, SourceText};
 
 /// The most errors that are shown; the rest is counted.
 pub const ERRORS_SHOWN_MAX: usize = 50;
+/// Messages and hints, which may quote the SQL, are truncated to this width.
+const MESSAGE_WIDTH_MAX: usize = 8192;
 
 /// One error with its location in a text that can be quoted.
 #[derive(Debug)]
 pub struct Located {
     diagnostic: Diagnostic,
     place: Option<Range<usize>>,
-    source: NamedSource<String>,
+    /// Shared by all errors of a file.
+    source: Arc<SourceText>,
+    /// Built only for errors that are shown.
+    excerpt: OnceLock<Excerpt>,
 }
 
 impl Located {
@@ -35,17 +43,26 @@ impl Located {
     }
 
     fn each(diagnostics: &Diagnostics, source: &SourceText, place: impl Fn(&Diagnostic) -> Option<Range<usize>>) -> Vec<Self> {
-        let locate = |one: &Diagnostic| {
-            let length = source.text.len();
-            let place = place(one).map(|p| p.start.min(length)..p.end.min(length).max(p.start.min(length)));
-            Self { diagnostic: one.clone(), place, source: NamedSource::new(&source.name, source.text.clone()) }
+        let source = Arc::new(source.clone());
+        let clamp = |offset: usize| source.text.floor_char_boundary(offset);
+        let bounded = |text: &str| truncate(text, MESSAGE_WIDTH_MAX);
+        let locate = |one: &Diagnostic| Self {
+            diagnostic: Diagnostic { message: bounded(&one.message), hint: one.hint.as_deref().map(bounded), ..one.clone() },
+            place: place(one).map(|span| clamp(span.start)..clamp(span.end.max(span.start))),
+            source: source.clone(),
+            excerpt: OnceLock::new(),
         };
         diagnostics.0.iter().map(locate).collect()
     }
 
+    fn excerpt(&self) -> Option<&Excerpt> {
+        let span = self.place.clone()?;
+        Some(self.excerpt.get_or_init(|| Excerpt::new(&self.source.name, &self.source.text, span)))
+    }
+
     /// Line and column of `offset`, both from 1; columns count characters.
     fn line_and_column(&self, offset: usize) -> (usize, usize) {
-        let before = &self.source.inner()[..offset];
+        let before = &self.source.text[..offset];
         let line_start = before.rfind('\n').map_or(0, |i| i + 1);
         (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1)
     }
@@ -69,7 +86,7 @@ impl miette::Diagnostic for Located {
     }
 
     fn help<'a>(&'a self) -> Option<Box<dyn fmt::Display + 'a>> {
-        let page = format!("more about it: tiderace error {}", self.diagnostic.code);
+        let page = format!("for more information, run: tiderace error {}", self.diagnostic.code);
         Some(Box::new(match &self.diagnostic.hint {
             Some(hint) => format!("{hint}\n{page}"),
             None => page,
@@ -77,12 +94,11 @@ impl miette::Diagnostic for Located {
     }
 
     fn source_code(&self) -> Option<&dyn SourceCode> {
-        self.place.is_some().then_some(&self.source as &dyn SourceCode)
+        Some(self.excerpt()?)
     }
 
     fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
-        let place = self.place.clone()?;
-        Some(Box::new(std::iter::once(LabeledSpan::underline(place))))
+        Some(Box::new(std::iter::once(LabeledSpan::underline(self.excerpt()?.span.clone()))))
     }
 }
 
@@ -132,7 +148,7 @@ pub fn render(errors: &[Located], style: Style) -> String {
     }
     if let Some(more) = errors.len().checked_sub(ERRORS_SHOWN_MAX).filter(|n| *n > 0) {
         out.push_str(&match style.format {
-            LogFormat::Text => format!("… and {more} errors more\n"),
+            LogFormat::Text => format!("… and {more} more errors\n"),
             LogFormat::Json => format!("{}\n", serde_json::json!({"level": "error", "errors_not_shown": more})),
         });
     }
@@ -142,12 +158,6 @@ pub fn render(errors: &[Located], style: Style) -> String {
 fn render_text(error: &Located, style: Style, out: &mut String) {
     struct Shown<'a>(&'a Located, GraphicalReportHandler);
     impl fmt::Display for Shown<'_> {
-        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "{}", Debugged(self.0, &self.1))
-        }
-    }
-    struct Debugged<'a>(&'a Located, &'a GraphicalReportHandler);
-    impl fmt::Display for Debugged<'_> {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             self.1.debug(self.0, f)
         }
@@ -168,7 +178,7 @@ fn render_json(error: &Located, out: &mut String) {
     let place = error.place.clone().map(|place| {
         let (line, column) = error.line_and_column(place.start);
         let (end_line, end_column) = error.line_and_column(place.end);
-        PlaceFields { file: error.source.name(), line, column, end_line, end_column }
+        PlaceFields { file: &error.source.name, line, column, end_line, end_column }
     });
     let line = ErrorLine {
         level: "error",
@@ -224,7 +234,7 @@ mod tests {
            ·            ───────
            ╰────
           help: the tables are: orders
-                more about it: tiderace error TR-1001
+                for more information, run: tiderace error TR-1001
         ");
     }
 
@@ -250,7 +260,7 @@ mod tests {
         let text = render(&Located::in_sql(&one.clone().into(), &job), TEXT);
         assert!(text.contains("TR-1011") && !text.contains("job.yaml"), "{text}");
         let many = Diagnostics(vec![one; ERRORS_SHOWN_MAX + 3]);
-        assert!(render(&Located::in_sql(&many, &job), TEXT).ends_with("… and 3 errors more\n"));
+        assert!(render(&Located::in_sql(&many, &job), TEXT).ends_with("… and 3 more errors\n"));
         assert_eq!(render(&Located::in_sql(&many, &job), JSON).lines().count(), ERRORS_SHOWN_MAX + 1);
     }
 
@@ -260,5 +270,42 @@ mod tests {
         let wild = Diagnostic::new(Code::Internal, "oops").at(Span { start: 1 << 30, end: 1 << 31 });
         assert!(render(&Located::in_sql(&wild.clone().into(), &job), TEXT).contains("oops"));
         assert!(render(&Located::in_sql(&wild.into(), &job), JSON).contains("oops"));
+    }
+
+    fn render_at(text: &str, start: usize, end: usize) -> String {
+        let source = SourceText { name: "a.sql".to_owned(), text: text.to_owned() };
+        let errors = Diagnostic::new(Code::UnknownColumn, "unknown column").at(Span { start, end }).into();
+        assert!(render(&Located::in_file(&errors, &source), JSON).contains("unknown column"));
+        render(&Located::in_file(&errors, &source), TEXT)
+    }
+
+    #[test]
+    fn long_lines_and_spans_are_quoted_in_part() {
+        let long = "é ".repeat(50_000);
+        let sql = format!("--\n--\n{long}\n{long}nope {long}\n{long}");
+        let start = sql.find("nope").unwrap();
+        let text = render_at(&sql, start, start + 4);
+        assert!(text.len() < 2000 && text.contains("[a.sql:4:100001]"), "{text}");
+        let column = |part: &str| text.lines().find_map(|line| Some(line.split_once(part)?.0.chars().count()));
+        assert_eq!(column("nope"), column(" ────").map(|column| column + 1), "{text}");
+        let tall = "SELECT\n".repeat(100_000);
+        assert!(render_at(&tall, 0, tall.len()).len() < 2000);
+    }
+
+    #[test]
+    fn every_span_of_a_text_can_be_reported() {
+        for text in ["", "\n", "東\u{1b}\n\n\té\r\nx", "a\nb\n"] {
+            for (start, end) in (0..text.len() + 2).flat_map(|start| (0..text.len() + 2).map(move |end| (start, end))) {
+                let shown = render_at(text, start, end);
+                assert!(shown.contains("unknown column") && !shown.contains(['\u{1b}']) && !shown.contains("Failed"), "{shown}");
+            }
+        }
+    }
+
+    #[test]
+    fn errors_share_their_source() {
+        let job = job();
+        let located = Located::in_sql(&Diagnostics(vec![missing(&job).0.remove(0); 2]), &job);
+        assert!(Arc::ptr_eq(&located[0].source, &located[1].source));
     }
 }

@@ -13,11 +13,11 @@ use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::{QueryResult, ViewQuery};
 use tiderace_engine::time::Zone;
 
-use crate::output::progress::grouped;
+use crate::output::progress::counted;
 use crate::output::text_table::TextTable;
 
 /// How long a view may take to answer when its job has ended.
-const PATIENCE: Duration = Duration::from_secs(10);
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Rows with their multiplicity, in the order in which they are shown.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl ResultTable {
         let mut order = Vec::new();
         for index in indexes {
             let weight = usize::try_from(net.weights.get(index))
-                .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the result retracts a row that was never there"))?;
+                .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the result retracts a row that was never inserted"))?;
             order.extend(std::iter::repeat_n(index, weight));
         }
         Ok(Self { rows: to_local_time(&net.rows, result.zone)?, order })
@@ -45,28 +45,15 @@ impl ResultTable {
 
     /// The result of a query over materialized views, in its own order.
     pub fn of_query(query: &ViewQuery) -> Result<Self> {
-        let rows = to_local_time(&query.run(PATIENCE)?, query.zone())?;
+        let rows = to_local_time(&query.run(VIEW_TIMEOUT)?, query.zone())?;
         Ok(Self { order: (0..rows.num_rows()).collect(), rows })
     }
 
     /// The table and the number of its rows. On a terminal, long cells are cut.
     pub fn render(&self, is_terminal: bool) -> Result<String> {
-        let failed = |error| Diagnostic::new(Code::Internal, format!("a value can't be shown: {error}"));
-        let options = FormatOptions::new()
-            .with_null("NULL")
-            .with_display_error(true)
-            .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
-            .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z"));
-        let rows = with_interval_texts(&self.rows)
-            .map_err(|error| Diagnostic::new(Code::Internal, format!("an interval can't be shown: {error}")))?;
-        let schema = rows.schema();
-        let formatters: Vec<_> = rows
-            .columns()
-            .iter()
-            .map(|column| ArrayFormatter::try_new(column, &options))
-            .collect::<std::result::Result<_, _>>()
-            .map_err(failed)?;
-        let numeric = schema.fields().iter().enumerate().filter(|(_, f)| is_numeric(f.data_type())).map(|(i, _)| i);
+        let rows = with_interval_texts(&self.rows).map_err(Diagnostic::internal)?;
+        let (schema, formatters) = (rows.schema(), formatters(&rows)?);
+        let numeric = schema.fields().iter().enumerate().filter(|(_, f)| f.data_type().is_numeric()).map(|(i, _)| i);
         let mut table = TextTable::new(schema.fields().iter().map(|f| f.name().as_str())).numeric(numeric);
         if is_terminal {
             table = table.for_terminal();
@@ -74,9 +61,18 @@ impl ResultTable {
         for index in &self.order {
             table.row(formatters.iter().map(|formatter| formatter.value(*index).to_string()));
         }
-        let count = if self.order.len() == 1 { "1 row".to_owned() } else { format!("{} rows", grouped(self.order.len() as u64)) };
-        Ok(format!("{}({count})\n\n", table.with_rule()))
+        Ok(format!("{}({})\n\n", table.with_rule(), counted(self.order.len() as u64, "row")))
     }
+}
+
+/// Formats the values of each column for a table.
+pub(crate) fn formatters(rows: &RecordBatch) -> Result<Vec<ArrayFormatter<'_>>> {
+    const OPTIONS: FormatOptions<'_> = FormatOptions::new()
+        .with_null("NULL")
+        .with_display_error(true)
+        .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
+        .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z"));
+    rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &OPTIONS).map_err(Diagnostic::internal)).collect()
 }
 
 /// Converts the instants in `rows` to local time in `zone`.
@@ -84,7 +80,7 @@ pub(crate) fn to_local_time(rows: &RecordBatch, zone: Zone) -> Result<RecordBatc
     if zone.is_utc() {
         return Ok(rows.clone());
     }
-    let failed = |error| Diagnostic::new(Code::Internal, format!("the zone {zone} can't be shown: {error}"));
+    let failed = |error| Diagnostic::new(Code::Internal, format!("cannot convert to time zone {zone}: {error}"));
     let zone: Arc<str> = zone.to_string().into();
     let fields = rows.schema().fields().iter().map(|field| in_zone(field, &zone)).collect::<Vec<_>>();
     let columns = rows.columns().iter().zip(&fields).map(|(column, field)| cast(column, field.data_type()));
@@ -104,10 +100,6 @@ fn in_zone(field: &FieldRef, zone: &Arc<str>) -> FieldRef {
         _ => return field.clone(),
     };
     Arc::new(field.as_ref().clone().with_data_type(moved))
-}
-
-fn is_numeric(data_type: &DataType) -> bool {
-    data_type.is_numeric()
 }
 
 /// The indexes of the rows in ascending order of the columns, NULLs last; unsorted if a type has no order.

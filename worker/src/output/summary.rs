@@ -1,4 +1,4 @@
-//! The summary of a job: rows in, rows out, rows left out and why.
+//! The summary of a job: rows in, rows out, dropped rows and their causes.
 
 use std::time::Duration;
 
@@ -111,7 +111,7 @@ impl Summary {
         lines.push(("rows in", format!("{}  {rate}{}", grouped(sum(&self.rows_in)), by_name(&self.rows_in))));
         // Rows that the sink got before it failed may not all be on its disk.
         let unsure = matches!(self.ending, Ending::Failed | Ending::Aborted) && sum(&self.rows_out) > 0;
-        let given = if unsure { "  given to sinks, which may not have kept them all" } else { "" };
+        let given = if unsure { "  sent to sinks, possibly not all written" } else { "" };
         lines.push(("rows out", format!("{}{}{given}", grouped(sum(&self.rows_out)), by_name(&self.rows_out))));
         let late: Vec<_> = self.late.iter().filter(|(_, n)| *n > 0).map(|(name, n)| format!("{name} {}", grouped(*n))).collect();
         let late = if late.is_empty() {
@@ -133,8 +133,8 @@ impl Summary {
         let verb = match self.ending {
             Ending::Finished => "finished",
             Ending::Stopped => "stopped and drained",
-            Ending::Aborted => "aborted before it had drained; up to then",
-            Ending::Failed => "failed; up to then",
+            Ending::Aborted => "aborted before draining; totals so far",
+            Ending::Failed => "failed; totals so far",
         };
         let body: String = lines.iter().map(|(label, text)| format!("  {label:<13}{text}\n")).collect();
         format!("{} {verb}\n{body}", self.job)

@@ -1,5 +1,7 @@
 //! Aligned tables for a terminal.
 
+use super::layout::{Layout, is_control};
+
 /// Rows of cells under headers. Columns of numbers are right-aligned.
 #[derive(Clone, Debug, Default)]
 pub struct TextTable {
@@ -15,7 +17,7 @@ pub const CELL_CHARS_MAX: usize = 60;
 impl TextTable {
     /// A table without rows.
     pub fn new(headers: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        let headers: Vec<String> = headers.into_iter().map(Into::into).collect();
+        let headers: Vec<String> = headers.into_iter().map(|header| shown(&header.into(), usize::MAX)).collect();
         let numeric = vec![false; headers.len()];
         Self { headers, rows: Vec::new(), numeric, cell_chars_max: usize::MAX }
     }
@@ -60,40 +62,16 @@ impl TextTable {
     /// The rows under a line of headers and a rule, as psql shows them.
     #[must_use]
     pub fn with_rule(&self) -> String {
-        let widths = self.widths();
-        let line = |cells: &[String]| {
-            let cells: Vec<_> = cells.iter().enumerate().map(|(i, c)| pad(c, widths[i], self.numeric[i])).collect();
-            format!(" {}", cells.join(" | ")).trim_end().to_owned() + "\n"
-        };
-        let rule: Vec<_> = widths.iter().map(|w| "-".repeat(w + 2)).collect();
-        let rows: String = self.rows.iter().map(|row| line(row)).collect();
-        format!("{}{}\n{rows}", line(&self.headers), rule.join("+"))
+        let layout = Layout::new(&self.headers, &self.rows, &self.numeric);
+        self.rows.iter().fold(layout.ruled_header(&self.headers), |text, row| text + &layout.ruled_line(row))
     }
 
     /// The rows in columns two spaces apart, with a line of headers.
     #[must_use]
     pub fn plain(&self) -> String {
-        let widths = self.widths();
-        let line = |cells: &Vec<String>| {
-            let cells: Vec<_> = cells.iter().enumerate().map(|(i, c)| pad(c, widths[i], self.numeric[i])).collect();
-            cells.join("  ").trim_end().to_owned() + "\n"
-        };
-        std::iter::once(&self.headers).chain(&self.rows).map(line).collect()
+        let layout = Layout::new(&self.headers, &self.rows, &self.numeric);
+        std::iter::once(&self.headers).chain(&self.rows).map(|row| layout.plain_line(row)).collect()
     }
-
-    fn widths(&self) -> Vec<usize> {
-        let width = |i: usize| {
-            let cells = self.rows.iter().map(|row| row[i].chars().count());
-            cells.chain([self.headers[i].chars().count()]).max().unwrap_or(0)
-        };
-        (0..self.headers.len()).map(width).collect()
-    }
-}
-
-fn pad(cell: &str, width: usize, right: bool) -> String {
-    // Pad manually: widths in format strings are limited to 16 bits.
-    let blanks = " ".repeat(width.saturating_sub(cell.chars().count()));
-    if right { blanks + cell } else { cell.to_owned() + &blanks }
 }
 
 /// One line of at most `chars_max` characters, without any that would move a terminal's cursor.
@@ -105,9 +83,7 @@ pub(crate) fn shown(cell: &str, chars_max: usize) -> String {
             out.push('…');
             break;
         }
-        // Also exclude bidirectional controls, which would reverse the text that follows.
-        let is_turning = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if c.is_control() || is_turning { out.extend(c.escape_default()) } else { out.push(c) }
+        if is_control(c) { out.extend(c.escape_default()) } else { out.push(c) }
     }
     out
 }
@@ -142,5 +118,13 @@ mod tests {
         assert_eq!(text.lines().count(), 3);
         assert!(text.chars().all(|c| c == '\n' || !c.is_control()));
         assert!(text.lines().all(|line| line.chars().count() <= CELL_CHARS_MAX));
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let mut table = TextTable::new(["city", "n"]);
+        table.row(["東京都", "1"]);
+        table.row(["Oslo", "2"]);
+        assert_eq!(table.with_rule(), " city   | n\n--------+---\n 東京都 | 1\n Oslo   | 2\n");
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::plan::batch::{BatchOptions, BatchSession, Reading, Reply};
 
@@ -12,11 +13,12 @@ use super::interrupt::Interrupt;
 use super::output::Output;
 use super::target::Target;
 use super::waiting::Waiting;
-use crate::cli::Console;
 use crate::cli::args::AnswerFormat;
 use crate::cli::exit::Exit;
 use crate::job::job_file::SourceText;
 use crate::job::machine;
+use crate::output::console::Console;
+use crate::output::events::Events;
 use crate::output::report::Located;
 
 /// The memory limit of queries when the available memory is unknown.
@@ -27,6 +29,7 @@ pub struct Asker<'c> {
     console: &'c Console,
     pub session: BatchSession,
     interrupt: Interrupt,
+    events: Events,
     /// The output format.
     pub format: AnswerFormat,
     /// Whether CSV is separated by tabs.
@@ -68,6 +71,7 @@ impl<'c> Asker<'c> {
             console,
             session,
             interrupt,
+            events: Events::collect(Secrets::default()),
             format: AnswerFormat::Table,
             is_tsv: false,
             screen: Screen::default(),
@@ -91,11 +95,8 @@ impl<'c> Asker<'c> {
             let outcome = self.session.execute(statement, &reading).and_then(|reply| {
                 answers += usize::from(!matches!(reply, Reply::Done));
                 if answers > 1 && self.format != AnswerFormat::Table {
-                    let error = Diagnostic::new(
-                        Code::InvalidArgument,
-                        "there is more than one answer, and only tables stand one after another",
-                    );
-                    return Err(error.at(statement.span).hint("ask one question, or put them together by UNION ALL"));
+                    let error = Diagnostic::new(Code::InvalidArgument, "only the table format can print more than one result");
+                    return Err(error.at(statement.span).hint("run one query at a time, or combine them with UNION ALL"));
                 }
                 Output { format: self.format, is_tsv: self.is_tsv, screen: self.screen, waiting, started }.write(
                     self.console,
@@ -108,6 +109,7 @@ impl<'c> Asker<'c> {
                 return Asked::Refused(Exit::Interrupted(signal));
             }
             self.session.take_notes().iter().for_each(|note| self.console.info(note));
+            self.events.take().iter().for_each(|note| self.console.info(note));
             report_skipped(self.console, &reading);
             match outcome {
                 Ok(true) => {}
@@ -126,7 +128,7 @@ impl<'c> Asker<'c> {
 fn report_skipped(console: &Console, reading: &Reading) {
     let left_out = reading.left_out();
     if !left_out.is_empty() {
-        let causes: Vec<String> = left_out.iter().map(|(code, count)| format!("{count} by {code} {}", code.title())).collect();
-        console.info(&format!("records were left out: {}", causes.join(", ")));
+        let causes: Vec<String> = left_out.iter().map(|(code, count)| format!("{count} with {code} {}", code.title())).collect();
+        console.info(&format!("skipped records: {}", causes.join(", ")));
     }
 }

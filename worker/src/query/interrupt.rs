@@ -19,8 +19,8 @@ struct Shared {
 const SIGTERM: u8 = 15;
 
 impl Interrupt {
-    /// Handles SIGINT and SIGTERM from now on. `patience` is the number of signals a query gets before the process exits.
-    pub fn listen(patience: u8) -> Self {
+    /// Handles SIGINT and SIGTERM from now on. `signals_max` is the number of signals a query gets before the process exits.
+    pub fn listen(signals_max: u8) -> Self {
         let interrupt = Self::default();
         let Some(signals) = crate::run::listen() else { return interrupt };
         let shared = interrupt.0.clone();
@@ -30,12 +30,12 @@ impl Interrupt {
                 let reading = shared.reading.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 count = if reading.as_ref().is_some_and(|reading| reading.is_stopped()) { count + 1 } else { 0 };
                 match reading {
-                    Some(reading) if count < patience => {
+                    Some(reading) if count < signals_max => {
                         shared.signal.store(signal, Ordering::Relaxed);
                         reading.stop();
                     }
                     // At the prompt, the shell reads Ctrl-C as a key.
-                    None if patience > 1 && signal != SIGTERM => {}
+                    None if signals_max > 1 && signal != SIGTERM => {}
                     _ => std::process::exit(128 + i32::from(signal)),
                 }
             }

@@ -26,10 +26,10 @@ use self::grid::Screen;
 use self::interrupt::Interrupt;
 use self::stdin::Input;
 use self::target::Target;
-use crate::cli::Console;
 use crate::cli::args::{AnswerFormat, QueryArgs, SchemaArgs, format_extension};
 use crate::cli::exit::Exit;
 use crate::job::job_file::SourceText;
+use crate::output::console::Console;
 
 pub(crate) use shell::shell;
 
@@ -67,12 +67,12 @@ fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
     };
     let is_terminal = console.is_stdout_terminal && arguments.output.is_none();
     if is_terminal && format == AnswerFormat::Parquet {
-        let error = Diagnostic::new(Code::InvalidConfig, "Parquet is nothing to read on a terminal");
-        return console.refuse_alone(error.hint("write it to a file: -o answer.parquet"));
+        let error = Diagnostic::new(Code::InvalidConfig, "cannot write Parquet to a terminal");
+        return console.refuse_alone(error.hint("write it to a file: -o result.parquet"));
     }
     if format == AnswerFormat::Parquet && arguments.output.as_deref().is_some_and(target::is_gzip) {
-        let error = Diagnostic::new(Code::InvalidConfig, "a Parquet file can't be read once it is compressed with gzip");
-        return console.refuse_alone(error.hint("leave out `.gz`: Parquet has its own compression"));
+        let error = Diagnostic::new(Code::InvalidConfig, "cannot compress a Parquet file with gzip");
+        return console.refuse_alone(error.hint("remove `.gz`: Parquet has its own compression"));
     }
     let opened = Input::for_question(&arguments.sql)
         .and_then(|input| Ok((input, Target::open(arguments.output.as_deref(), arguments.overwrite)?)));

@@ -16,8 +16,8 @@ use tiderace_engine::plan::batch::{Answer, Reply};
 use super::grid::{Grid, Screen};
 use super::target::Target;
 use super::waiting::Waiting;
-use crate::cli::Console;
 use crate::cli::args::AnswerFormat;
+use crate::output::console::Console;
 use crate::output::text_table::TextTable;
 
 /// How one answer is written.
@@ -91,7 +91,7 @@ impl Output {
             }
             AnswerFormat::Parquet => {
                 let failed = |error: parquet::errors::ParquetError| {
-                    Diagnostic::new(Code::SinkUnavailable, format!("the answer can't be written as Parquet: {error}"))
+                    Diagnostic::new(Code::SinkUnavailable, format!("cannot write the result as Parquet: {error}"))
                 };
                 let mut writer = ArrowWriter::try_new(&mut *target, answer.schema().clone(), None).map_err(failed)?;
                 while let Some(batch) = answer.next_batch()? {
@@ -110,9 +110,7 @@ fn is_read(written: io::Result<()>, target: &Target) -> Result<bool> {
     match written {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => {
-            Err(Diagnostic::new(Code::SinkUnavailable, format!("'{}' can't be written: {error}", target.name().display())))
-        }
+        Err(error) => Err(Diagnostic::new(Code::SinkUnavailable, format!("cannot write '{}': {error}", target.name().display()))),
     }
 }
 
@@ -146,13 +144,9 @@ fn encoder(delimiter: Option<&str>, schema: &SchemaRef) -> Result<Box<dyn Encode
     Format::read(&options)?.encoder(schema)
 }
 
-fn internal(error: impl std::fmt::Display) -> Diagnostic {
-    Diagnostic::new(Code::Internal, format!("the answer can't be written: {error}"))
-}
-
 /// Converts intervals to strings, since no format supports them.
 fn with_intervals(batch: &RecordBatch) -> Result<RecordBatch> {
-    with_interval_texts(batch).map_err(internal)
+    with_interval_texts(batch).map_err(Diagnostic::internal)
 }
 
 fn with_texts(schema: &SchemaRef) -> SchemaRef {
@@ -174,17 +168,17 @@ fn as_cells(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         true => json_texts(column, field),
         false => Ok(column.clone()),
     });
-    RecordBatch::try_new(schema.clone(), columns.collect::<Result<_>>()?).map_err(internal)
+    RecordBatch::try_new(schema.clone(), columns.collect::<Result<_>>()?).map_err(Diagnostic::internal)
 }
 
 /// Each value as JSON.
 fn json_texts(column: &ArrayRef, field: &FieldRef) -> Result<ArrayRef> {
     let field = Arc::new(field.as_ref().clone().with_name("v"));
     let schema = Arc::new(Schema::new(vec![field]));
-    let rows = RecordBatch::try_new(schema.clone(), vec![column.clone()]).map_err(internal)?;
+    let rows = RecordBatch::try_new(schema.clone(), vec![column.clone()]).map_err(Diagnostic::internal)?;
     let mut text = Vec::new();
     encoder(None, &schema)?.encode(&rows, None, &mut text)?;
-    let text = String::from_utf8(text).map_err(internal)?;
+    let text = String::from_utf8(text).map_err(Diagnostic::internal)?;
     // Each line is {"v":…}.
     let values = text.lines().map(|line| line.strip_prefix("{\"v\":").and_then(|rest| rest.strip_suffix('}')));
     Ok(Arc::new(values.map(|value| value.filter(|value| *value != "null")).collect::<StringArray>()))

@@ -11,7 +11,7 @@ use tiderace_engine::sql::SCRIPT_BYTES_MAX;
 #[derive(Debug)]
 pub enum Input {
     /// No query reads it.
-    Unasked,
+    Unused,
     /// It is a file already: `< events.csv`.
     File(PathBuf),
     /// A full temporary copy, deleted on drop.
@@ -21,17 +21,17 @@ pub enum Input {
 impl Input {
     /// Prepares stdin if the statements refer to it as `'-'`.
     pub fn for_question(sql: &str) -> Result<Self> {
-        if sql.contains("'-'") || sql.contains("/dev/stdin") { Self::take() } else { Ok(Self::Unasked) }
+        if sql.contains("'-'") || sql.contains("/dev/stdin") { Self::take() } else { Ok(Self::Unused) }
     }
 
     /// Prepares stdin if `path` refers to it.
     pub fn for_path(path: &str) -> Result<Self> {
-        if matches!(path, "-" | "/dev/stdin") { Self::take() } else { Ok(Self::Unasked) }
+        if matches!(path, "-" | "/dev/stdin") { Self::take() } else { Ok(Self::Unused) }
     }
 
     fn take() -> Result<Self> {
         if io::stdin().is_terminal() {
-            return Ok(Self::Unasked);
+            return Ok(Self::Unused);
         }
         if let Ok(path) = std::fs::read_link("/proc/self/fd/0")
             && path.is_file()
@@ -39,8 +39,8 @@ impl Input {
             return Ok(Self::File(path));
         }
         let failed = |error: io::Error| {
-            Diagnostic::new(Code::SourceUnavailable, format!("the standard input can't be kept in a temporary file: {error}"))
-                .hint("set TMPDIR to a folder with room for it, or write the input to a file and name that")
+            Diagnostic::new(Code::SourceUnavailable, format!("cannot copy stdin to a temporary file: {error}"))
+                .hint("set TMPDIR to a directory with enough space, or save the input to a file and query that")
         };
         let mut copy = tempfile::Builder::new().prefix("tiderace-stdin-").tempfile().map_err(failed)?;
         io::copy(&mut io::stdin().lock(), copy.as_file_mut()).map_err(failed)?;
@@ -50,7 +50,7 @@ impl Input {
     /// Where it can be read.
     pub fn path(&self) -> Option<PathBuf> {
         match self {
-            Self::Unasked => None,
+            Self::Unused => None,
             Self::File(path) => Some(path.clone()),
             Self::Copy(copy) => Some(copy.path().to_owned()),
         }
@@ -62,5 +62,5 @@ pub fn statements() -> Result<String> {
     const BOM: &str = "\u{feff}";
     io::read_to_string(io::stdin().take(SCRIPT_BYTES_MAX as u64 + 1 + BOM.len() as u64))
         .map(|sql| sql.strip_prefix(BOM).unwrap_or(&sql).to_owned())
-        .map_err(|error| Diagnostic::new(Code::FileUnreadable, format!("the standard input can't be read as SQL: {error}")))
+        .map_err(|error| Diagnostic::new(Code::FileUnreadable, format!("cannot read SQL from stdin: {error}")))
 }

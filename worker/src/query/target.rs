@@ -34,11 +34,11 @@ pub enum Target {
 }
 
 fn failed(path: &Path, error: &io::Error) -> Diagnostic {
-    Diagnostic::new(Code::SinkUnavailable, format!("'{}' can't be written: {error}", path.display()))
+    Diagnostic::new(Code::SinkUnavailable, format!("cannot write '{}': {error}", path.display()))
 }
 
 fn exists(path: &Path) -> Diagnostic {
-    Diagnostic::new(Code::InvalidConfig, format!("'{}' is there already", path.display()))
+    Diagnostic::new(Code::InvalidConfig, format!("'{}' already exists", path.display()))
         .hint("choose another name, or replace it with --overwrite")
 }
 
@@ -55,9 +55,8 @@ impl Target {
         };
         match std::fs::metadata(path) {
             Ok(there) if there.is_dir() => {
-                return Err(
-                    Diagnostic::new(Code::InvalidConfig, format!("'{}' is a folder", path.display())).hint("name a file in it")
-                );
+                return Err(Diagnostic::new(Code::InvalidConfig, format!("'{}' is a directory", path.display()))
+                    .hint("pass the path of a file"));
             }
             Ok(there) if there.is_file() && !replaces => return Err(exists(path)),
             Ok(there) if !there.is_file() => {

@@ -8,12 +8,12 @@ use std::time::Duration;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tiderace_engine::plan::batch::Reading;
 
-use crate::cli::Console;
 use crate::cli::args::LogFormat;
+use crate::output::console::Console;
 use crate::output::progress::grouped;
 
 /// Queries faster than this show no progress.
-const PATIENCE: Duration = Duration::from_millis(800);
+const SHOW_AFTER: Duration = Duration::from_millis(800);
 /// How often the line is redrawn.
 const INTERVAL: Duration = Duration::from_millis(150);
 
@@ -29,7 +29,7 @@ impl Waiting {
         let (ended, end) = channel::<()>();
         let reading = reading.clone();
         let show = move || {
-            if end.recv_timeout(PATIENCE) != Err(RecvTimeoutError::Timeout) {
+            if end.recv_timeout(SHOW_AFTER) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
             let bar = ProgressBar::new_spinner();
@@ -44,7 +44,7 @@ impl Waiting {
                 let (bytes, all) = reading.bytes();
                 let part =
                     if all > 0 { format!(", {} of {}", HumanBytes(bytes), HumanBytes(all.max(bytes))) } else { String::new() };
-                bar.set_message(format!("{} rows read{part} (Ctrl-C ends it)", grouped(reading.rows())));
+                bar.set_message(format!("{} rows read{part} (Ctrl-C to cancel)", grouped(reading.rows())));
                 bar.tick();
             }
             bar.finish_and_clear();

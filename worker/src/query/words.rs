@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::{Hinter, HistoryHinter};
-use rustyline::validate::{ValidationContext, ValidationResult, Validator};
+use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 use tiderace_engine::functions;
 use tiderace_engine::infer::{self, Given, quoted};
@@ -58,13 +58,15 @@ const KEYWORDS: &[&str] = &[
 const OFFERED_MAX: usize = 500;
 
 /// Shell commands, which need no `;`.
-pub const COMMANDS: &[&str] = &["exit", "quit", "help", "\\q"];
+const COMMANDS: &[&str] = &["exit", "quit", "help"];
 
-/// Completes words and validates input for the line editor.
+/// Completes words for the line editor.
 #[derive(Default)]
 pub struct Words {
     /// Tables, views and their columns.
     pub names: Vec<String>,
+    /// The earlier lines of the statement that is being entered.
+    pub pending: String,
     functions: Vec<String>,
     history: HistoryHinter,
     /// The columns of files named in a line.
@@ -104,14 +106,25 @@ fn open_quote(text: &str) -> Option<(char, usize)> {
     open
 }
 
+/// Whether a line is a command of the shell rather than SQL.
+pub fn is_command(line: &str) -> bool {
+    line.starts_with(['.', '\\']) || COMMANDS.iter().any(|word| line.eq_ignore_ascii_case(word))
+}
+
+/// Whether a line that continues the statement `pending` was probably meant as a command.
+pub fn is_stray_command(pending: &str, line: &str) -> bool {
+    // SQL can continue with `.5` or `.field`, too.
+    let is_known = !line.starts_with('.') || COMMANDS.contains(&&line[1..]);
+    is_command(line) && is_known && open_quote(pending).is_none()
+}
+
 /// Whether a statement is complete: it ends with `;`, or is a command of the shell.
 pub fn is_whole(text: &str) -> bool {
     let text = text.trim();
-    let is_command = text.is_empty() || text.starts_with('.') || COMMANDS.iter().any(|word| text.eq_ignore_ascii_case(word));
     // A comment may follow the `;`.
     let line = text.rsplit('\n').next().unwrap_or_default();
     let code = line.split("--").next().unwrap_or_default().trim_end();
-    is_command || (code.ends_with(';') && open_quote(text).is_none())
+    text.is_empty() || is_command(text) || (code.ends_with(';') && open_quote(text).is_none())
 }
 
 /// The files and folders whose paths start with `begun`.
@@ -157,7 +170,8 @@ impl Completer for Words {
         if begun.is_empty() && quote.is_none() {
             return Ok((start, Vec::new()));
         }
-        let files = line.split('\'').skip(1).step_by(2).filter(|path| path.contains(['.', '/']));
+        let statement = format!("{}{line}", self.pending);
+        let files = statement.split('\'').skip(1).step_by(2).filter(|path| path.contains(['.', '/']));
         let columns: Vec<String> = files.flat_map(|path| self.columns(path)).chain(self.names.iter().cloned()).collect();
         let is_begun = |name: &&String| name.to_lowercase().starts_with(&begun);
         if quote.is_some() {
@@ -180,11 +194,8 @@ impl Completer for Words {
     }
 }
 
-impl Validator for Words {
-    fn validate(&self, context: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        Ok(if is_whole(context.input()) { ValidationResult::Valid(None) } else { ValidationResult::Incomplete })
-    }
-}
+/// The shell collects the lines of a statement itself, so that it can show a continuation prompt.
+impl Validator for Words {}
 
 impl Hinter for Words {
     type Hint = String;
@@ -209,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_statement_ends_with_a_semicolon_outside_of_quotes() {
-        for whole in ["SELECT 1;", "SELECT ';' ;", "SELECT 1; -- one", "", ".help", "EXIT", "SELECT 'it''s';"] {
+        for whole in ["SELECT 1;", "SELECT ';' ;", "SELECT 1; -- one", "", ".help", "\\d", "EXIT", "SELECT 'it''s';"] {
             assert!(is_whole(whole), "{whole}");
         }
         for begun in ["SELECT 1", "SELECT ';", "SELECT 1 -- ;", "SELECT \";"] {
@@ -237,5 +248,12 @@ mod tests {
         assert_eq!(complete(&format!("FROM '{path}/orders.csv' SELECT \"Order I")).1, ["Order ID\""]);
         assert_eq!(complete("SELECT strf").1, ["strftime"]);
         assert!(complete("SELECT split_i").1.contains(&"split_index".to_owned()));
+    }
+
+    #[test]
+    fn a_command_in_the_middle_of_a_statement_is_noticed() {
+        let is_stray = |line| is_stray_command("SELECT a\n", line);
+        assert_eq!(["help", ".quit", "\\q", ".b", "  help", "FROM t"].map(is_stray), [true, true, true, false, false, false]);
+        assert!(!is_stray_command("SELECT 'a\n", "help"));
     }
 }

@@ -28,7 +28,10 @@ pub fn mismatches() -> Vec<String> {
     }
     let known = |number: u16| Code::ALL.iter().any(|code| *code as u16 == number);
     wrong.extend(
-        PAGES.iter().filter(|(n, _)| !known(*n)).map(|(n, _)| format!("docs/errors/TR-{n:04}.md is the page of no code")),
+        PAGES
+            .iter()
+            .filter(|(n, _)| !known(*n))
+            .map(|(n, _)| format!("docs/errors/TR-{n:04}.md documents a code that does not exist")),
     );
     wrong
 }

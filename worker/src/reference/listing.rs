@@ -48,7 +48,7 @@ pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String,
     let spec = crate::job::connectors::all().specs().find(|spec| spec.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
         let names: Vec<_> = connectors().iter().map(|spec| spec.name).collect();
         let formats: Vec<_> = formats().iter().map(|spec| spec.name).collect();
-        format!("the connectors are: {}; the formats are: {}", names.join(", "), formats.join(", "))
+        format!("available connectors: {}; available formats: {}", names.join(", "), formats.join(", "))
     })?;
     Ok(match format {
         ListFormat::Text => spec_text(spec),
@@ -62,15 +62,15 @@ fn pretty(value: &Value) -> String {
 }
 
 fn all_text() -> String {
-    let mut table = TextTable::new(["connector", "can be", "what it is"]);
+    let mut table = TextTable::new(["connector", "roles", "description"]);
     for spec in &connectors() {
         table.row([spec.name, roles(spec), spec.doc]);
     }
-    let mut of_formats = TextTable::new(["format", "rows are", "what it is"]);
+    let mut of_formats = TextTable::new(["format", "changes", "description"]);
     for spec in &formats() {
-        of_formats.row([spec.name, growth(spec), spec.doc]);
+        of_formats.row([spec.name, change_kinds(spec), spec.doc]);
     }
-    format!("{}\n{}\nAll about one: tiderace connectors NAME\n", table.plain(), of_formats.plain())
+    format!("{}\n{}\nRun `tiderace connectors NAME` to see the options of one.\n", table.plain(), of_formats.plain())
 }
 
 fn roles(spec: &ConnectorSpec) -> &'static str {
@@ -82,13 +82,13 @@ fn roles(spec: &ConnectorSpec) -> &'static str {
     }
 }
 
-fn growth(spec: &FormatSpec) -> &'static str {
-    if spec.is_append_only { "added" } else { "added and retracted" }
+fn change_kinds(spec: &FormatSpec) -> &'static str {
+    if spec.is_append_only { "inserts only" } else { "inserts and retractions" }
 }
 
 fn format_text(spec: &FormatSpec) -> String {
     let options = options_text(spec.options) + &options_text(common_options(spec));
-    format!("format {} (rows are {})\n{}\n\n{options}", spec.name, growth(spec), spec.doc)
+    format!("format {} ({})\n{}\n\n{options}", spec.name, change_kinds(spec), spec.doc)
 }
 
 fn format_json(spec: &FormatSpec) -> Value {
@@ -99,14 +99,14 @@ fn format_json(spec: &FormatSpec) -> Value {
 fn format_markdown(spec: &FormatSpec) -> String {
     let options: Vec<_> = spec.options.iter().chain(common_options(spec)).copied().collect();
     let doc = spec.doc.trim_end_matches('.');
-    format!("## Format `{}`\n\n{doc}; rows are {}.\n{}", spec.name, growth(spec), options_markdown(&options))
+    format!("## Format `{}`\n\n{doc} ({}).\n{}", spec.name, change_kinds(spec), options_markdown(&options))
 }
 
 /// Connectors, then formats, for the reference.
 #[must_use]
 pub fn everything_markdown() -> String {
     let every = format!(
-        "## Every table\n\nThese options go with any connector.\n{}\nThese go with any connector that is a source, for a table with a WATERMARK.\n{}\nThese go with a table that a lookup join asks.\n{}",
+        "## Every table\n\nThese options apply to every connector.\n{}\nThese apply to source tables with a WATERMARK.\n{}\nThese apply to the table of a lookup join.\n{}",
         options_markdown(TABLE_OPTIONS),
         options_markdown(WATERMARK_OPTIONS),
         options_markdown(LOOKUP_OPTIONS)
@@ -120,7 +120,7 @@ pub fn everything_markdown() -> String {
 #[must_use]
 pub fn settings_markdown() -> String {
     format!(
-        "`SET 'key' = 'value'` in SQL wins over `--set key=value`, which wins over `config` in the manifest.\n{}",
+        "`SET 'key' = 'value'` in SQL overrides `--set key=value`, which overrides `config` in the manifest.\n{}",
         options_markdown(SETTINGS)
     )
 }
@@ -174,7 +174,7 @@ pub fn functions_text(format: ListFormat) -> String {
     let all = all_functions();
     match format {
         ListFormat::Text => {
-            let mut table = TextTable::new(["family", "function", "also", "what it does"]).for_terminal();
+            let mut table = TextTable::new(["family", "function", "aliases", "description"]).for_terminal();
             for f in &all {
                 table.row([f.family.as_str(), &f.signature, &f.aliases.join(", "), &f.doc]);
             }
@@ -194,7 +194,7 @@ pub fn functions_text(format: ListFormat) -> String {
                 if f.family != family {
                     family = &f.family;
                     out += &format!(
-                        "{}## {family}\n\n| function | also | |\n|---|---|---|\n",
+                        "{}## {family}\n\n| function | aliases | |\n|---|---|---|\n",
                         if out.is_empty() { "" } else { "\n" }
                     );
                 }
@@ -227,17 +227,17 @@ fn default_name(option: &OptionSpec) -> &'static str {
 fn spec_text(spec: &ConnectorSpec) -> String {
     let mut out = format!("{} ({})\n{}\n", spec.name, roles(spec), spec.doc);
     if spec.takes_format {
-        out += "It takes a 'format'.\n";
+        out += "Requires a 'format'.\n";
     }
     out += "\n";
     out += &options_text(spec.options);
-    out += &format!("\nOf every table:\n{}", options_text(TABLE_OPTIONS));
+    out += &format!("\nOptions of every table:\n{}", options_text(TABLE_OPTIONS));
     if spec.source.is_some() {
-        out += &format!("\nOf every table with a WATERMARK:\n{}", options_text(WATERMARK_OPTIONS));
-        out += &format!("\nOf every table that a lookup join asks:\n{}", options_text(LOOKUP_OPTIONS));
+        out += &format!("\nOptions of tables with a WATERMARK:\n{}", options_text(WATERMARK_OPTIONS));
+        out += &format!("\nOptions of lookup tables:\n{}", options_text(LOOKUP_OPTIONS));
     }
     if spec.takes_partitions {
-        out += "\nIts tables may be PARTITIONED BY columns.\n";
+        out += "\nSupports PARTITIONED BY.\n";
     }
     if !spec.metadata.is_empty() {
         let mut table = TextTable::new(["METADATA FROM", "type"]);
@@ -297,7 +297,7 @@ fn options_markdown(options: &[OptionSpec]) -> String {
 fn spec_markdown(spec: &ConnectorSpec) -> String {
     let mut out = format!("## `{}`\n\n{} ({}).\n", spec.name, spec.doc.trim_end_matches('.'), roles(spec));
     if spec.takes_format {
-        out += "It takes a `'format'`, whose options come on top.\n";
+        out += "Requires a `'format'`, which adds its own options.\n";
     }
     out += &options_markdown(spec.options);
     if !spec.metadata.is_empty() {

@@ -1,5 +1,7 @@
 //! `tiderace run`: starts a planned job, shows its progress, stops it on a signal, reports how it ended.
 
+mod startup;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -12,8 +14,8 @@ use tiderace_engine::plan::{ExplainFormat, JobPlan, ViewQuery};
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::{CheckpointOptions, Found, JobOptions, JobProgress, find_checkpoint};
 
-use crate::cli::Console;
-use crate::cli::args::{LogFormat, RunArgs, RunFlags};
+use self::startup::Startup;
+use crate::cli::args::{LogFormat, RunArgs};
 use crate::cli::exit::Exit;
 use crate::job::connectors::{self, ConnectorReport, Waits};
 use crate::job::job_file::JobFile;
@@ -21,7 +23,10 @@ use crate::job::machine;
 use crate::job::plan_check;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::slots::Slots;
+use crate::output::console::Console;
 use crate::output::dropped_rows::LeftOut;
+use crate::output::events::Events;
+use crate::output::layout::printable;
 use crate::output::progress::{self, Live, Meter, Observation, Silences, SinkObservation, SourceObservation};
 use crate::output::report::Located;
 use crate::output::result_table::ResultTable;
@@ -39,18 +44,19 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const ABORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs the job of `arguments` to its end.
-pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> Exit {
+pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
     let file = match console.read(&arguments.job) {
         Ok(file) => file,
         Err(exit) => return exit,
     };
-    if let Some(count) = flags.workers {
-        return workers::run(console, &file, arguments, usize::from(count), !flags.pinning.no_pin);
+    if let Some(count) = arguments.workers {
+        return workers::run(console, &file, arguments, usize::from(count));
     }
     if file.replicas > 1 {
         let count = file.replicas;
-        console
-            .info(&format!("the manifest has {count} replicas, but the job runs in one process; --workers {count} starts them"));
+        console.info(&format!(
+            "the manifest has {count} replicas, but the job runs in one process; use --workers {count} to start them all"
+        ));
     }
     let demand = match Demand::decide(&file, arguments.job.cores, machine::cores_available()) {
         Ok(demand) => demand,
@@ -63,6 +69,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> E
         Ok(given) => given,
         Err(error) => return console.refuse_alone(error),
     };
+    let events = Events::collect(given.secrets.clone());
     let plan = match planning::plan_to_run(&file, &given, &demand, arguments.changes) {
         Ok(plan) => plan,
         Err(errors) => return console.refuse(&Located::in_sql(&errors, &file), &errors),
@@ -86,7 +93,7 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> E
     let is_same = |old: &JobPlan| old.explain(ExplainFormat::Json) == plan.explain(ExplainFormat::Json);
     if plan_of_state.as_ref().is_some_and(|old| !is_same(old)) {
         console
-            .info("numbers keep the types that the checkpoint's state has, of an earlier version: a job begun anew has today's");
+            .info("the checkpoint is from an earlier version, so numbers keep the types of that version; a new job uses the current types");
     }
     let plan = match &checkpoints {
         _ if plan_of_state.is_some() => plan_of_state.unwrap_or(plan),
@@ -98,22 +105,24 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> E
         _ => plan,
     };
     let plan = Arc::new(plan);
+    // Planning a query turns this on again for the views that it reads.
+    plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
     let queries: Result<Vec<_>, _> =
         arguments.query.iter().map(|sql| ViewQuery::plan(&plan.views, plan.settings.zone, sql)).collect();
     let queries = match queries {
         Ok(queries) => queries,
         Err(error) => return console.refuse_alone(Diagnostic { span: None, ..error }),
     };
-    let options = JobOptions { pin: !flags.pinning.no_pin, ..job_options(&file, arguments, &demand, &plan) };
+    let options = JobOptions { pin: !arguments.pinning.no_pin, ..job_options(&file, arguments, &demand, &plan) };
     for text in &plan.texts {
-        let exit = console.rows(&format!("{}\n", text.trim_end()));
+        let exit = console.rows(&format!("{}\n", printable(text.trim_end())));
         if exit != Exit::Success {
             return exit;
         }
     }
     for analysis in &plan.analyses {
         let exit = match analysis.run(options.clone()) {
-            Ok(text) => console.rows(&format!("{}\n", text.trim_end())),
+            Ok(text) => console.rows(&format!("{}\n", printable(text.trim_end()))),
             Err(error) => {
                 console.refuse_alone(error);
                 Exit::Failed
@@ -126,16 +135,22 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> E
     if plan.graph.nodes.is_empty() {
         return Exit::Success;
     }
+    let mut resumed = None;
     if let Some(checkpoints) = &checkpoints {
         let found = workers::check_one_process(&checkpoints.directory)
             .and_then(|()| find_checkpoint(checkpoints, demand.cores, file.max_parallelism));
         match found {
             Ok(None) => {}
-            Ok(Some(found)) => console.info(&resume_note(&found, &checkpoints.directory, !queries.is_empty())),
+            Ok(Some(found)) => {
+                console.info(&resume_note(&found, &checkpoints.directory, !queries.is_empty()));
+                resumed = Some(found.version);
+            }
             Err(error) => return console.refuse_alone(error),
         }
     }
-    let (summary, left_out, outcome) = drive(console, &file, &demand, &plan, JobOptions { checkpoints, ..options });
+    let options = JobOptions { checkpoints, ..options };
+    let (summary, left_out, outcome) = drive(console, &file, &plan, options, Startup::new(resumed), &events);
+    events.take().iter().for_each(|text| console.info(text));
     for (_, slot) in Slots::of(&plan.graph).taken() {
         console.info(&slot_note(&slot, &given));
     }
@@ -156,20 +171,20 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs, flags: &RunFlags) -> E
 pub(crate) fn resume_note(found: &Found, directory: &Path, has_queries: bool) -> String {
     if found.finished {
         let directory = directory.display();
-        let what = if has_queries { "its views are asked, nothing is read" } else { "there is nothing to do" };
+        let what = if has_queries { "querying its views without reading input" } else { "nothing to do" };
         format!(
-            "the job had come to its end before, by the checkpoint in {directory}: {what} (remove the directory to run it anew)"
+            "the job has already finished, according to the checkpoint in {directory}: {what} (remove the directory to run it again)"
         )
     } else {
         let age = Duration::from_micros(u64::try_from(now_us().saturating_sub(found.time_us)).unwrap_or(0));
-        format!("going on from checkpoint {}, {} s old", found.version, age.as_secs())
+        format!("resuming from checkpoint {} ({} s old)", found.version, age.as_secs())
     }
 }
 
 /// Warns of a replication slot that outlasts the job's process.
 pub(crate) fn slot_note(slot: &Slot, given: &Given) -> String {
     let name = given.secrets.redact(&slot.name);
-    format!("{name} stays, and WAL piles up until the job goes on; if it never will: tiderace drop-slots")
+    format!("{name} is kept, and retains WAL until the job resumes; if it never will, run tiderace drop-slots")
 }
 
 pub(crate) fn show_summary(console: &Console, summary: &Summary, left_out: Option<LeftOut>) {
@@ -223,15 +238,16 @@ fn job_options(file: &JobFile, arguments: &RunArgs, demand: &Demand, plan: &JobP
     }
 }
 
-/// Runs `plan` and shows its progress. Returns the final counts, a warning if most rows were left out, and how it ended.
+/// Runs `plan` and shows its progress. Returns the final counts, a warning if most rows were dropped, and how it ended.
 fn drive(
     console: &Console,
     file: &JobFile,
-    demand: &Demand,
     plan: &Arc<JobPlan>,
     options: JobOptions,
+    mut startup: Startup,
+    events: &Events,
 ) -> (Summary, Option<LeftOut>, Outcome) {
-    let totals = Totals::of(&plan.graph);
+    let (totals, cores) = (Totals::of(&plan.graph), options.cores);
     let signals = listen();
     let pipeline = Pipeline::run(plan.clone(), options);
     let job = pipeline.job();
@@ -242,23 +258,27 @@ fn drive(
     let mut sampled = (Instant::now(), Sample::of(&file.name, job));
     let mut waits = Waits::default();
     while !job.is_settled() {
+        if let Some(text) = startup.update(job.is_open(), job.progress().elapsed) {
+            screen.say(console, &text);
+        }
+        let sample = || Sample { waiting_for: startup.waiting_for().map(str::to_owned), ..Sample::of(&file.name, job) };
         if let Some(socket) = &socket {
-            socket.answer(|| Sample::of(&file.name, job));
+            socket.answer(sample);
         }
         if sampled.0.elapsed() >= top::INTERVAL {
-            let now = Sample::of(&file.name, job);
+            let now = sample();
             screen.set_bottleneck(&now, &sampled.1);
             sampled = (Instant::now(), now);
         }
         match signals.as_ref().map_or(Err(RecvTimeoutError::Disconnected), |s| s.recv_timeout(POLL_INTERVAL)) {
             Ok(_) if !is_stopping => {
                 is_stopping = true;
-                screen.say(console, "stopping: rows taken in go on to the sinks (again to abort)");
+                screen.say(console, "stopping: draining rows to the sinks (press Ctrl-C again to abort)");
                 job.stop();
             }
             Ok(signal) => {
                 drop(screen);
-                console.info("aborting: rows taken in may be missing at the sinks");
+                console.info("aborting: some rows may not have reached the sinks");
                 job.abort();
                 let deadline = Instant::now() + ABORT_TIMEOUT;
                 while !job.is_finished() && Instant::now() < deadline {
@@ -267,7 +287,7 @@ fn drive(
                 let end = job.progress();
                 connectors::at_end(&job.connectors()).iter().for_each(|text| console.info(text));
                 pipeline.abandon();
-                return (summary(file, demand.cores, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
+                return (summary(file, cores, &end, Ending::Aborted), LeftOut::of(&end), Outcome::Aborted(signal));
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => std::thread::sleep(POLL_INTERVAL),
@@ -278,13 +298,14 @@ fn drive(
         }
         if !is_stopping && plan.graph.is_abandoned() {
             is_stopping = true;
-            screen.say(console, "stopping: nobody reads what the job prints any more");
+            screen.say(console, "stopping: the output pipe was closed");
             job.stop();
         }
         if !is_stopping {
             silences.news(&job.silent_sources()).iter().for_each(|text| screen.say(console, text));
         }
-        waits.news(&job.connectors()).iter().for_each(|text| screen.say(console, text));
+        events.take().iter().for_each(|text| screen.say(console, text));
+        waits.changes(&job.connectors()).iter().for_each(|text| screen.say(console, text));
         screen.show(console, &totals.observe(&job.progress(), &job.connectors()));
     }
     drop(screen);
@@ -295,13 +316,13 @@ fn drive(
     match job.wait() {
         Ok(report) => {
             let ending = if is_stopping { Ending::Stopped } else { Ending::Finished };
-            (summary(file, demand.cores, &report.progress, ending), LeftOut::of(&report.progress), Outcome::Drained)
+            (summary(file, cores, &report.progress, ending), LeftOut::of(&report.progress), Outcome::Drained)
         }
         Err(error) => {
             let end = job.progress();
             // In a local run, the error may quote the refused record.
             let error = job.refused_record().map_or(error.clone(), |record| record.told_with(error));
-            (summary(file, demand.cores, &end, Ending::Failed), LeftOut::of(&end), Outcome::Failed(error))
+            (summary(file, cores, &end, Ending::Failed), LeftOut::of(&end), Outcome::Failed(error))
         }
     }
 }
@@ -353,7 +374,7 @@ impl Totals {
         Self(sources.collect())
     }
 
-    pub fn observe(&self, now: &JobProgress, told: &[ConnectorReport]) -> Observation {
+    pub fn observe(&self, now: &JobProgress, connectors: &[ConnectorReport]) -> Observation {
         let total = |name: &str| self.0.iter().find(|total| total.name == name);
         let sources = now.sources().map(|node| SourceObservation {
             name: node.name.clone(),
@@ -362,7 +383,7 @@ impl Totals {
             bytes: node.bytes_read,
             bytes_total: total(&node.name).and_then(|total| total.bytes),
             watermark_us: Some(node.watermark.0).filter(|us| *us != i64::MIN && *us != i64::MAX),
-            lag_rows: told
+            lag_rows: connectors
                 .iter()
                 .find(|(kind, name, _)| *kind == node.kind && *name == node.name)
                 .and_then(|(.., status)| status.behind),
@@ -414,7 +435,7 @@ impl Screen {
     }
 
     pub fn set_bottleneck(&mut self, now: &Sample, before: &Sample) {
-        self.limit = format!("  limited by {}", now.bottleneck(before));
+        self.limit = format!("  {}", now.status(before));
     }
 
     pub fn show(&mut self, console: &Console, now: &Observation) {

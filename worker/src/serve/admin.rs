@@ -11,7 +11,8 @@ use axum::middleware;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use tiderace_crds::admin::{DropSlotsRequest, PlanCheckRequest, REQUEST_BYTES_MAX, StopRequest, VersionReply, WorkerState};
+use tiderace_crds::admin::v1::{PlanCheckRequest, StopRequest};
+use tiderace_crds::admin::{DropSlotsRequest, REQUEST_BYTES_MAX, VersionReply, WorkerState};
 use tiderace_engine::error::Code;
 use tokio::sync::Semaphore;
 
@@ -80,10 +81,14 @@ async fn version() -> Response {
 
 fn host(admin: &Admin) -> Result<&Host, Refusal> {
     // A planner has no routes that need a host.
-    admin
-        .host
-        .as_deref()
-        .ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, Code::BadRequest, "a planner runs no job", "ask the job's worker"))
+    admin.host.as_deref().ok_or_else(|| {
+        Refusal::new(
+            StatusCode::NOT_FOUND,
+            Code::BadRequest,
+            "a planner does not run a job",
+            "send the request to the job's worker",
+        )
+    })
 }
 
 async fn status(State(admin): State<Admin>) -> Result<Response, Refusal> {
@@ -101,10 +106,10 @@ fn since(query: &str) -> Result<i64, Refusal> {
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=') {
             Some(("since", value)) => {
-                let no_number = |_| Refusal::bad("`since` is no number of milliseconds since 1970".to_owned());
+                let no_number = |_| Refusal::bad("`since` must be a Unix time in milliseconds".to_owned());
                 since_ms = value.parse().map_err(no_number)?;
             }
-            _ => return Err(Refusal::bad("the call has one parameter, `since`")),
+            _ => return Err(Refusal::bad("unknown query parameter; only `since` is supported")),
         }
     }
     Ok(since_ms)
@@ -125,7 +130,7 @@ async fn stop(
         return Err(Refusal::epoch(order.epoch, host.epoch()));
     }
     if order.operation_id.is_empty() || order.operation_id.len() > OPERATION_ID_BYTES_MAX {
-        let message = format!("operationId must have 1 to {OPERATION_ID_BYTES_MAX} bytes");
+        let message = format!("operationId must be 1 to {OPERATION_ID_BYTES_MAX} bytes long");
         return Err(Refusal::new(StatusCode::BAD_REQUEST, Code::BadRequest, message, ""));
     }
     if !matches!(host.state(), WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed) {
@@ -156,9 +161,9 @@ async fn plan_check(State(admin): State<Admin>, body: Result<Bytes, BytesRejecti
     let request: PlanCheckRequest = answer::body(body)?;
     let busy = || {
         let message = format!("{PLANS_WAITING_MAX} plans are waiting to be checked");
-        Refusal::new(StatusCode::TOO_MANY_REQUESTS, Code::BadRequest, message, "ask again later")
+        Refusal::new(StatusCode::TOO_MANY_REQUESTS, Code::BadRequest, message, "retry later")
     };
-    let _place = admin.waiting.clone().try_acquire_owned().map_err(|_| busy())?;
+    let _permit = admin.waiting.clone().try_acquire_owned().map_err(|_| busy())?;
     let turn = admin.planning.clone().acquire_owned().await.map_err(|_| busy())?;
     // The task holds the permit: planning occupies its core to the end even if the caller gives up.
     let planned = tokio::task::spawn_blocking(move || {
@@ -172,7 +177,7 @@ async fn plan_check(State(admin): State<Admin>, body: Result<Bytes, BytesRejecti
             StatusCode::INTERNAL_SERVER_ERROR,
             Code::Internal,
             "planning panicked",
-            "this is a bug of Tiderace: please report it with the SQL of the job",
+            "this is a bug in Tiderace; please report it with the job's SQL",
         )),
     }
 }

@@ -36,42 +36,32 @@ impl Refusal {
 
     /// 409: the caller means another deploy epoch.
     pub fn epoch(meant: u64, ours: u64) -> Self {
-        let message = format!("the call means deploy epoch {meant}, and this worker was started with {ours}");
-        Self::new(StatusCode::CONFLICT, Code::WrongEpoch, message, "read the job's status anew")
+        let message = format!("the request is for deploy epoch {meant}, but this worker is in epoch {ours}");
+        Self::new(StatusCode::CONFLICT, Code::WrongEpoch, message, "read the current epoch from the job's status")
     }
 
     /// 409: the caller means another job of the same name.
     pub fn job(meant: &str, ours: &str) -> Self {
-        let message = format!("the call means the job with uid {}, and this worker runs the one with {ours}", cut(meant));
-        Self::new(StatusCode::CONFLICT, Code::WrongEpoch, message, "read the job anew")
+        let message = format!("the request is for the job with uid {}, but this worker runs the job with uid {ours}", cut(meant));
+        Self::new(StatusCode::CONFLICT, Code::WrongEpoch, message, "fetch the job again to get its current uid")
     }
 
     /// 409: another operator has taken over since.
     pub fn stale(token: u64, seen: u64) -> Self {
-        let message = format!("the call comes from an operator with token {token}, and one with {seen} has called since");
-        Self::new(
-            StatusCode::CONFLICT,
-            Code::StaleOperator,
-            message,
-            "another operator leads: this one has nothing to order any more",
-        )
+        let message = format!("the operator's fencing token {token} is older than the latest one, {seen}");
+        Self::new(StatusCode::CONFLICT, Code::StaleOperator, message, "another operator replica is now the leader")
     }
 
     /// 400: an order with a field that this version doesn't know.
     fn unknown(what: &str) -> Self {
-        let message = format!("this worker doesn't know {what} of the order, and has done nothing");
-        Self::new(
-            StatusCode::BAD_REQUEST,
-            Code::BadRequest,
-            message,
-            "its version may be older than the caller's: /v1/version tells it",
-        )
+        let message = format!("this worker does not support {what}; the request was not executed");
+        Self::new(StatusCode::BAD_REQUEST, Code::BadRequest, message, "the worker may be older than the caller; see /v1/version")
     }
 
     /// 403: only the operator may make this call.
     pub fn not_the_operator() -> Self {
-        let message = "only the operator's certificate may order that";
-        Self::new(StatusCode::FORBIDDEN, Code::BadRequest, message, "change the job instead: kubectl tiderace suspend stops it")
+        let message = "this request requires the operator's certificate";
+        Self::new(StatusCode::FORBIDDEN, Code::BadRequest, message, "to stop the job, use kubectl tiderace suspend")
     }
 
     /// 400: the request is invalid.
@@ -108,9 +98,9 @@ pub(crate) fn body<T: DeserializeOwned>(body: Result<Bytes, BytesRejection>) -> 
             let message = format!("the body is larger than {REQUEST_BYTES_MAX} bytes");
             return Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, Code::BadRequest, message, "");
         }
-        Refusal::bad(format!("the body can't be read: {rejection}"))
+        Refusal::bad(format!("cannot read the request body: {rejection}"))
     })?;
-    serde_json::from_slice(&bytes).map_err(|error| Refusal::bad(format!("the body is not as described: {error}")))
+    serde_json::from_slice(&bytes).map_err(|error| Refusal::bad(format!("invalid request body: {error}")))
 }
 
 /// The body of an order. Unknown fields are refused, as a partly understood order may do harm.
@@ -122,7 +112,7 @@ pub(crate) fn order<T: DeserializeOwned + Serialize>(
         return Err(Refusal::unknown(&format!("the parameters '{}'", cut(query))));
     }
     let given: Value = self::body(body)?;
-    let order = T::deserialize(&given).map_err(|error| Refusal::bad(format!("the body is not as described: {error}")))?;
+    let order = T::deserialize(&given).map_err(|error| Refusal::bad(format!("invalid request body: {error}")))?;
     let known = serde_json::to_value(&order).unwrap_or_default();
     let fields = given.as_object().into_iter().flatten();
     match fields.into_iter().find(|(name, value)| !value.is_null() && known.get(name).is_none()) {
@@ -141,13 +131,13 @@ pub(crate) fn finished(routes: Router, requests: Requests) -> Router {
 
 /// No such path.
 async fn no_such_path(request: Request) -> Refusal {
-    let message = format!("there is no {} {}", request.method(), cut(request.uri().path()));
+    let message = format!("no such endpoint: {} {}", request.method(), cut(request.uri().path()));
     Refusal::new(StatusCode::NOT_FOUND, Code::BadRequest, message, "docs/reference/admin-api.md lists every path")
 }
 
 /// The path exists but doesn't support the method.
 async fn no_such_method(request: Request) -> Refusal {
-    let message = format!("{} can't be called by {}", cut(request.uri().path()), request.method());
+    let message = format!("{} does not support the method {}", cut(request.uri().path()), request.method());
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, Code::BadRequest, message, "")
 }
 
@@ -168,7 +158,7 @@ pub(crate) async fn check_start(State(host): State<Arc<Host>>, request: Request,
         match meant.to_str().ok().and_then(|text| text.trim().parse::<u64>().ok()) {
             Some(meant) if meant == ours => {}
             Some(meant) => return Refusal::epoch(meant, ours).into_response(),
-            None => return Refusal::bad(format!("the header {EPOCH_HEADER} is no number")).into_response(),
+            None => return Refusal::bad(format!("the header {EPOCH_HEADER} must be a number")).into_response(),
         }
     }
     next.run(request).await
@@ -178,18 +168,18 @@ pub(crate) async fn check_start(State(host): State<Arc<Host>>, request: Request,
 pub(crate) async fn check_token(State(host): State<Arc<Host>>, request: Request, next: Next) -> Response {
     let Some(token) = request.headers().get(TOKEN_HEADER) else { return next.run(request).await };
     let Some(token) = token.to_str().ok().and_then(|text| text.trim().parse::<u64>().ok()) else {
-        return Refusal::bad(format!("the header {TOKEN_HEADER} is no number")).into_response();
+        return Refusal::bad(format!("the header {TOKEN_HEADER} must be a number")).into_response();
     };
-    let heard = if host.is_news(token) {
+    let recorded = if host.is_new_token(token) {
         // The token is persisted before the call proceeds.
-        match tokio::task::spawn_blocking(move || host.hear_token(token)).await {
-            Ok(heard) => heard,
+        match tokio::task::spawn_blocking(move || host.record_token(token)).await {
+            Ok(recorded) => recorded,
             Err(_) => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         }
     } else {
-        host.hear_token(token)
+        host.record_token(token)
     };
-    match heard {
+    match recorded {
         Err(stale) if request.method() != Method::GET => Refusal::stale(token, stale.seen).into_response(),
         Ok(()) | Err(_) => next.run(request).await,
     }

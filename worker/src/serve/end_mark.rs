@@ -14,7 +14,8 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tiderace_crds::admin::{StatusReply, WorkerState};
+use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::v1::StatusReply;
 
 use super::start::Start;
 use super::work_directory::{remove_file, replace_file};
@@ -57,7 +58,7 @@ pub(crate) fn find(folder: &Path, start: &Start) -> Option<StatusReply> {
     let mut text = Vec::new();
     File::open(folder.join(FILE)).ok()?.take(FILE_BYTES_MAX).read_to_end(&mut text).ok()?;
     let mark: EndMark =
-        serde_json::from_slice(&text).map_err(|error| tracing::warn!(%error, "{FILE} can't be read, the job is run")).ok()?;
+        serde_json::from_slice(&text).map_err(|error| tracing::warn!(%error, "cannot read {FILE}; running the job")).ok()?;
     mark.applies_to(start).then_some(mark.status)
 }
 
@@ -83,23 +84,9 @@ mod tests {
     }
 
     fn status(epoch: u64, state: WorkerState) -> StatusReply {
-        StatusReply {
-            job: "orders".into(),
-            epoch,
-            state,
-            plan_hash: None,
-            cores: 1,
-            rows_in: 7,
-            rows_out: 7,
-            rows_dropped: 0,
-            state_bytes: 0,
-            state_budget_bytes: 1,
-            lag_ms: None,
-            watermark_us: None,
-            started_ms: 0,
-            error: None,
-            operation_id: None,
-        }
+        let mut status = StatusReply::new("orders", epoch, state);
+        status.rows_in = 7;
+        status
     }
 
     #[test]

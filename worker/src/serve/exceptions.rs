@@ -41,12 +41,12 @@ pub(crate) struct Exceptions {
     seen: BTreeMap<(String, Code), u64>,
     /// The count since this process started.
     total: u64,
-    keeper: Option<Keeper>,
+    store: Option<Store>,
 }
 
 /// The file in which exceptions are stored.
 #[derive(Debug)]
-struct Keeper {
+struct Store {
     folder: PathBuf,
     job: String,
     /// Whether the file is out of date.
@@ -102,12 +102,12 @@ impl Exceptions {
     /// Stores exceptions in `folder` from now on; those that an earlier process of `job` left there come first. A file that can't
     /// be read is logged and overwritten.
     pub fn keep_in(&mut self, folder: &Path, job: &str) {
-        self.keeper = Some(Keeper { folder: folder.to_owned(), job: job.to_owned(), is_changed: true, written_ms: i64::MIN });
+        self.store = Some(Store { folder: folder.to_owned(), job: job.to_owned(), is_changed: true, written_ms: i64::MIN });
         let before = match read(folder) {
             Ok(Some(kept)) if kept.job == job => kept.exceptions,
             Ok(_) => return,
             Err(error) => {
-                tracing::warn!(%error, "{FILE} can't be read: what went wrong in earlier processes of the job is not told");
+                tracing::warn!(%error, "cannot read {FILE}; the error history of earlier processes is lost");
                 return;
             }
         };
@@ -184,9 +184,9 @@ impl Exceptions {
         let epoch = self.epoch;
         let is_own = !self.own.insert((operator.clone(), entry.problem.code.clone()));
         // Refused rows come in bursts and are merged; each job failure is listed separately.
-        let goes_on =
+        let continues =
             |last: &&mut Occurrence| operator.is_some() && is_own && now_ms.saturating_sub(last.first_ms) < OCCURRENCE_SPAN_MS;
-        match entry.occurrences.last_mut().filter(goes_on) {
+        match entry.occurrences.last_mut().filter(continues) {
             Some(last) => {
                 last.at_ms = now_ms;
                 last.count = last.count.saturating_add(count);
@@ -204,8 +204,8 @@ impl Exceptions {
             self.entries.pop_front();
             self.truncated = true;
         }
-        if let Some(keeper) = &mut self.keeper {
-            keeper.is_changed = true;
+        if let Some(store) = &mut self.store {
+            store.is_changed = true;
         }
     }
 
@@ -228,20 +228,20 @@ impl Exceptions {
     /// The text to write now, if any: `at_once`, or when the last write is long enough ago. Counts as written until [`Self::not_written`]
     /// is called. Writing is separate, so that readers don't wait for the disk.
     pub fn take_write(&mut self, at_once: bool, now_ms: i64, redact: impl Fn(&str) -> String) -> Option<ToWrite> {
-        let due = |keeper: &Keeper| at_once || now_ms.saturating_sub(keeper.written_ms) >= WRITE_INTERVAL_MS;
-        let keeper = self.keeper.as_ref().filter(|keeper| keeper.is_changed && due(keeper))?;
-        let kept = Kept { version: FILE_VERSION, job: keeper.job.clone(), exceptions: self.reply(i64::MIN, redact) };
-        let keeper = self.keeper.as_mut()?;
+        let due = |store: &Store| at_once || now_ms.saturating_sub(store.written_ms) >= WRITE_INTERVAL_MS;
+        let store = self.store.as_ref().filter(|store| store.is_changed && due(store))?;
+        let kept = Kept { version: FILE_VERSION, job: store.job.clone(), exceptions: self.reply(i64::MIN, redact) };
+        let store = self.store.as_mut()?;
         // Avoids retrying a full disk ten times a second.
-        keeper.written_ms = now_ms;
-        keeper.is_changed = false;
-        Some(ToWrite { folder: keeper.folder.clone(), kept })
+        store.written_ms = now_ms;
+        store.is_changed = false;
+        Some(ToWrite { folder: store.folder.clone(), kept })
     }
 
     /// Records that writing the result of [`Self::take_write`] failed, so that it is returned again.
     pub fn not_written(&mut self) {
-        if let Some(keeper) = &mut self.keeper {
-            keeper.is_changed = true;
+        if let Some(store) = &mut self.store {
+            store.is_changed = true;
         }
     }
 
@@ -267,7 +267,7 @@ fn read(folder: &Path) -> io::Result<Option<Kept>> {
     file.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
     let mut kept: Kept = serde_json::from_slice(&text).map_err(io::Error::other)?;
     if kept.version != FILE_VERSION {
-        return Err(io::Error::other(format!("it is of version {}", kept.version)));
+        return Err(io::Error::other(format!("unsupported version {}", kept.version)));
     }
     for one in &mut kept.exceptions.exceptions {
         let surplus = one.occurrences.len().saturating_sub(OCCURRENCES_MAX);
@@ -291,7 +291,7 @@ mod tests {
         let mut node = NodeProgress::new(NodeId(0), "orders", NodeKind::Source);
         node.late_rows = late;
         node.rejected = vec![(Code::FieldType, bad)];
-        let message = format!("the text 'x{bad}' is no BIGINT");
+        let message = format!("cannot parse 'x{bad}' as BIGINT");
         node.last_rejected =
             vec![LastRejected { code: Code::FieldType, message, origin: "orders.csv".into(), position: Some(bad) }];
         JobProgress { nodes: vec![node], cores: Vec::new(), epoch: Epoch(1), elapsed: Duration::ZERO, finished: false }
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(all.total(), 6);
         assert_eq!(list[0].operator.as_deref(), Some("orders"));
         assert!(
-            list[0].problem.message.ends_with("the text 'x4' is no BIGINT (orders.csv, line 4)"),
+            list[0].problem.message.ends_with("cannot parse 'x4' as BIGINT (orders.csv, line 4)"),
             "{}",
             list[0].problem.message
         );

@@ -48,21 +48,21 @@ impl Fence {
 
     /// Records a token; a higher one is durable when this returns. If it can't be written it is logged and valid as long as the
     /// process lives: an order to stop must not fail because a disk is full.
-    pub fn hear(&mut self, token: u64) -> Result<(), Stale> {
+    pub fn record(&mut self, token: u64) -> Result<(), Stale> {
         if token < self.seen {
             return Err(Stale { seen: self.seen });
         }
         if token > self.seen {
             self.seen = token;
             if let Err(error) = self.write() {
-                tracing::warn!(%error, "the operator's token can't be written to the working directory; a restart of this process forgets it");
+                tracing::warn!(%error, "cannot persist the operator's fencing token; it will be lost if this process restarts");
             }
         }
         Ok(())
     }
 
-    /// Whether [`Self::hear`] would write.
-    pub fn is_news(&self, token: u64) -> bool {
+    /// Whether [`Self::record`] would write.
+    pub fn is_new(&self, token: u64) -> bool {
         token > self.seen
     }
 
@@ -84,11 +84,11 @@ fn read(folder: &std::path::Path) -> io::Result<Option<u64>> {
     match serde_json::from_slice::<Written>(&text) {
         Ok(written) if written.version == VERSION => Ok(Some(written.token)),
         Ok(written) => {
-            tracing::warn!(version = written.version, "{FILE} is of another version and not used");
+            tracing::warn!(version = written.version, "ignoring {FILE}: unsupported version");
             Ok(None)
         }
         Err(error) => {
-            tracing::warn!(%error, "{FILE} can't be read: any operator's token is taken anew");
+            tracing::warn!(%error, "cannot read {FILE}; accepting any fencing token");
             Ok(None)
         }
     }
@@ -103,28 +103,28 @@ mod tests {
     fn a_lower_token_is_refused_by_this_process_and_the_next() {
         let folder = tempfile::tempdir().unwrap();
         let mut fence = Fence::default();
-        fence.hear(4).unwrap();
+        fence.record(4).unwrap();
         fence.keep_in(folder.path().to_owned()).unwrap();
-        assert_eq!(fence.hear(3), Err(Stale { seen: 4 }), "heard before there was a folder");
-        fence.hear(7).unwrap();
-        fence.hear(7).unwrap();
+        assert_eq!(fence.record(3), Err(Stale { seen: 4 }), "heard before there was a folder");
+        fence.record(7).unwrap();
+        fence.record(7).unwrap();
 
         let mut next = Fence::default();
         next.keep_in(folder.path().to_owned()).unwrap();
-        assert_eq!(next.hear(6), Err(Stale { seen: 7 }));
-        assert!(!next.is_news(7) && next.is_news(8));
-        next.hear(7).unwrap();
+        assert_eq!(next.record(6), Err(Stale { seen: 7 }));
+        assert!(!next.is_new(7) && next.is_new(8));
+        next.record(7).unwrap();
     }
 
     #[test]
     fn what_was_heard_before_the_folder_is_written_to_it() {
         let folder = tempfile::tempdir().unwrap();
         let mut fence = Fence::default();
-        fence.hear(9).unwrap();
+        fence.record(9).unwrap();
         fence.keep_in(folder.path().to_owned()).unwrap();
         let mut next = Fence::default();
         next.keep_in(folder.path().to_owned()).unwrap();
-        assert_eq!(next.hear(8), Err(Stale { seen: 9 }));
+        assert_eq!(next.record(8), Err(Stale { seen: 9 }));
     }
 
     #[test]
@@ -133,9 +133,9 @@ mod tests {
         std::fs::write(folder.path().join(FILE), "{").unwrap();
         let mut fence = Fence::default();
         fence.keep_in(folder.path().to_owned()).unwrap();
-        fence.hear(1).unwrap();
+        fence.record(1).unwrap();
         folder.close().unwrap();
-        fence.hear(2).unwrap();
-        assert_eq!(fence.hear(1), Err(Stale { seen: 2 }), "what can't be written counts for this process");
+        fence.record(2).unwrap();
+        assert_eq!(fence.record(1), Err(Stale { seen: 2 }), "what can't be written counts for this process");
     }
 }

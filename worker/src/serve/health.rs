@@ -42,8 +42,8 @@ pub(crate) fn routes(health: Health) -> Router {
         .layer(middleware::from_fn_with_state(REQUEST_TIME_MAX, answer::limit_time))
 }
 
-fn verdict(is_well: bool, text: &str) -> Response {
-    let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+fn verdict(is_healthy: bool, text: &str) -> Response {
+    let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, format!("{text}\n")).into_response()
 }
 
@@ -52,10 +52,10 @@ async fn livez(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let is_running = matches!(host.state(), WorkerState::Running | WorkerState::Draining);
     if is_running && host.unattended() > UNATTENDED_MAX {
-        return verdict(false, "the job was not looked at for a minute");
+        return verdict(false, "the job's monitoring thread has been stuck for a minute");
     }
-    if host.opening_stands().is_some_and(|time| time > OPENING_STALL_TIMEOUT) {
-        return verdict(false, "the job has been opening for five minutes without getting any further");
+    if host.opening_stalled_for().is_some_and(|time| time > OPENING_STALL_TIMEOUT) {
+        return verdict(false, "the job's startup has made no progress for five minutes");
     }
     verdict(true, "ok")
 }
@@ -80,7 +80,7 @@ async fn readyz(State(health): State<Health>) -> Response {
 async fn startupz(State(health): State<Health>) -> Response {
     let Some(host) = &health.host else { return verdict(true, "ok") };
     let state = host.state();
-    verdict(state != WorkerState::Starting || host.opening_stands().is_some(), &format!("{state:?}"))
+    verdict(state != WorkerState::Starting || host.opening_stalled_for().is_some(), &format!("{state:?}"))
 }
 
 async fn metrics_page(State(health): State<Health>) -> Response {
@@ -93,7 +93,7 @@ async fn metrics_page(State(health): State<Health>) -> Response {
     match metrics::render(&facts) {
         Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         Err(error) => {
-            tracing::error!(%error, "the metrics can't be written");
+            tracing::error!(%error, "cannot render the metrics");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
         }
     }

@@ -1,12 +1,12 @@
 //! A job inside its pod: its state, how to stop it, and how it ended.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tiderace_crds::admin::{
-    DropSlotsReply, ExceptionsReply, FullStatusReply, Notice, Problem, StatusReply, StopMode, WorkerState,
-};
+use tiderace_crds::admin::v1::StatusReply;
+use tiderace_crds::admin::{DropSlotsReply, ExceptionsReply, Notice, Problem, StopMode, WorkerState};
 use tiderace_engine::connect::{Secrets, Slot, SourceRef};
 use tiderace_engine::error::Code;
 use tiderace_engine::operators::{PORT_LATE, PORT_REJECTED};
@@ -93,6 +93,7 @@ pub(crate) struct Host {
     /// The job's uid, where the operator gave one.
     uid: Option<String>,
     epoch: u64,
+    termination_log: Option<PathBuf>,
     started_ms: i64,
     facts: Mutex<Facts>,
     exceptions: Mutex<Exceptions>,
@@ -101,7 +102,7 @@ pub(crate) struct Host {
     group: OnceLock<Arc<Group>>,
     state: watch::Sender<WorkerState>,
     /// When the job was last polled.
-    looked: Mutex<Instant>,
+    polled: Mutex<Instant>,
     /// The job's progress while opening, and when it last changed; `None` at other times.
     opening: Mutex<Option<(u64, Instant)>>,
     /// Secrets, which no message may show.
@@ -150,6 +151,7 @@ impl Host {
         Self {
             job: job.to_owned(),
             uid: None,
+            termination_log: None,
             epoch,
             started_ms: now_ms(),
             facts: Mutex::default(),
@@ -157,7 +159,7 @@ impl Host {
             runs: Mutex::default(),
             group: OnceLock::new(),
             state: watch::Sender::new(WorkerState::Starting),
-            looked: Mutex::new(Instant::now()),
+            polled: Mutex::new(Instant::now()),
             opening: Mutex::default(),
             hidden: OnceLock::new(),
             fence: Mutex::default(),
@@ -167,6 +169,11 @@ impl Host {
     /// Sets the job's uid.
     pub fn with_uid(self, uid: Option<String>) -> Self {
         Self { uid, ..self }
+    }
+
+    /// Sets the file to which a failure is written.
+    pub fn with_termination_log(self, path: PathBuf) -> Self {
+        Self { termination_log: Some(path), ..self }
     }
 
     /// The job's uid, if the operator gave one.
@@ -184,14 +191,14 @@ impl Host {
         lock(&self.exceptions).keep_in(folder, &self.job);
     }
 
-    /// Whether a token is higher than all before, so that [`Self::hear_token`] will write to the disk.
-    pub fn is_news(&self, token: u64) -> bool {
-        lock(&self.fence).is_news(token)
+    /// Whether a token is higher than all before, so that [`Self::record_token`] will write to the disk.
+    pub fn is_new_token(&self, token: u64) -> bool {
+        lock(&self.fence).is_new(token)
     }
 
     /// Records the token of a calling operator.
-    pub fn hear_token(&self, token: u64) -> Result<(), Stale> {
-        lock(&self.fence).hear(token)
+    pub fn record_token(&self, token: u64) -> Result<(), Stale> {
+        lock(&self.fence).record(token)
     }
 
     /// Redacts these secrets from all later messages.
@@ -247,11 +254,11 @@ impl Host {
 
     /// How long ago the job was last polled; grows if threads are stuck.
     pub fn unattended(&self) -> Duration {
-        lock(&self.looked).elapsed()
+        lock(&self.polled).elapsed()
     }
 
     /// How long the opening of the job, which loads its state, has made no progress; none if it isn't being opened.
-    pub fn opening_stands(&self) -> Option<Duration> {
+    pub fn opening_stalled_for(&self) -> Option<Duration> {
         lock(&self.opening).filter(|_| self.state() == WorkerState::Starting).map(|(_, since)| since.elapsed())
     }
 
@@ -279,13 +286,15 @@ impl Host {
     }
 
     /// Records that the job failed or couldn't start.
-    pub fn fail(&self, problem: Problem) {
-        let told = problem.clone();
-        self.fail_with_details(problem, told);
+    pub fn fail(&self, problems: &[Problem]) {
+        if let Some(first) = problems.first() {
+            self.fail_with_details(problems, first.clone());
+        }
     }
 
-    /// Like [`Self::fail`]; `told` also has the text of the row that the job failed on, for `/v1/exceptions` alone.
-    fn fail_with_details(&self, problem: Problem, told: Problem) {
+    /// Like [`Self::fail`]; `detailed` also has the text of the row that the job failed on, for `/v1/exceptions` alone.
+    fn fail_with_details(&self, problems: &[Problem], detailed: Problem) {
+        let Some(problem) = problems.first() else { return };
         tracing::error!(
             code = problem.code,
             hint = problem.hint,
@@ -294,15 +303,14 @@ impl Host {
             "{}",
             problem.message
         );
-        lock(&self.exceptions).add(String::new(), told, 1, now_ms());
+        lock(&self.exceptions).add(String::new(), detailed, 1, now_ms());
         self.write_exceptions(true);
-        lock(&self.facts).error.get_or_insert(problem);
+        lock(&self.facts).error.get_or_insert_with(|| problem.clone());
+        // Before the state changes, after which the process may exit at any time.
+        if let Some(path) = &self.termination_log {
+            super::termination::write_problems(path, problems);
+        }
         self.set_state(WorkerState::Failed);
-    }
-
-    /// The first failure.
-    pub fn error(&self) -> Option<Problem> {
-        lock(&self.facts).error.clone()
     }
 
     /// Accepts an order to stop. Idempotent; returns whether it is the same order as the last one.
@@ -319,7 +327,7 @@ impl Host {
             facts.asked = Some(mode);
         }
         drop(facts);
-        tracing::info!(job = %self.job, operation = operation_id, mode = ?mode, "asked to stop");
+        tracing::info!(job = %self.job, operation = operation_id, mode = ?mode, "stop requested");
         self.execute_order();
         false
     }
@@ -344,13 +352,13 @@ impl Host {
     pub fn drop_slots(&self) -> DropSlotsReply {
         let mut reply = DropSlotsReply::default();
         if lock(&self.facts).keeps_slots {
-            reply.kept.push("the checkpoints are on a volume of spec.template, which stays".to_owned());
+            reply.kept.push("the checkpoints are on a volume from spec.template, which outlives the job".to_owned());
             return reply;
         }
         let began = Instant::now();
         while matches!(self.state(), WorkerState::Starting | WorkerState::Running | WorkerState::Draining) {
             if began.elapsed() > CANCEL_TIMEOUT {
-                reply.kept.push("the job doesn't end".to_owned());
+                reply.kept.push("the job did not stop in time".to_owned());
                 return reply;
             }
             self.stop(Some("drop-slots"), StopMode::Cancel);
@@ -399,12 +407,16 @@ impl Host {
         self.change_state(&[WorkerState::Starting, WorkerState::Running], WorkerState::Draining);
     }
 
-    /// Watches one run to its end; blocks. Also returns how long rows flowed. A failure is recorded.
-    pub fn watch(&self, group: &Group, graph: &Graph, job: Job) -> (RunEnd, Duration) {
-        let job = Arc::new(job);
+    /// Starts a run, unless this worker was asked to stop, and blocks until it ends. Also returns how long rows flowed. A failure
+    /// is recorded.
+    pub fn run(&self, group: &Group, graph: &Graph, start: impl FnOnce() -> Job) -> (RunEnd, Duration) {
+        if self.is_asked_to_stop() {
+            return (RunEnd::Stopped { interruption: None }, Duration::ZERO);
+        }
+        let job = Arc::new(start());
         lock(&self.runs).1 = Some(job.clone());
         lock(&self.facts).sources = graph.sources().map(|(name, source)| (name.to_owned(), source.clone())).collect();
-        // Apply an order that arrived before the run existed.
+        // Apply an order that arrived while the run was being started.
         self.execute_order();
         let span = tracing::info_span!(
             "run",
@@ -456,12 +468,12 @@ impl Host {
         // Close the span before publishing the job's end, after which the process may exit.
         drop(span);
         if let RunEnd::Failed(error) = &end {
-            let told = refused.map_or_else(|| error.clone(), |record| record.told_with(error.clone()));
-            let [problem, told] = [error.clone(), told].map(|error| match self.hidden.get() {
+            let detailed = refused.map_or_else(|| error.clone(), |record| record.told_with(error.clone()));
+            let [problem, detailed] = [error.clone(), detailed].map(|error| match self.hidden.get() {
                 Some(secrets) => crate::job::plan_check::problem(&secrets.redact_diagnostic(error), None),
                 None => crate::job::plan_check::problem(&error, None),
             });
-            self.fail_with_details(problem, told);
+            self.fail_with_details(&[problem], detailed);
         }
         (end, opened.map_or(Duration::ZERO, |since| since.elapsed()))
     }
@@ -473,7 +485,7 @@ impl Host {
         let mut waits = crate::job::connectors::Waits::default();
         let mut awaited = None;
         while !job.is_settled() {
-            self.warn(&waits.news(&job.connectors()));
+            self.warn(&waits.changes(&job.connectors()));
             if group.has_failed() {
                 job.abort();
             }
@@ -519,14 +531,16 @@ impl Host {
         self.change_state(&[WorkerState::Running], WorkerState::Starting);
         let began = Instant::now();
         while began.elapsed() < pause && !self.is_asked_to_stop() {
-            *lock(&self.looked) = Instant::now();
+            *lock(&self.polled) = Instant::now();
             std::thread::sleep(POLL_INTERVAL.min(pause));
         }
     }
 
     /// Publishes that the job has finished or stopped. `ended` gets the last status before.
     pub fn end(&self, state: WorkerState, ended: impl FnOnce(&StatusReply)) {
-        ended(&StatusReply { state, ..self.status() });
+        let mut status = self.status();
+        status.state = state;
+        ended(&status);
         self.set_state(state);
     }
 
@@ -542,7 +556,7 @@ impl Host {
     }
 
     fn observe(&self, job: &Job, logged: &mut Vec<(Refused, Instant)>) {
-        *lock(&self.looked) = Instant::now();
+        *lock(&self.polled) = Instant::now();
         let Some(progress) = &self.tally().progress else { return };
         self.note_connectors(job, progress.elapsed);
         lock(&self.facts).load.observe(progress);
@@ -550,7 +564,7 @@ impl Host {
         logged.retain(|(_, at)| at.elapsed() < REFUSED_LOG_INTERVAL);
         for one in news {
             if !logged.iter().any(|(before, _)| before.node == one.node && before.code == one.code) {
-                tracing::warn!(node = one.node, code = %one.code, rows = one.rows, "rows refused: {}", one.code.title());
+                tracing::warn!(node = one.node, code = %one.code, rows = one.rows, "rows rejected: {}", one.code.title());
                 logged.push((one, Instant::now()));
             }
         }
@@ -562,7 +576,7 @@ impl Host {
         let Some(text) = text else { return };
         if let Err(error) = text.write() {
             lock(&self.exceptions).not_written();
-            tracing::warn!(%error, "the working directory doesn't keep what went wrong: the next process of the job won't tell of it");
+            tracing::warn!(%error, "cannot persist the error history; it will be lost if this process restarts");
         }
     }
 
@@ -605,43 +619,43 @@ impl Host {
         }
     }
 
-    /// The status alone.
+    /// The state and the counters, which the end marker stores.
     pub fn status(&self) -> StatusReply {
         let moment = self.moment();
         let facts = lock(&self.facts);
         if let Some(before) = &facts.before {
-            return StatusReply { operation_id: facts.operation_id.clone(), started_ms: self.started_ms, ..before.clone() };
+            let mut status = before.clone();
+            (status.operation_id, status.started_ms) = (facts.operation_id.clone(), self.started_ms);
+            return status;
         }
         let progress = moment.tally.progress.as_ref();
         let sum = |count: fn(&JobProgress) -> u64| progress.map_or(0, count);
-        StatusReply {
-            job: self.job.clone(),
-            epoch: self.epoch,
-            state: moment.state,
-            plan_hash: moment.planned.as_ref().map(|planned| planned.plan_hash.clone()),
-            cores: moment.planned.as_ref().map_or(0, |planned| u32::try_from(planned.cores).unwrap_or(u32::MAX)),
-            rows_in: sum(|p| p.sources().map(|node| node.rows_in).sum()),
-            rows_out: sum(|p| p.sinks().map(|node| node.rows_out).sum()),
-            rows_dropped: progress.map_or(0, |p| dropped(p, moment.planned.as_ref())),
-            state_bytes: sum(|p| p.cores.iter().map(|core| core.state_bytes).sum()),
-            state_budget_bytes: moment.planned.as_ref().map_or(0, |planned| planned.budget_bytes as u64),
-            lag_ms: progress.and_then(|p| p.sources().filter_map(|node| node.lag_us).max()).map(|us| us / 1000),
-            watermark_us: progress.and_then(|p| p.sources().filter_map(|node| watermark_us(node.watermark.0)).min()),
-            started_ms: self.started_ms,
-            error: facts.error.clone(),
-            operation_id: facts.operation_id.clone(),
-        }
+        let mut status = StatusReply::new(&self.job, self.epoch, moment.state);
+        status.plan_hash = moment.planned.as_ref().map(|planned| planned.plan_hash.clone());
+        status.cores = moment.planned.as_ref().map_or(0, |planned| u32::try_from(planned.cores).unwrap_or(u32::MAX));
+        status.rows_in = sum(|p| p.sources().map(|node| node.rows_in).sum());
+        status.rows_out = sum(|p| p.sinks().map(|node| node.rows_out).sum());
+        status.rows_dropped = progress.map_or(0, |p| dropped(p, moment.planned.as_ref()));
+        status.state_bytes = sum(|p| p.cores.iter().map(|core| core.state_bytes).sum());
+        status.state_budget_bytes = moment.planned.as_ref().map_or(0, |planned| planned.budget_bytes as u64);
+        status.lag_ms = progress.and_then(|p| p.sources().filter_map(|node| node.lag_us).max()).map(|us| us / 1000);
+        status.watermark_us = progress.and_then(|p| p.sources().filter_map(|node| watermark_us(node.watermark.0)).min());
+        status.started_ms = self.started_ms;
+        status.error = facts.error.clone();
+        status.operation_id = facts.operation_id.clone();
+        status
     }
 
     /// The full response of `/v1/status`.
-    pub fn full_status(&self) -> FullStatusReply {
+    pub fn full_status(&self) -> StatusReply {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
-        let mut reply = FullStatusReply::new(self.status(), silent.iter().map(crate::output::progress::silent_reply).collect());
+        let mut reply = self.status();
+        reply.silent_sources = silent.iter().map(crate::output::progress::silent_reply).collect();
         let (checkpoints, mut partitions) = (self.tally().checkpoints, self.partitions());
         partitions.retain(|_, splits| !splits.is_empty());
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };
-        reply.notices = facts.notices.told.iter().map(redacted).collect();
+        reply.notices = facts.notices.reported.iter().map(redacted).collect();
         reply.notices_version = facts.notices.version;
         reply.unsent_rows.clone_from(&facts.unsent_rows);
         reply.running_since_ms = facts.running_since_ms;

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::sync::{Arc, OnceLock};
 
+use serde_json::Value;
 use tiderace_engine::connect::Secrets;
 use tiderace_telemetry::{Endpoint, Exporter, Redact, Source};
 use tracing_subscriber::fmt::MakeWriter;
@@ -21,7 +22,7 @@ pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Expo
     // openraft logs every missed heartbeat as an error. The cluster crate logs what matters.
     let raft = if filter.contains("openraft") { "" } else { "openraft=off," };
     let filter = EnvFilter::try_new(format!("{raft}{}", with_engine_crates(filter)))
-        .map_err(|error| format!("'{filter}' is no log filter: {error}"))?;
+        .map_err(|error| format!("invalid log filter '{filter}': {error}"))?;
     let lines = tracing_subscriber::fmt::layer()
         .json()
         .flatten_event(true)
@@ -56,7 +57,7 @@ pub(crate) fn log_panics() {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let has_no_rows = ["main", "job", "service"].contains(&thread);
         let text = panic.payload_as_str().filter(|_| has_no_rows).unwrap_or_default();
-        tracing::error!(thread, place, text, "a thread panicked: this is a bug of Tiderace");
+        tracing::error!(thread, place, text, "a thread panicked; this is a bug in Tiderace");
     }));
 }
 
@@ -67,6 +68,21 @@ fn source(attributes: &str) -> Source {
     let mut attributes = vec![("service.instance.id".to_owned(), host.trim().to_owned())];
     attributes.extend(given.map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())));
     Source { service: "tiderace".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned(), attributes }
+}
+
+/// Redacts the values of a JSON log line. Its syntax, keys and fixed fields stay: changing them would reveal a secret that is a
+/// common word, and could make the line unreadable.
+fn redact_line(secrets: &Secrets, line: &str) -> String {
+    const FIXED: [&str; 5] = ["timestamp", "level", "target", "code", "state"];
+    let redacted = secrets.redact(line);
+    let fields = (redacted != line).then(|| serde_json::from_str::<serde_json::Map<String, Value>>(line).ok()).flatten();
+    let Some(mut fields) = fields else { return redacted };
+    for (_, value) in fields.iter_mut().filter(|(key, _)| !FIXED.contains(&key.as_str())) {
+        if let Value::String(text) = value {
+            *text = secrets.redact(text);
+        }
+    }
+    format!("{}\n", Value::Object(fields))
 }
 
 struct Redacting {
@@ -91,7 +107,7 @@ impl Write for Line<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut out = io::stderr().lock();
         match (self.hidden.get(), std::str::from_utf8(bytes)) {
-            (Some(secrets), Ok(text)) => out.write_all(secrets.redact(text).as_bytes())?,
+            (Some(secrets), Ok(text)) => out.write_all(redact_line(secrets, text).as_bytes())?,
             _ => out.write_all(bytes)?,
         }
         Ok(bytes.len())
@@ -110,5 +126,13 @@ mod tests {
     fn a_filter_of_the_engine_holds_for_its_crates() {
         assert!(with_engine_crates("warn,tiderace_engine::runtime=debug").contains(",tiderace_runtime::runtime=debug,"));
         assert_eq!(with_engine_crates("info,hyper=off"), "info,hyper=off");
+    }
+
+    #[test]
+    fn only_free_text_is_redacted() {
+        let secrets = Secrets::new([("db", "postgres"), ("pin", "12")].map(|(name, value)| (name.into(), value.into())).into());
+        let line = serde_json::json!({"target": "tiderace_postgres", "rows": 12, "message": "bad password postgres"});
+        let expected = serde_json::json!({"target": "tiderace_postgres", "rows": 12, "message": "bad password SECRET 'db'"});
+        assert_eq!(serde_json::from_str::<Value>(&redact_line(&secrets, &line.to_string())).ok(), Some(expected));
     }
 }

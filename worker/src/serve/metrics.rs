@@ -1,6 +1,6 @@
 //! `/metrics`: the table of a worker's metrics, and the page that Prometheus reads.
 //!
-//! Everything is read at scrape time from counts that the engine publishes at its marks anyway; nothing is counted for Prometheus
+//! Everything is read at scrape time from counts that the engine publishes at its barriers anyway; nothing is counted for Prometheus
 //! alone.
 
 use std::collections::BTreeMap;
@@ -52,52 +52,52 @@ macro_rules! metrics {
 }
 
 metrics! {
-    BUILD_INFO = Gauge "tiderace_build_info" ["version", "commit"] "Always 1; what the process was built from.";
-    JOB_INFO = Gauge "tiderace_job_info" ["job_name", "deploy_epoch", "plan_hash"] "Always 1; which job the worker runs, in which start of it, by which plan (empty until it is planned).";
-    JOB_STATE = Gauge "tiderace_job_state" ["state"] "1 for the state that the job is in, 0 for the others: Starting, Running, Draining, Stopped, Finished, Failed.";
-    START_TIME = Gauge "tiderace_start_time_seconds" [] "Unix time of the start of the process.";
-    JOB_UPTIME = Gauge "tiderace_job_uptime_seconds" [] "Time since the job began to run; stays when it has ended.";
-    ROWS_IN = Counter "tiderace_rows_in_total" ["source"] "Rows that a source read, those that were refused included.";
-    ROWS_OUT = Counter "tiderace_rows_out_total" ["sink"] "Changes that a sink was given.";
-    BYTES_IN = Counter "tiderace_bytes_in_total" ["source"] "Bytes that a source read, as decoded rows.";
-    BYTES_OUT = Counter "tiderace_bytes_out_total" ["sink"] "Bytes that a sink was given, as rows.";
-    ROWS_DROPPED = Counter "tiderace_rows_dropped_total" ["node", "cause"] "Rows that took no further part and are kept nowhere, by node and cause: `late`, or the error code of bad rows that the policy skips.";
-    ROWS_KEPT_ASIDE = Counter "tiderace_rows_kept_aside_total" ["node", "cause"] "Rows that took no further part and went to `LATE DATA TO` or to a dead-letter table, by node and cause.";
-    SPLITS_OPENED = Counter "tiderace_source_splits_opened_total" ["source"] "Splits (files, partitions) that a source opened.";
-    SPLITS_FINISHED = Counter "tiderace_source_splits_finished_total" ["source"] "Splits that a source read to their end.";
-    PARTITIONS = Gauge "tiderace_source_partitions" ["source"] "Partitions of a source that this worker reads now; 0 for a source that has none.";
-    SOURCE_ENDED = Gauge "tiderace_source_ended" ["source"] "1 when a source has ended, by itself or because the job was stopped.";
-    WATERMARK = Gauge "tiderace_watermark_timestamp_seconds" ["node", "kind"] "Watermark of a node as Unix time: no row before it is expected. Absent where there is none, and at the end of the input.";
-    LAG = Gauge "tiderace_lag_seconds" ["node", "kind"] "How far a node's watermark is behind the wall clock; 0 for a source that has read all there is, and behind such sources alone how far it is behind theirs. Absent without a watermark.";
-    SILENT = Gauge "tiderace_source_silent_seconds" ["source"] "For how long a source, or one of its splits, has been without rows while windows wait for it; 0 when none does.";
-    HELD = Gauge "tiderace_watermark_held_seconds" ["source", "split"] "For how long the partition or file that holds a source's watermark has been without rows. Absent when none does.";
-    BEHIND = Gauge "tiderace_connector_behind_records" ["node", "kind"] "Records that a source has yet to read, or a sink to send. Absent where the connector doesn't know.";
-    WAITING = Gauge "tiderace_connector_waiting" ["node", "kind"] "1 while a source or sink waits for a server that is away; the log names it.";
-    PASSED_OVER = Counter "tiderace_connector_passed_over_total" ["node", "cause"] "Records that became no rows: tombstones, and those that were gone before they were read; and rows that a sink's server refused.";
-    RETAINED = Gauge "tiderace_slot_retained_bytes" ["source"] "WAL that the server keeps for a source's replication slot, measured every 30 s. Absent without a lasting slot.";
-    NODE_ROWS_IN = Counter "tiderace_node_rows_in_total" ["node", "kind"] "Rows that came into a node of the plan.";
-    NODE_ROWS_OUT = Counter "tiderace_node_rows_out_total" ["node", "kind"] "Rows that went out of a node of the plan on its main output.";
-    NODE_STATE = Gauge "tiderace_node_state_bytes" ["node", "kind"] "State that a node keeps; for a sink, what it holds back for the running epoch.";
-    LOOKUPS = Counter "tiderace_lookups_total" ["node", "result"] "Rows that a lookup join answered from memory (`hit`) or asked its table for (`miss`).";
-    NODE_QUEUED = Gauge "tiderace_node_queued_bytes" ["node", "kind"] "What waits in front of a node.";
-    NODE_OUTBOUND = Gauge "tiderace_node_outbound_bytes" ["node", "kind"] "What waits behind a node to cross to other cores.";
-    EPOCHS = Counter "tiderace_epochs_total" [] "Epochs that every node has completed on every core.";
+    BUILD_INFO = Gauge "tiderace_build_info" ["version", "commit"] "Always 1, with the version and commit of the build.";
+    JOB_INFO = Gauge "tiderace_job_info" ["job_name", "deploy_epoch", "plan_hash"] "Always 1, with the job's name, deploy epoch and plan hash (empty until the job is planned).";
+    JOB_STATE = Gauge "tiderace_job_state" ["state"] "1 for the job's current state, 0 for the others: Starting, Running, Draining, Stopped, Finished, Failed.";
+    START_TIME = Gauge "tiderace_start_time_seconds" [] "Start time of the process, in Unix seconds.";
+    JOB_UPTIME = Gauge "tiderace_job_uptime_seconds" [] "Time since the job started; stops increasing when the job ends.";
+    ROWS_IN = Counter "tiderace_rows_in_total" ["source"] "Rows read by a source, including rejected rows.";
+    ROWS_OUT = Counter "tiderace_rows_out_total" ["sink"] "Changes sent to a sink.";
+    BYTES_IN = Counter "tiderace_bytes_in_total" ["source"] "Size of the decoded rows read by a source.";
+    BYTES_OUT = Counter "tiderace_bytes_out_total" ["sink"] "Size of the rows sent to a sink, before encoding.";
+    ROWS_DROPPED = Counter "tiderace_rows_dropped_total" ["node", "cause"] "Dropped rows, by node and cause: `late`, or the error code of skipped bad rows.";
+    ROWS_KEPT_ASIDE = Counter "tiderace_rows_kept_aside_total" ["node", "cause"] "Rows diverted to `LATE DATA TO` or a dead-letter table, by node and cause.";
+    SPLITS_OPENED = Counter "tiderace_source_splits_opened_total" ["source"] "Splits (files or partitions) opened by a source.";
+    SPLITS_FINISHED = Counter "tiderace_source_splits_finished_total" ["source"] "Splits read completely by a source.";
+    PARTITIONS = Gauge "tiderace_source_partitions" ["source"] "Source partitions assigned to this worker; 0 for sources without partitions.";
+    SOURCE_ENDED = Gauge "tiderace_source_ended" ["source"] "1 if a source has reached the end of its input or was stopped.";
+    WATERMARK = Gauge "tiderace_watermark_timestamp_seconds" ["node", "kind"] "Watermark of a node, in Unix seconds. Absent without a watermark, and after the end of the input.";
+    LAG = Gauge "tiderace_lag_seconds" ["node", "kind"] "How far a node's watermark is behind the wall clock; 0 for a source that has caught up. Downstream of caught-up sources, it is measured against their watermark. Absent without a watermark.";
+    SILENT = Gauge "tiderace_source_silent_seconds" ["source"] "How long a source or one of its splits has been idle while holding windows open; otherwise 0.";
+    HELD = Gauge "tiderace_watermark_held_seconds" ["source", "split"] "How long the partition or file that holds back a source's watermark has been idle. Absent if there is none.";
+    BEHIND = Gauge "tiderace_connector_behind_records" ["node", "kind"] "Backlog of records for a source to read or a sink to send. Absent if unknown.";
+    WAITING = Gauge "tiderace_connector_waiting" ["node", "kind"] "1 while a source or sink is waiting for an unavailable server, which the log names.";
+    PASSED_OVER = Counter "tiderace_connector_passed_over_total" ["node", "cause"] "Records skipped by a connector: tombstones, records deleted before they were read, and rows rejected by a sink's server.";
+    RETAINED = Gauge "tiderace_slot_retained_bytes" ["source"] "WAL retained for a source's replication slot, measured every 30 s. Absent without a permanent slot.";
+    NODE_ROWS_IN = Counter "tiderace_node_rows_in_total" ["node", "kind"] "Input rows of a plan node.";
+    NODE_ROWS_OUT = Counter "tiderace_node_rows_out_total" ["node", "kind"] "Rows on the main output of a plan node.";
+    NODE_STATE = Gauge "tiderace_node_state_bytes" ["node", "kind"] "State size of a node; for a sink, the rows buffered for the current epoch.";
+    LOOKUPS = Counter "tiderace_lookups_total" ["node", "result"] "Lookups served from memory (`hit`) or sent to the table (`miss`).";
+    NODE_QUEUED = Gauge "tiderace_node_queued_bytes" ["node", "kind"] "Size of a node's input queues.";
+    NODE_OUTBOUND = Gauge "tiderace_node_outbound_bytes" ["node", "kind"] "Size of a node's output waiting to be sent to other cores.";
+    EPOCHS = Counter "tiderace_epochs_total" [] "Epochs completed by all nodes on all cores.";
     CORES = Gauge "tiderace_cores" [] "Cores of this worker.";
-    CORE_BUSY = Counter "tiderace_core_busy_seconds_total" ["core"] "Time that a core worked.";
-    CORE_IDLE = Counter "tiderace_core_idle_seconds_total" ["core"] "Time that a core had nothing to do.";
-    CORE_TURN = Gauge "tiderace_core_longest_turn_seconds" ["core"] "The longest time since the start that a core worked without looking at its queues and clock.";
-    STATE = Gauge "tiderace_state_bytes" ["core"] "State in memory of a core.";
-    STATE_BUDGET = Gauge "tiderace_state_budget_bytes" ["core"] "What the state of a core may hold in memory; a job that needs more fails with TR-2009, unless it has a `state.directory`.";
-    QUEUE = Gauge "tiderace_queue_bytes" ["core"] "Rows that wait in front of the nodes of a core.";
-    QUEUE_BUDGET = Gauge "tiderace_queue_budget_bytes" ["core"] "How much may wait there before those who write to it wait: an eighth of the state's budget, less where state leaves less.";
-    IO_BACKEND = Gauge "tiderace_io_backend" ["core", "backend"] "1 for how a core's `state.directory` is reached: io_uring or threads.";
-    STATE_RELIEF = Gauge "tiderace_state_memory_relief_ratio" ["core"] "The share of its memory that a core's state gives up because the process is short of memory.";
+    CORE_BUSY = Counter "tiderace_core_busy_seconds_total" ["core"] "Time a core spent working.";
+    CORE_IDLE = Counter "tiderace_core_idle_seconds_total" ["core"] "Time a core spent idle.";
+    CORE_TURN = Gauge "tiderace_core_longest_turn_seconds" ["core"] "Longest time a core has worked without polling its queues and timers.";
+    STATE = Gauge "tiderace_state_bytes" ["core"] "Size of a core's state in memory.";
+    STATE_BUDGET = Gauge "tiderace_state_budget_bytes" ["core"] "Memory limit for a core's state; a job that exceeds it fails with TR-2009, unless it has a `state.directory`.";
+    QUEUE = Gauge "tiderace_queue_bytes" ["core"] "Size of the input queues of a core's nodes.";
+    QUEUE_BUDGET = Gauge "tiderace_queue_budget_bytes" ["core"] "Queue size at which backpressure starts: an eighth of the state budget, or less if state has used the rest.";
+    IO_BACKEND = Gauge "tiderace_io_backend" ["core", "backend"] "1 for the I/O backend of a core's `state.directory`: io_uring or threads.";
+    STATE_RELIEF = Gauge "tiderace_state_memory_relief_ratio" ["core"] "Fraction of a core's state budget released because of memory pressure.";
     STATE_WRITTEN = Counter "tiderace_state_written_bytes_total" ["core"] "Bytes of pages that a core wrote to its `state.directory`.";
     STATE_PAGES_WRITTEN = Counter "tiderace_state_pages_written_total" ["core"] "Pages that a core wrote to its `state.directory`.";
     STATE_PAGES_READ = Counter "tiderace_state_pages_read_total" ["core"] "Pages that a core read back from its `state.directory`.";
-    STATE_PAGES_AWAITED = Counter "tiderace_state_pages_waited_for_total" ["core"] "Those of them for which the core stood and waited.";
-    CHECKPOINTS_COMPLETED = Counter "tiderace_checkpoints_completed_total" [] "Checkpoints that all workers have completed. Absent, like the other checkpoint metrics, if the job keeps none.";
-    CHECKPOINTS_FAILED = Counter "tiderace_checkpoints_failed_total" [] "Checkpoints that began and were not completed.";
+    STATE_PAGES_AWAITED = Counter "tiderace_state_pages_waited_for_total" ["core"] "Page reads that blocked the core.";
+    CHECKPOINTS_COMPLETED = Counter "tiderace_checkpoints_completed_total" [] "Checkpoints completed by all workers. All checkpoint metrics are absent if checkpointing is off.";
+    CHECKPOINTS_FAILED = Counter "tiderace_checkpoints_failed_total" [] "Checkpoints that started but did not complete.";
     CHECKPOINT_INTERVAL = Gauge "tiderace_checkpoint_interval_seconds" [] "The setting `checkpoint.interval`.";
     CHECKPOINT_AGE = Gauge "tiderace_checkpoint_age_seconds" [] "Time since the last checkpoint, or since the start of the process if it has completed none. Absent once the job has ended.";
     CHECKPOINT_TIME = Gauge "tiderace_checkpoint_timestamp_seconds" [] "Unix time of the last checkpoint. Absent, like the next three, until the process has completed one.";
@@ -115,17 +115,17 @@ metrics! {
     RAFT_COMMIT_INDEX = Gauge "tiderace_raft_commit_index" [] "The index of the last Raft log entry that this worker knows as committed.";
     RAFT_PENDING = Gauge "tiderace_raft_pending_proposals" [] "Proposals of this worker that are not committed yet.";
     RAFT_LEADER_CHANGES = Counter "tiderace_raft_leader_changes_total" [] "Leaders that this worker has seen after the first.";
-    SENT_BYTES = Counter "tiderace_network_sent_bytes_total" [] "Bytes of rows and marks sent to other workers.";
-    RECEIVED_BYTES = Counter "tiderace_network_received_bytes_total" [] "Bytes of rows and marks received from other workers.";
+    SENT_BYTES = Counter "tiderace_network_sent_bytes_total" [] "Bytes of rows and barriers sent to other workers.";
+    RECEIVED_BYTES = Counter "tiderace_network_received_bytes_total" [] "Bytes of rows and barriers received from other workers.";
     SENT_ROWS = Counter "tiderace_network_sent_rows_total" [] "Rows sent to other workers.";
     RECEIVED_ROWS = Counter "tiderace_network_received_rows_total" [] "Rows received from other workers.";
     REJECTED_CONNECTIONS = Counter "tiderace_network_rejected_connections_total" [] "Connections to the peer port that were refused for their certificate, job, deploy epoch or build, or because there were too many.";
-    MEMORY_PEAK = Gauge "tiderace_memory_peak_bytes" [] "The most memory that the process held.";
-    MEMORY_LIMIT = Gauge "tiderace_memory_limit_bytes" [] "Memory that cgroup and machine leave to the process.";
-    EXCEPTIONS = Counter "tiderace_exceptions_total" [] "Errors and refused rows, as `/v1/exceptions` counts them.";
+    MEMORY_PEAK = Gauge "tiderace_memory_peak_bytes" [] "Peak resident memory of the process.";
+    MEMORY_LIMIT = Gauge "tiderace_memory_limit_bytes" [] "Memory available to the process: the lower of its cgroup limit and the machine's memory.";
+    EXCEPTIONS = Counter "tiderace_exceptions_total" [] "Errors and rejected rows, as counted by `/v1/exceptions`.";
     REQUESTS = Counter "tiderace_http_requests_total" ["path", "code"] "Requests to the admin API, probes and this page, by path and status.";
-    CERTIFICATES = Gauge "tiderace_certificates_loaded_timestamp_seconds" [] "Unix time at which the certificates in use were read.";
-    CERTIFICATE_FAILURES = Counter "tiderace_certificate_reload_failures_total" [] "How often changed certificates could not be used.";
+    CERTIFICATES = Gauge "tiderace_certificates_loaded_timestamp_seconds" [] "When the current certificates were loaded, in Unix seconds.";
+    CERTIFICATE_FAILURES = Counter "tiderace_certificate_reload_failures_total" [] "Failed attempts to reload the certificates.";
 }
 
 /// The inputs of a scrape.

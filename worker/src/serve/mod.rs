@@ -40,7 +40,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tiderace_crds::admin::{Problem, StopMode, WorkerState};
+use tiderace_crds::admin::{StopMode, WorkerState};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic};
 use tokio::net::TcpListener;
@@ -50,11 +50,11 @@ pub use metrics::{METRICS, MetricKind, MetricSpec, metrics_markdown};
 pub use openapi::{document_text as openapi_text, markdown as openapi_markdown};
 pub(crate) use work_directory::replace_file;
 
-use crate::cli::Console;
-use crate::cli::args::{ServeArgs, ServeFlags};
+use crate::cli::args::ServeArgs;
 use crate::cli::exit::Exit;
 use crate::job::job_file::JobFile;
 use crate::job::plan_check;
+use crate::output::console::Console;
 
 use self::health::Health;
 use self::host::Host;
@@ -91,7 +91,7 @@ impl Requests {
 }
 
 /// Serves until a signal arrives or the job fails.
-pub(crate) fn run(console: &Console, arguments: ServeArgs, flags: &ServeFlags) -> Exit {
+pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
     let hidden = log::Hidden::default();
     let exporter = match log::start(&arguments, hidden.clone()) {
         Ok(exporter) => exporter,
@@ -109,7 +109,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs, flags: &ServeFlags) -
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return console.refuse_alone(Diagnostic::new(Code::Internal, format!("no thread can be started: {error}"))),
+        Err(error) => return console.refuse_alone(Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}"))),
     };
     let exit = runtime.block_on(async {
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
@@ -119,7 +119,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs, flags: &ServeFlags) -
                 let _over = ended.await;
             }))
         });
-        let exit = serve(Arc::new(arguments), flags, hidden).await;
+        let exit = serve(Arc::new(arguments), hidden).await;
         drop(end);
         if let Some(spans) = spans {
             // Flush the remaining spans; an unreachable collector must not block shutdown.
@@ -132,10 +132,12 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs, flags: &ServeFlags) -
     exit
 }
 
-async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidden) -> Exit {
+async fn serve(arguments: Arc<ServeArgs>, hidden: log::Hidden) -> Exit {
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
-        Err(error) => return refuse(&arguments, &Diagnostic::new(Code::Internal, format!("no signal can be heard: {error}"))),
+        Err(error) => {
+            return refuse(&arguments, &Diagnostic::new(Code::Internal, format!("cannot install signal handlers: {error}")));
+        }
     };
     // A planner has no secrets and changes nothing, so it serves plain HTTP if it has no certificates.
     let is_plain = arguments.planner && !arguments.tls_directory.exists();
@@ -150,7 +152,7 @@ async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidde
             Some(_) => Some(listener::bind(address, arguments.admin_port).await?),
             None => None,
         };
-        let membership = Membership::open(flags, address, certificates.as_ref()).await?;
+        let membership = Membership::open(&arguments, certificates.as_ref()).await?;
         Ok::<_, Diagnostic>((health, admin, membership))
     };
     let (health_listener, admin_listener, membership) = match bound.await {
@@ -165,6 +167,7 @@ async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidde
         let file = JobFile::read(&arguments.job_directory);
         let name = file.as_ref().map_or("", |file| file.name.as_str());
         let host = Host::new(name, arguments.deploy_epoch).with_uid(start::uid(&arguments));
+        let host = host.with_termination_log(arguments.termination_log.clone());
         (Some(file), Some(Arc::new(host)))
     };
     tracing::info!(
@@ -197,7 +200,7 @@ async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidde
                 let file = match file {
                     Ok(file) => file,
                     Err(unusable) => {
-                        return fail_all(&thread_host, &plan_check::problems_of(&unusable.diagnostics), &thread_arguments);
+                        return thread_host.fail(&plan_check::problems_of(&unusable.diagnostics));
                     }
                 };
                 host_job(&thread_host, &file, &thread_arguments, membership, &hidden);
@@ -210,7 +213,7 @@ async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidde
                     }
                     exit
                 }
-                Err(error) => refuse(&arguments, &Diagnostic::new(Code::Internal, format!("no thread can be started: {error}"))),
+                Err(error) => refuse(&arguments, &Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}"))),
             }
         }
         _ => {
@@ -225,7 +228,7 @@ async fn serve(arguments: Arc<ServeArgs>, flags: &ServeFlags, hidden: log::Hidde
     for service in services {
         let _panicked = service.await;
     }
-    tracing::info!(exit = exit.code(), "over");
+    tracing::info!(exit = exit.code(), "exiting");
     exit
 }
 
@@ -278,7 +281,7 @@ async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) ->
     }
     let grace = Duration::from_secs(arguments.drain_seconds);
     let span = tracing::info_span!("drain", job = host.job(), epoch = host.epoch(), outcome = tracing::field::Empty);
-    tracing::info!(parent: &span, seconds = grace.as_secs(), "told to end");
+    tracing::info!(parent: &span, seconds = grace.as_secs(), "received a signal; draining");
     if !is_over(&host.state()) {
         host.stop(None, StopMode::Drain);
     }
@@ -288,7 +291,7 @@ async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) ->
     };
     span.record("outcome", if drained { "drained" } else { "given up" });
     if !drained {
-        tracing::warn!(parent: &span, "not everything that was taken in has reached the sinks: the rest is given up");
+        tracing::warn!(parent: &span, "the drain did not complete; aborting with rows that have not reached the sinks");
         host.stop(None, StopMode::Cancel);
         let _stuck = tokio::time::timeout(ABORT_TIMEOUT, state.wait_for(is_over)).await;
         return Exit::Failed;
@@ -296,19 +299,10 @@ async fn wait(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) ->
     if host.state() == WorkerState::Failed { Exit::Failed } else { Exit::Success }
 }
 
-fn fail_all(host: &Host, problems: &[Problem], arguments: &ServeArgs) {
-    termination::write_problems(&arguments.termination_log, problems);
-    if let Some(first) = problems.first() {
-        host.fail(first.clone());
-    }
-}
-
 /// Plans the job and runs it to its end, unless it has ended before.
 fn host_job(host: &Host, file: &JobFile, arguments: &ServeArgs, membership: Membership, hidden: &OnceLock<Secrets>) {
     if let Err(problems) = runs::run_job(host, file, arguments, membership, hidden) {
-        fail_all(host, &problems, arguments);
-    } else if let Some(problem) = host.error() {
-        termination::write_problems(&arguments.termination_log, &[problem]);
+        host.fail(&problems);
     }
     // Return memory to the OS: the process may stay up for a long time, and it shares the node.
     std::thread::sleep(PURGE_DELAY);

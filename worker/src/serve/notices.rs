@@ -19,7 +19,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(300);
 /// Times count from the job's start.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    pub told: Vec<Notice>,
+    pub reported: Vec<Notice>,
     pub version: u64,
     /// For each waiting connector, the start time and the first reason; retries may fail with different messages.
     waits: BTreeMap<String, (Duration, String)>,
@@ -39,25 +39,27 @@ impl Notices {
         }
         let held = silent.iter().filter(|one| one.time >= REPORT_AFTER).map(|one| (Notice::WATERMARK_HELD, held_text(one)));
         let waits = self.waits.iter().filter(|(_, (since, _))| now >= *since + REPORT_AFTER);
-        let waits = waits.map(|(who, (_, what))| (Notice::CONNECTOR_WAITING, format!("{who} waits for {what}")));
+        let waits = waits.map(|(who, (_, what))| (Notice::CONNECTOR_WAITING, format!("{who} is waiting for {what}")));
         let slots = slots.iter().map(|(_, slot)| (Notice::REPLICATION_SLOT, slot_text(slot)));
         let notices: Vec<_> =
             held.chain(waits).chain(slots).map(|(kind, message)| Notice { condition: kind.to_owned(), message }).collect();
         // Deleting a job relies on the reported slots, so a new slot is reported without delay.
         let count = |all: &[Notice]| all.iter().filter(|one| one.condition == Notice::REPLICATION_SLOT).count();
-        if count(&notices) <= count(&self.told) {
-            if notices == self.told || self.spent > now + CHANGE_INTERVAL * (CHANGES_IN_A_ROW - 1) {
+        if count(&notices) <= count(&self.reported) {
+            if notices == self.reported || self.spent > now + CHANGE_INTERVAL * (CHANGES_IN_A_ROW - 1) {
                 return;
             }
             self.spent = self.spent.max(now) + CHANGE_INTERVAL;
         }
-        (self.told, self.version) = (notices, self.version + 1);
+        (self.reported, self.version) = (notices, self.version + 1);
     }
 }
 
 fn held_text(SilentSource { source, split, .. }: &SilentSource) -> String {
     let who = split.as_ref().map_or_else(|| format!("`{source}`"), |split| format!("{split} of `{source}`"));
-    format!("{who} has no new rows and holds the watermark: windows stay open ('scan.watermark.idle-timeout' lets others go on)")
+    format!(
+        "{who} has no new rows and holds back the watermark, so windows stay open; set 'scan.watermark.idle-timeout' to let them close"
+    )
 }
 
 fn slot_text(slot: &Slot) -> String {
@@ -83,9 +85,9 @@ mod tests {
             notices.observe(Duration::from_secs(second), &[], &[(NodeKind::Sink, "out".to_owned(), status)], &[]);
             assert_eq!(notices.version, u64::from(second >= 30));
         }
-        assert_eq!(notices.told[0].message, "sink `out` waits for attempt 0");
+        assert_eq!(notices.reported[0].message, "sink `out` is waiting for attempt 0");
         notices.observe(Duration::from_secs(100), &[], &[], &[]);
-        assert!(notices.told.is_empty());
+        assert!(notices.reported.is_empty());
     }
 
     #[test]
@@ -96,6 +98,6 @@ mod tests {
             notices.observe(Duration::from_secs(second), &[], &[], &[("t".to_owned(), Slot::new("slot".to_owned(), gib << 30))]);
         }
         assert!((10..20).contains(&notices.version), "{}", notices.version);
-        assert!(notices.told[0].message.contains("at least 4 GiB"));
+        assert!(notices.reported[0].message.contains("at least 4 GiB"));
     }
 }

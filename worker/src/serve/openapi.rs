@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{
-    DropSlotsReply, DropSlotsRequest, EPOCH_HEADER, ErrorReply, ExceptionsReply, FullStatusReply, JOB_UID_HEADER, PlanCheckReply,
-    PlanCheckRequest, StatusReply, StopRequest, TOKEN_HEADER, VersionReply,
+    DropSlotsReply, DropSlotsRequest, EPOCH_HEADER, ErrorReply, ExceptionsReply, JOB_UID_HEADER, TOKEN_HEADER, VersionReply,
 };
 
 /// One call.
@@ -31,15 +31,14 @@ fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
     generator.subschema_for::<T>().to_value()
 }
 
-const EPOCH: (u16, &str) = (409, "Another job or deploy epoch is meant.");
-const EPOCH_OR_STALE: (u16, &str) =
-    (409, "Another job or deploy epoch is meant, or an operator with a higher token has called before.");
+const EPOCH: (u16, &str) = (409, "The request is for another job or deploy epoch.");
+const EPOCH_OR_STALE: (u16, &str) = (409, "The request is for another job or deploy epoch, or has an outdated fencing token.");
 
 const CALLS: &[Call] = &[
     Call {
         method: "get",
         path: "/v1/version",
-        doc: "What the worker was built from.",
+        doc: "Returns the worker's version and commit.",
         query: &[],
         request: None,
         success: 200,
@@ -50,47 +49,47 @@ const CALLS: &[Call] = &[
     Call {
         method: "get",
         path: "/v1/status",
-        doc: "What the job is doing, and its counts since the start. `Running` means that its state is loaded and each source has answered; \
-              `checkpointsCompleted` that it can go on from there. `silentSources` names sources that have had no rows for some seconds while \
-              windows wait for them: which file or partition, for how long, and what can be done.",
+        doc: "Returns the job's state and counters. `Running` means that its state is loaded and every source has responded; \
+              `checkpointsCompleted` above 0 means that it can resume from a checkpoint. `silentSources` lists idle sources that keep \
+              windows open, with the file or partition, the duration and a remedy.",
         query: &[],
         request: None,
         success: 200,
-        reply: schema::<FullStatusReply>,
+        reply: schema::<StatusReply>,
         refusals: &[EPOCH],
         planner: false,
     },
     Call {
         method: "post",
         path: "/v1/plan:check",
-        doc: "Plans a job that is not run. A job that can't be run is a success of the call: `valid` is false, and `errors` say why. \
-              Secrets are taken as given when the manifest names them.",
+        doc: "Plans a job without running it. An invalid job still gets status 200, with `valid` false and the reasons in `errors`. \
+              Secrets that the manifest names are assumed to exist.",
         query: &[],
         request: Some(schema::<PlanCheckRequest>),
         success: 200,
         reply: schema::<PlanCheckReply>,
         refusals: &[
-            (400, "The body is not as described."),
-            (408, "The plan took longer than 30 s."),
+            (400, "The request body is invalid."),
+            (408, "Planning took longer than 30 s."),
             EPOCH_OR_STALE,
             (413, "The body is larger than 4 MiB."),
-            (429, "16 plans wait for their turn."),
+            (429, "16 requests are already queued."),
         ],
         planner: true,
     },
     Call {
         method: "post",
         path: "/v1/stop",
-        doc: "Stops the job. Answers at once; `state` in the status tells when it is done: Stopped. The process stays, and doesn't run \
-              the job again in this deploy epoch. An order with the `operationId` of the last one does nothing. One with a field or parameter \
-              that the worker doesn't know is refused as a whole.",
+        doc: "Stops the job. Returns immediately; the status then changes to `Stopped`. The process stays up, and does not run \
+              the job again in this deploy epoch. Repeating the last `operationId` has no effect. A request with an unknown field \
+              or parameter is rejected.",
         query: &[],
         request: Some(schema::<StopRequest>),
         success: 202,
         reply: schema::<StatusReply>,
         refusals: &[
-            (400, "The order is not as described, or has something that this worker doesn't know."),
-            (403, "The caller's certificate is not the operator's: it has another DNS name than `tiderace-operator`."),
+            (400, "The request is invalid, or has a field or parameter that this worker does not support."),
+            (403, "The client certificate lacks the DNS name `tiderace-operator`."),
             EPOCH_OR_STALE,
         ],
         planner: false,
@@ -98,27 +97,27 @@ const CALLS: &[Call] = &[
     Call {
         method: "post",
         path: "/v1/slots:drop",
-        doc: "For a job that is deleted with its working directory: cancels it if it still runs, and drops its replication slots. \
-              They stay if its checkpoints are on another volume.",
+        doc: "Cancels the job if it is running, and drops its replication slots. For a job that is deleted with its working directory. \
+              The slots are kept if its checkpoints are on another volume.",
         query: &[],
         request: Some(schema::<DropSlotsRequest>),
         success: 200,
         reply: schema::<DropSlotsReply>,
-        refusals: &[(400, "The order is not as described."), (403, "The caller is not the operator."), EPOCH_OR_STALE],
+        refusals: &[(400, "The request is invalid."), (403, "The caller is not the operator."), EPOCH_OR_STALE],
         planner: false,
     },
     Call {
         method: "get",
         path: "/v1/exceptions",
-        doc: "What went wrong: one entry for each operator and code, the one that came last at the end, at most 100 (`truncated` says that \
-              older ones had to make room). Each tells when it first and last came, how often, its last message (for a row, the file or topic and \
-              line it came from; the row itself only where the job failed on it), and its last 16 occurrences: each failure of the job is one, refused rows within a minute \
-              are one. They are kept in the working directory: the process that the kubelet starts after a failure tells them too.",
-        query: &[("since", "Only what came up at this time or later, Unix milliseconds.")],
+        doc: "Returns the error history: one entry per operator and code, the most recent last, up to 100 (`truncated` means that \
+              older ones were discarded). Each has its first and last time, its count, its last message (for a bad row, its file or topic and \
+              line; the row itself only if the job failed on it), and its last 16 occurrences. Each job failure is one occurrence, as are rows rejected within one \
+              minute. The history is stored in the working directory, so it survives restarts.",
+        query: &[("since", "Return only errors at or after this time, in Unix milliseconds.")],
         request: None,
         success: 200,
         reply: schema::<ExceptionsReply>,
-        refusals: &[(400, "`since` is no number, or there is another parameter."), EPOCH],
+        refusals: &[(400, "`since` is not a number, or a parameter is unknown."), EPOCH],
         planner: false,
     },
 ];
@@ -137,7 +136,7 @@ fn document() -> Value {
         let content = |schema: Value| json!({"application/json": {"schema": schema}});
         let mut responses = serde_json::Map::new();
         let reply = (call.reply)(&mut generator);
-        responses.insert(call.success.to_string(), json!({"description": "Done.", "content": content(reply)}));
+        responses.insert(call.success.to_string(), json!({"description": "Success.", "content": content(reply)}));
         for (status, meaning) in call.refusals {
             responses.insert(status.to_string(), json!({"description": meaning, "content": content(error.clone())}));
         }
@@ -146,17 +145,17 @@ fn document() -> Value {
             "parameters": [
                 {
                     "name": EPOCH_HEADER, "in": "header", "required": false,
-                    "description": "The deploy epoch that the caller means.",
+                    "description": "The deploy epoch that the request is for.",
                     "schema": {"type": "integer", "minimum": 0},
                 },
                 {
                     "name": JOB_UID_HEADER, "in": "header", "required": false,
-                    "description": "The uid of the job that the caller means.",
+                    "description": "The uid of the job that the request is for.",
                     "schema": {"type": "string"},
                 },
                 {
                     "name": TOKEN_HEADER, "in": "header", "required": false,
-                    "description": "The fencing token of an operator: an order with a lower one than was heard before is refused.",
+                    "description": "The operator's fencing token. A command with a lower token than an earlier request is rejected.",
                     "schema": {"type": "integer", "minimum": 0},
                 },
             ],
@@ -178,7 +177,7 @@ fn document() -> Value {
         "info": {
             "title": "Tiderace worker: admin API",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "JSON over HTTPS; both sides have a certificate of the job's CA. Fields are only ever added.",
+            "description": "JSON over HTTPS; both sides need a certificate signed by the job's CA. Fields are only ever added.",
             "license": {"name": "Apache-2.0"},
         },
         "paths": paths,
@@ -202,12 +201,12 @@ pub fn document_text() -> String {
 pub fn markdown() -> String {
     let mut text = String::new();
     for call in CALLS {
-        let also = if call.planner { " A planner answers it too." } else { "" };
+        let also = if call.planner { " Also served by a planner." } else { "" };
         let _infallible = writeln!(text, "## `{} {}`\n\n{}{also}\n", call.method.to_uppercase(), call.path, call.doc);
         for (name, meaning) in call.query {
             let _infallible = writeln!(text, "`?{name}=`: {meaning}\n");
         }
-        let _infallible = writeln!(text, "| status | |\n|---|---|\n| {} | Done. |", call.success);
+        let _infallible = writeln!(text, "| status | |\n|---|---|\n| {} | Success. |", call.success);
         for (status, meaning) in call.refusals {
             let _infallible = writeln!(text, "| {status} | {meaning} |");
         }

@@ -48,7 +48,7 @@ fn read(folder: &Path, name: &str) -> io::Result<Option<String>> {
     match serde_json::from_slice::<Owner>(&text) {
         Ok(owner) if owner.version == VERSION => Ok(Some(owner.job_uid)),
         _ => {
-            tracing::warn!(folder = %folder.display(), "{name} can't be read: what is there is taken for the job's own");
+            tracing::warn!(folder = %folder.display(), "cannot read {name}; assuming that the directory belongs to this job");
             Ok(None)
         }
     }

@@ -1,6 +1,5 @@
 //! A pod's place among the workers of its job, and the status that it reports for all of them.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,7 +10,7 @@ use tiderace_protocol::{Outcome, State, StopReason};
 
 use super::listener;
 use super::tls::Certificates;
-use crate::cli::args::ServeFlags;
+use crate::cli::args::ServeArgs;
 use crate::job::group::Group;
 
 /// Stands for a worker's ordinal in `--peers`.
@@ -28,7 +27,7 @@ pub(crate) struct Membership {
 
 impl Membership {
     /// Checks the flags, and opens the peer port if there are several workers.
-    pub async fn open(flags: &ServeFlags, address: Option<IpAddr>, tls: Option<&Arc<Certificates>>) -> Result<Self, Diagnostic> {
+    pub async fn open(flags: &ServeArgs, tls: Option<&Arc<Certificates>>) -> Result<Self, Diagnostic> {
         let ordinal = ordinal(flags)?;
         let peers = match tls.filter(|_| flags.workers > 1) {
             None => None,
@@ -36,7 +35,9 @@ impl Membership {
                 let (addresses, own_port) = addresses(flags, ordinal)?;
                 let tls = certificates.for_peers()?;
                 let port = flags.peer_port.unwrap_or(own_port);
-                let bound = listener::bind(address, port).await.map_err(|error| error.hint("--peer-port chooses another"))?;
+                let bound = listener::bind(flags.listen_address, port)
+                    .await
+                    .map_err(|error| error.hint("choose another port with --peer-port"))?;
                 let bound = bound
                     .into_std()
                     .map_err(|error| Diagnostic::new(Code::PortUnavailable, format!("cannot listen on port {port}: {error}")))?;
@@ -61,7 +62,7 @@ fn invalid(message: String, hint: &str) -> Diagnostic {
     Diagnostic::new(Code::InvalidConfig, message).hint(hint)
 }
 
-fn ordinal(flags: &ServeFlags) -> Result<usize, Diagnostic> {
+fn ordinal(flags: &ServeArgs) -> Result<usize, Diagnostic> {
     let workers = usize::from(flags.workers);
     let of_pod = || flags.pod_name.as_deref()?.rsplit_once('-')?.1.parse::<usize>().ok();
     match flags.ordinal.map(usize::from).or_else(of_pod) {
@@ -79,7 +80,7 @@ fn ordinal(flags: &ServeFlags) -> Result<usize, Diagnostic> {
 }
 
 /// The address of every worker, and the port in this one's.
-fn addresses(flags: &ServeFlags, ordinal: usize) -> Result<(Vec<String>, u16), Diagnostic> {
+fn addresses(flags: &ServeArgs, ordinal: usize) -> Result<(Vec<String>, u16), Diagnostic> {
     const HINT: &str = "for example: --peers 'orders-{ordinal}.orders:8444', or --peers a:8444,b:8444,c:8444";
     let workers = usize::from(flags.workers);
     let peers = flags.peers.as_deref().ok_or_else(|| invalid(format!("--workers {workers} needs --peers"), HINT))?;
@@ -134,7 +135,7 @@ fn outcome_text(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Finished => "all input was read".to_owned(),
         Outcome::Stopped(StopReason::Shutdown) => "a worker shut down".to_owned(),
-        Outcome::Stopped(StopReason::Order(id)) => format!("stopped by order {id}"),
+        Outcome::Stopped(StopReason::Order(id)) => format!("stopped by request {id}"),
         Outcome::Aborted { worker, cause } => format!("worker {worker} {cause}"),
         Outcome::Mismatch(how) => how.clone(),
         Outcome::StateLost => "no volume has the job's checkpoint".to_owned(),
@@ -152,7 +153,7 @@ mod tests {
 
     fn place(arguments: &str) -> Result<(usize, Vec<String>, u16), String> {
         let matches = Cli::command().get_matches_from(format!("tiderace serve {arguments}").split(' '));
-        let flags = ServeFlags::from_arg_matches(matches.subcommand_matches("serve").unwrap()).unwrap();
+        let flags = ServeArgs::from_arg_matches(matches.subcommand_matches("serve").unwrap()).unwrap();
         let ordinal = ordinal(&flags).map_err(|error| error.message)?;
         let (addresses, port) = addresses(&flags, ordinal).map_err(|error| error.message)?;
         Ok((ordinal, addresses, port))

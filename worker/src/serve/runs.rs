@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tiderace_cluster::Config;
-use tiderace_crds::admin::{CHECKPOINTED_FILE, Problem, StatusReply, WorkerState};
+use tiderace_crds::admin::v1::StatusReply;
+use tiderace_crds::admin::{CHECKPOINTED_FILE, Problem, WorkerState};
 use tiderace_engine::connect::Secrets;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{Edition, JobPlan};
@@ -23,6 +24,7 @@ use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::slots::Slots;
 use crate::job::{machine, plan_check, secret_files};
+use crate::output::progress::counted;
 
 /// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.
 const STATE_MEMORY_PERCENT: u64 = 60;
@@ -49,7 +51,7 @@ pub(crate) fn run_job(
     let work = open_work_directory(host, arguments, &start).map_err(one)?;
     let set_up = |membership: &Membership| Setup::new(host, file, arguments, &start, membership, hidden);
     if let Some(status) = end_mark::find(&work, &start) {
-        tracing::info!(state = ?status.state, "the job has ended in this deploy epoch before: it is not run again");
+        tracing::info!(state = ?status.state, "the job has already ended in this deploy epoch; not running it again");
         host.set_ended_before(status);
         // A worker that has missed the end needs a quorum to learn of it.
         if membership.workers() > 1 {
@@ -61,7 +63,7 @@ pub(crate) fn run_job(
         return Ok(());
     }
     if let Err(error) = end_mark::remove(&work) {
-        tracing::warn!(%error, "the mark of an earlier end can't be removed from the working directory");
+        tracing::warn!(%error, "cannot remove an old end marker from the working directory");
     }
     let (setup, plan) = set_up(&membership)?;
     let group = setup.join(host, &start, &work, membership)?;
@@ -69,9 +71,6 @@ pub(crate) fn run_job(
     let worker = group.worker(&setup.plan_hash, expects_checkpoint);
     let (mut first_plan, mut backoff) = (Some(plan), Backoff::default());
     let (state, is_job_over) = loop {
-        if host.is_asked_to_stop() {
-            break (WorkerState::Stopped, is_stopped_for_good(host, &group));
-        }
         // Sources, sinks and views remember their run, so each run has a plan of its own.
         let plan = first_plan.take().map_or_else(|| setup.plan(), Ok)?;
         let mut options = setup.options.clone();
@@ -83,7 +82,8 @@ pub(crate) fn run_job(
         if let Some(keeps_slots) = setup.keeps_slots {
             host.set_slots(Slots::of(&plan.graph), keeps_slots);
         }
-        let (end, flowed) = host.watch(&group, &plan.graph, Job::start_as(&worker, plan.graph.clone(), options));
+        plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
+        let (end, flowed) = host.run(&group, &plan.graph, || Job::start_as(&worker, plan.graph.clone(), options));
         drop(plan);
         match end {
             RunEnd::Finished => break (WorkerState::Finished, true),
@@ -93,7 +93,7 @@ pub(crate) fn run_job(
             }
             RunEnd::Stopped { interruption } => {
                 if let Some(reason) = interruption {
-                    tracing::warn!(reason, "stopped without a last checkpoint: the job will resume from the previous one");
+                    tracing::warn!(reason, "stopped without a final checkpoint: the job will resume from the previous one");
                 }
                 break (WorkerState::Stopped, is_stopped_for_good(host, &group));
             }
@@ -108,7 +108,7 @@ pub(crate) fn run_job(
     };
     host.end(state, |status: &StatusReply| {
         if is_job_over && let Err(error) = end_mark::set(&work, &start, status) {
-            tracing::error!("the job's end can't be written to {}: {error}; a restart would run it again", work.display());
+            tracing::error!("cannot write the end marker to {}: {error}; a restart would run the job again", work.display());
         }
     });
     Ok(())
@@ -129,11 +129,11 @@ fn open_work_directory(host: &Host, arguments: &ServeArgs, start: &Start) -> Res
     if let Some(uid) = &start.uid {
         let forget = || [fence::FILE, exceptions::FILE].iter().try_for_each(|name| remove_file(&path, name));
         if let Err(error) = owner::take_over(&path, owner::WORK_OWNER_FILE, uid, forget) {
-            tracing::warn!(%error, "the working directory doesn't keep whose it is");
+            tracing::warn!(%error, "cannot record the owner of the working directory");
         }
     }
     if let Err(error) = host.keep_token_in(&path) {
-        tracing::warn!(%error, "the working directory doesn't keep the operator's token");
+        tracing::warn!(%error, "cannot persist the operator's fencing token");
     }
     host.keep_exceptions_in(&path);
     Ok(path)
@@ -207,9 +207,14 @@ impl<'a> Setup<'a> {
             }
             // A changed job starts without state; a reverted job resumes from its old checkpoints.
             checkpoints = Some(options.for_revision(all_cores, file.max_parallelism).map_err(|error| {
-                let message = format!("checkpoints below {}: {error}", arguments.work_directory.display());
+                let message = format!("cannot access the checkpoints in {}: {error}", arguments.work_directory.display());
                 one(Diagnostic::new(Code::CheckpointFailed, message))
             })?);
+        }
+        let definition = checkpoints.as_ref().map_or_else(|| planning::definition(file, &given), |own| own.definition.clone());
+        let resumes = checkpoints.as_ref().is_some_and(|own| has_checkpoint(own, all_cores, file));
+        if !resumes {
+            warn_of_other_sizes(&arguments.work_directory, &plan, membership, definition, all_cores, file);
         }
         let checkpoint_interval = directory.is_some().then_some(plan.settings.checkpoint_interval);
         let kept = Planned::kept(&plan.graph);
@@ -265,7 +270,7 @@ fn own_cores(file: &JobFile, workers: usize) -> Result<usize, Diagnostic> {
         return Demand::of_each_worker(file, available);
     }
     if file.replicas > 1 {
-        tracing::warn!("the manifest asks for {} replicas, but without --workers this process runs the whole job", file.replicas);
+        tracing::warn!("the manifest requests {} replicas, but without --workers this process runs the whole job", file.replicas);
     }
     let demand = Demand::decide(file, None, available)?;
     if let Some(note) = &demand.note {
@@ -283,15 +288,58 @@ fn checkpoint_directory(plan: &JobPlan, membership: &Membership) -> Option<PathB
         None => Some(CHECKPOINT_DIRECTORY_DEFAULT.into()),
         Some(directory) if is_inside(&directory) => Some(directory),
         // It may be on a volume that the workers share.
-        Some(directory) => Some(directory.join(format!("worker-{}", membership.ordinal()))),
+        Some(directory) => Some(directory.join(worker_directory(membership))),
+    }
+}
+
+fn worker_directory(membership: &Membership) -> String {
+    format!("worker-{}", membership.ordinal())
+}
+
+fn has_checkpoint(options: &CheckpointOptions, all_cores: usize, file: &JobFile) -> bool {
+    matches!(find_checkpoint(options, all_cores, file.max_parallelism), Ok(Some(_)))
+}
+
+/// State cannot be rescaled, so a job with another number of cores is another revision, which starts empty.
+fn warn_of_other_sizes(
+    work: &Path,
+    plan: &JobPlan,
+    membership: &Membership,
+    definition: String,
+    all_cores: usize,
+    file: &JobFile,
+) {
+    let named = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(CHECKPOINT_DIRECTORY_DEFAULT));
+    let mut options = CheckpointOptions { directory: PathBuf::new(), interval_ms: 0, definition, reopens_finished: false };
+    for directory in [work.join(named), work.join(named).join(worker_directory(membership))] {
+        options.directory = directory;
+        let was_used = |cores: &usize| {
+            options.has_revision(*cores, file.max_parallelism)
+                && options.clone().for_revision(*cores, file.max_parallelism).is_ok_and(|own| has_checkpoint(&own, *cores, file))
+        };
+        if let Some(cores) = (1..=JobOptions::CORES_MAX).filter(|cores| *cores != all_cores).find(was_used) {
+            tracing::warn!(
+                code = %Code::CheckpointMismatch,
+                hint = "to resume from that checkpoint, restart with the previous --workers and resources.cpu",
+                "starting with empty state: the checkpoint in {} was taken on {} in total, and the job now has {} on {}",
+                options.directory.display(),
+                counted(cores as u64, "core"),
+                counted(all_cores as u64, "core"),
+                counted(membership.workers() as u64, "worker"),
+            );
+            return;
+        }
     }
 }
 
 /// A job that was deleted and recreated resumes its predecessor's unfinished work, and reruns work that had finished.
 fn take_over_checkpoints(folder: &Path, uid: &str) -> Result<(), Diagnostic> {
     owner::take_over(folder, owner::CHECKPOINT_OWNER_FILE, uid, || remove_finished(folder)).map_err(|error| {
-        Diagnostic::new(Code::CheckpointFailed, format!("checkpoints of an earlier job in {}: {error}", folder.display()))
-            .hint("look at the disk of the volume (space, rights), then start the job again")
+        Diagnostic::new(
+            Code::CheckpointFailed,
+            format!("cannot take over the checkpoints of an earlier job in {}: {error}", folder.display()),
+        )
+        .hint("check the volume's free space and permissions, then restart the job")
     })
 }
 
@@ -299,20 +347,20 @@ fn log_resume_point(checkpoint: u64, time_us: i64, is_finished: bool) {
     if is_finished {
         tracing::info!(
             checkpoint,
-            "the job had come to its end before: there is nothing to do (another 'checkpoint.directory' runs it anew)"
+            "the job has already finished: nothing to do (set another 'checkpoint.directory' to run it again)"
         );
     } else {
         let age_seconds = (host::now_ms() - time_us / 1000).max(0) / 1000;
-        tracing::info!(checkpoint, age_seconds, "going on from a checkpoint");
+        tracing::info!(checkpoint, age_seconds, "resuming from a checkpoint");
     }
 }
 
 /// The default state budget: a fraction of the container's memory.
 fn state_budget_bytes(file: &JobFile) -> usize {
-    let wished = file.memory.as_ref().map(tiderace_crds::MemorySize::bytes);
+    let requested = file.memory.as_ref().map(tiderace_crds::MemorySize::bytes);
     let available = machine::memory_available_bytes();
-    let least = match (wished, available) {
-        (Some(wished), Some(available)) => wished.min(available),
+    let least = match (requested, available) {
+        (Some(requested), Some(available)) => requested.min(available),
         (one, other) => one.or(other).unwrap_or(JobOptions::default().memory_bytes as u64),
     };
     usize::try_from(least / 100 * STATE_MEMORY_PERCENT).unwrap_or(usize::MAX)

@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use tiderace_crds::admin::{PlanCheckReply, Problem};
+use tiderace_crds::admin::Problem;
+use tiderace_crds::admin::v1::PlanCheckReply;
 
 use crate::job::plan_check;
 
@@ -22,7 +23,7 @@ pub(crate) fn write_plan_check(path: &Path, reply: &PlanCheckReply) {
 
 fn write(path: &Path, text: &str) {
     if let Err(error) = std::fs::write(path, text) {
-        tracing::debug!(path = %path.display(), %error, "no termination log");
+        tracing::debug!(path = %path.display(), %error, "cannot write the termination log");
     }
 }
 
@@ -82,8 +83,8 @@ mod tests {
             let problems = vec![problem(&"ä\"".repeat(length)); 20];
             let text = problems_text(&problems);
             assert!(text.len() <= TERMINATION_BYTES_MAX && text.starts_with("TR-1001"));
-            let warnings = problems.clone();
-            let reply = PlanCheckReply { valid: false, plan_hash: None, engine_version: "1".into(), errors: problems, warnings };
+            let mut reply = PlanCheckReply::new(false, "1");
+            (reply.warnings, reply.errors) = (problems.clone(), problems);
             let text = plan_check_text(&reply);
             assert!(text.len() <= TERMINATION_BYTES_MAX);
             let back: PlanCheckReply = serde_json::from_str(&text).unwrap();

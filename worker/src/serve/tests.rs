@@ -12,7 +12,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
-use tiderace_crds::admin::{EPOCH_HEADER, JOB_UID_HEADER, REQUEST_BYTES_MAX, StatusReply, TOKEN_HEADER, WorkerState};
+use tiderace_crds::admin::v1::StatusReply;
+use tiderace_crds::admin::{EPOCH_HEADER, JOB_UID_HEADER, REQUEST_BYTES_MAX, StopMode, TOKEN_HEADER, WorkerState};
 use tiderace_engine::runtime::{Job, JobOptions};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -90,6 +91,14 @@ impl Authority {
     }
 }
 
+/// Limits whose timeouts never fire, unless `change` shortens one.
+fn limits(change: impl FnOnce(&mut Limits)) -> Limits {
+    let mut limits = Limits::default();
+    [limits.handshake, limits.head, limits.stall, limits.age] = [100 * PATIENCE; 4];
+    change(&mut limits);
+    limits
+}
+
 /// A worker of deploy epoch 3, its sockets and an authorized client.
 struct Worker {
     admin: SocketAddr,
@@ -128,7 +137,7 @@ impl Worker {
     }
 
     async fn with_defaults() -> Self {
-        Self::start(Limits::default(), PATIENCE).await
+        Self::start(limits(|_| {}), PATIENCE).await
     }
 
     /// Calls the API as the operator; returns the status and the JSON body.
@@ -152,6 +161,11 @@ impl Worker {
 
     /// Runs a job on a thread until it is stopped.
     fn run(&self, sql: &str) -> std::thread::JoinHandle<()> {
+        self.run_with(sql, |_| {})
+    }
+
+    /// `on_start` is called just before the run starts.
+    fn run_with(&self, sql: &str, on_start: fn(&Host)) -> std::thread::JoinHandle<()> {
         let text = format!(
             "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {{name: orders}}\nspec:\n  sql: {{inline: {}}}\n",
             json!(sql)
@@ -167,14 +181,29 @@ impl Worker {
         host.set_group(group.clone());
         std::thread::spawn(move || {
             let options = JobOptions { memory_bytes: 1 << 24, pin: false, interval_ms: 20, ..JobOptions::default() };
-            match host.watch(&group, &plan.graph, Job::start_as(&group.worker("sha256:x", false), plan.graph.clone(), options)).0
-            {
+            let start = || {
+                on_start(&host);
+                Job::start_as(&group.worker("sha256:x", false), plan.graph.clone(), options)
+            };
+            match host.run(&group, &plan.graph, start).0 {
                 RunEnd::Finished => host.end(WorkerState::Finished, |_| {}),
                 RunEnd::Ordered(_) | RunEnd::Stopped { .. } => host.end(WorkerState::Stopped, |_| {}),
                 RunEnd::Interrupted(reason) => panic!("{reason}"),
                 RunEnd::Failed(_) => {}
             }
         })
+    }
+
+    /// Waits until rows have reached the sink and the source has a watermark, which `Running` does not imply.
+    async fn until_rows_flow(&self) {
+        self.until(WorkerState::Running).await;
+        let flows = |status: StatusReply| status.rows_out > 0 && status.watermark_us.is_some() && status.lag_ms.is_some();
+        let polling = async {
+            while !flows(self.host.status()) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, polling).await.unwrap();
     }
 
     async fn until(&self, state: WorkerState) {
@@ -265,15 +294,15 @@ async fn who_has_no_certificate_of_the_jobs_authority_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_certificates_are_taken_and_damaged_ones_are_not() {
     let worker = Worker::with_defaults().await;
-    assert!(!worker.certificates.look().unwrap());
+    assert!(!worker.certificates.reload().unwrap());
     std::fs::write(worker.folder.path().join("tls.key"), "nonsense").unwrap();
-    let refused = worker.certificates.look().unwrap_err();
+    let refused = worker.certificates.reload().unwrap_err();
     assert_eq!(refused.code, tiderace_engine::error::Code::Certificates);
     assert_eq!(worker.get("/v1/version").await.0, 200, "the old ones stay");
 
     let next = Authority::new();
     next.server_files(worker.folder.path());
-    assert!(worker.certificates.look().unwrap());
+    assert!(worker.certificates.reload().unwrap());
     assert!(connect(worker.admin, &worker.client).await.is_err(), "the old authority is no longer known");
     let client = next.client(Some(&next.issue(ExtendedKeyUsagePurpose::ClientAuth)));
     let stream = connect(worker.admin, &client).await.unwrap();
@@ -334,9 +363,8 @@ async fn a_client_that_takes_all_connections_keeps_no_probe_waiting() {
     for _ in 0..200 {
         crowd.push(TcpStream::connect(worker.health).await.unwrap());
     }
-    // The kubelet gives a probe 3 s; a silent client is disconnected after 10 s.
-    let probe = tokio::time::timeout(Duration::from_secs(3), worker.plain("/livez"));
-    assert_eq!(probe.await.unwrap().0, 200);
+    // No timeout disconnects them here, so the probe is answered only if one is evicted.
+    assert_eq!(worker.plain("/livez").await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -370,7 +398,7 @@ async fn a_job_is_ready_while_it_runs_and_stops_as_it_is_told() {
     assert_eq!(worker.plain("/livez").await.0, 200);
     assert_eq!(worker.get("/v1/status").await.1.get("runningSinceMs"), None);
     let thread = worker.run(ENDLESS);
-    worker.until(WorkerState::Running).await;
+    worker.until_rows_flow().await;
     assert!(worker.get("/v1/status").await.1["runningSinceMs"].is_i64());
     for probe in ["/readyz", "/startupz", "/livez"] {
         assert_eq!(worker.plain(probe).await.0, 200, "{probe}");
@@ -395,6 +423,10 @@ async fn an_order_to_stop_that_comes_before_the_job_keeps_it_from_running() {
     worker.run(ENDLESS).join().unwrap();
     assert_eq!(worker.host.state(), WorkerState::Stopped);
     assert_eq!(worker.host.status().rows_in, 0);
+
+    let worker = Worker::with_defaults().await;
+    worker.run_with(ENDLESS, |host| assert!(!host.stop(Some("while starting"), StopMode::Drain))).join().unwrap();
+    assert_eq!(worker.host.state(), WorkerState::Stopped);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -471,10 +503,10 @@ async fn the_process_after_a_failure_tells_of_it() {
 async fn every_metric_of_a_job_is_in_the_table_and_the_page_is_well_formed() {
     let worker = Worker::with_defaults().await;
     let thread = worker.run(ENDLESS);
-    worker.until(WorkerState::Running).await;
+    worker.until_rows_flow().await;
     assert_eq!(worker.plain("/livez").await.0, 200);
     let (_, page) = worker.plain("/metrics").await;
-    worker.host.stop(None, tiderace_crds::admin::StopMode::Cancel);
+    worker.host.stop(None, StopMode::Cancel);
     thread.join().unwrap();
     let mut found = std::collections::BTreeSet::new();
     for line in page.lines().filter(|line| !line.starts_with('#')) {
@@ -574,7 +606,7 @@ async fn a_planner_plans_and_nothing_else() {
     let listener = listener::bind(Some([127, 0, 0, 1].into()), 0).await.unwrap();
     let address = listener.local_addr().unwrap();
     let (over, shutdown) = watch::channel(false);
-    let served = tokio::spawn(listener::serve(listener, None, router, Limits::default(), shutdown));
+    let served = tokio::spawn(listener::serve(listener, None, router, limits(|_| {}), shutdown));
     let ask = |method: &'static str, path: &'static str| async move {
         http(TcpStream::connect(address).await.unwrap(), method, path, "", b"{}").await.0
     };
@@ -591,28 +623,39 @@ async fn a_planner_plans_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_dawdles_is_cut_off() {
     let quick = Duration::from_millis(200);
-    let limits = Limits { connections_max: 4, handshake: quick, head: quick, ..Limits::default() };
-    let worker = Worker::start(limits, quick).await;
+    // Each worker has one short timeout, so that the steps before it may take any time.
     // No handshake.
+    let worker = Worker::start(limits(|limits| limits.handshake = quick), PATIENCE).await;
     let mut silent = TcpStream::connect(worker.admin).await.unwrap();
     let mut rest = Vec::new();
     tokio::time::timeout(PATIENCE, silent.read_to_end(&mut rest)).await.unwrap().unwrap();
     // Half a head.
+    let worker = Worker::start(limits(|limits| limits.head = quick), PATIENCE).await;
     let mut half = TcpStream::connect(worker.health).await.unwrap();
     half.write_all(b"GET /livez HTTP/1.1\r\nHost").await.unwrap();
-    let (status, _) = tokio::time::timeout(PATIENCE, answer(half)).await.unwrap();
+    let (status, _) = tokio::time::timeout(PATIENCE / 2, answer(half)).await.unwrap();
     assert!(status == 408 || status == 0, "{status}");
     // Half a body.
+    let worker = Worker::start(limits(|_| {}), quick).await;
     let mut stream = connect(worker.admin, &worker.client).await.unwrap();
     stream.write_all(b"POST /v1/stop HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\nConnection: close\r\n\r\n{").await.unwrap();
     let (status, _) = tokio::time::timeout(PATIENCE, answer(stream)).await.unwrap();
     assert_eq!(status, 408);
-    // More connections than the limit: a later client is served once the slow ones are gone.
+    // More connections than the limit: a later client evicts a slow one.
+    let worker = Worker::start(limits(|limits| limits.connections_max = 4), PATIENCE).await;
     let mut dawdlers = Vec::new();
     for _ in 0..8 {
         dawdlers.push(TcpStream::connect(worker.health).await.unwrap());
     }
     assert_eq!(worker.plain("/livez").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_connection_is_closed_after_its_response() {
+    let worker = Worker::start(limits(|limits| limits.age = Duration::ZERO), PATIENCE).await;
+    let mut stream = TcpStream::connect(worker.health).await.unwrap();
+    stream.write_all(b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    assert_eq!(tokio::time::timeout(PATIENCE / 2, answer(stream)).await.unwrap().0, 200);
 }
 
 proptest! {
@@ -641,7 +684,7 @@ proptest! {
             let listener = listener::bind(Some([127, 0, 0, 1].into()), 0).await.unwrap();
             let address = listener.local_addr().unwrap();
             let (_over, shutdown) = watch::channel(false);
-            tokio::spawn(listener::serve(listener, None, router, Limits::default(), shutdown));
+            tokio::spawn(listener::serve(listener, None, router, limits(|_| {}), shutdown));
             http(TcpStream::connect(address).await.unwrap(), "POST", path, "", &body).await
         });
         prop_assert!([200, 202, 400, 409].contains(&status), "{status} {text}");

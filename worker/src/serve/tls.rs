@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use axum_server::tls_rustls::RustlsConfig;
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -32,7 +33,8 @@ pub(crate) fn is_operator(certificate: &CertificateDer<'_>) -> bool {
 #[derive(Debug)]
 pub(crate) struct Certificates {
     folder: PathBuf,
-    current: RwLock<(Files, Arc<ServerConfig>)>,
+    files: RwLock<Files>,
+    config: RustlsConfig,
     counts: RwLock<CertificateCounts>,
     /// Set if the job has several workers.
     peers: OnceLock<Arc<PeerTls>>,
@@ -78,7 +80,8 @@ impl Certificates {
         let config = files.server_config().map_err(|reason| unusable(folder, &reason))?;
         Ok(Arc::new(Self {
             folder: folder.to_owned(),
-            current: RwLock::new((files, config)),
+            files: RwLock::new(files),
+            config: RustlsConfig::from_config(config),
             counts: RwLock::new(CertificateCounts { loaded_ms: super::host::now_ms(), failures: 0 }),
             peers: OnceLock::new(),
         }))
@@ -86,13 +89,13 @@ impl Certificates {
 
     /// The same certificates for connections between workers. From now on, certificates that aren't a worker's are refused.
     pub fn for_peers(&self) -> Result<Arc<dyn TlsProvider>, Diagnostic> {
-        let configs = self.current.read().unwrap_or_else(PoisonError::into_inner).0.peer_configs(&self.folder)?;
+        let configs = self.files.read().unwrap_or_else(PoisonError::into_inner).peer_configs(&self.folder)?;
         Ok(self.peers.get_or_init(|| Arc::new(PeerTls(RwLock::new(configs)))).clone())
     }
 
-    /// The TLS configuration for a new connection.
-    pub fn current(&self) -> Arc<ServerConfig> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
+    /// The admin API's TLS configuration, which follows reloads.
+    pub fn config(&self) -> RustlsConfig {
+        self.config.clone()
     }
 
     /// For the metrics.
@@ -101,9 +104,9 @@ impl Certificates {
     }
 
     /// Checks whether the files changed, and loads them. Invalid ones are refused, and the old ones stay.
-    pub fn look(&self) -> Result<bool, Diagnostic> {
+    pub fn reload(&self) -> Result<bool, Diagnostic> {
         let files = Files::read(&self.folder)?;
-        if self.current.read().unwrap_or_else(PoisonError::into_inner).0 == files {
+        if *self.files.read().unwrap_or_else(PoisonError::into_inner) == files {
             return Ok(false);
         }
         let config = files.server_config().map_err(|reason| unusable(&self.folder, &reason))?;
@@ -111,31 +114,32 @@ impl Certificates {
             let configs = files.peer_configs(&self.folder)?;
             *peers.0.write().unwrap_or_else(PoisonError::into_inner) = configs;
         }
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = (files, config);
+        self.config.reload_from_config(config);
+        *self.files.write().unwrap_or_else(PoisonError::into_inner) = files;
         self.counts.write().unwrap_or_else(PoisonError::into_inner).loaded_ms = super::host::now_ms();
         Ok(true)
     }
 
     /// Polls the files forever.
     pub async fn follow(self: Arc<Self>) {
-        let mut told: Option<String> = None;
+        let mut logged: Option<String> = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let this = self.clone();
             // Reading from a volume may block.
-            let looked = tokio::task::spawn_blocking(move || this.look()).await;
-            match looked {
+            let reloaded = tokio::task::spawn_blocking(move || this.reload()).await;
+            match reloaded {
                 Ok(Ok(true)) => {
-                    told = None;
-                    tracing::info!(folder = %self.folder.display(), "new certificates are in use");
+                    logged = None;
+                    tracing::info!(folder = %self.folder.display(), "reloaded the certificates");
                 }
-                Ok(Ok(false)) => told = None,
+                Ok(Ok(false)) => logged = None,
                 Ok(Err(error)) => {
                     self.counts.write().unwrap_or_else(PoisonError::into_inner).failures += 1;
                     let text = error.to_string();
-                    if told.as_ref() != Some(&text) {
-                        tracing::warn!("{text}; the old ones stay in use");
-                        told = Some(text);
+                    if logged.as_ref() != Some(&text) {
+                        tracing::warn!("{text}; keeping the current certificates");
+                        logged = Some(text);
                     }
                 }
                 Err(_) => return,
@@ -145,8 +149,8 @@ impl Certificates {
 }
 
 fn unusable(folder: &Path, reason: &str) -> Diagnostic {
-    Diagnostic::new(Code::Certificates, format!("the certificates in {} can't be used: {reason}", folder.display()))
-        .hint("the folder must have ca.crt, tls.crt and tls.key, all PEM, the key without a password")
+    Diagnostic::new(Code::Certificates, format!("cannot load the certificates in {}: {reason}", folder.display()))
+        .hint("the directory must contain ca.crt, tls.crt and an unencrypted tls.key, all in PEM format")
 }
 
 impl Files {
@@ -177,14 +181,14 @@ impl Files {
             roots.add(certificate.map_err(|error| format!("ca.crt: {error}"))?).map_err(|error| format!("ca.crt: {error}"))?;
         }
         if roots.is_empty() {
-            return Err("ca.crt has no certificate".to_owned());
+            return Err("ca.crt contains no certificate".to_owned());
         }
         let chain: Vec<_> =
             CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<_, _>>().map_err(|e| format!("tls.crt: {e}"))?;
         if chain.is_empty() {
-            return Err("tls.crt has no certificate".to_owned());
+            return Err("tls.crt contains no certificate".to_owned());
         }
-        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|_| "tls.key has no key that can be read".to_owned())?;
+        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|_| "tls.key contains no valid private key".to_owned())?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
             .build()
             .map_err(|error| format!("ca.crt: {error}"))?;

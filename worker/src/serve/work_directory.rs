@@ -26,21 +26,21 @@ impl WorkDirectory {
         Self::open_within(path, LOCK_TIMEOUT)
     }
 
-    fn open_within(path: &Path, patience: Duration) -> Result<Self, Diagnostic> {
+    fn open_within(path: &Path, timeout: Duration) -> Result<Self, Diagnostic> {
         let unusable = |error: io::Error| {
-            Diagnostic::new(Code::WorkDirectory, format!("the working directory {} can't be used: {error}", path.display()))
-                .hint("the process must own it, or the pod's fsGroup must be able to write it")
+            Diagnostic::new(Code::WorkDirectory, format!("cannot use the working directory {}: {error}", path.display()))
+                .hint("it must be writable by this process or by the pod's fsGroup")
         };
         create_directory(path).map_err(unusable)?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK)).map_err(unusable)?;
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             match lock.try_lock() {
                 Ok(()) => return Ok(Self { path: path.to_owned(), _lock: lock }),
                 Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(50)),
                 Err(TryLockError::WouldBlock) => {
-                    return Err(unusable(io::Error::other("another process works in it"))
-                        .hint("it has one user at a time; the lock goes away with the process that holds it"));
+                    return Err(unusable(io::Error::other("it is locked by another process"))
+                        .hint("only one worker can use it at a time; the lock is released when that process exits"));
                 }
                 Err(TryLockError::Error(error)) => return Err(unusable(error)),
             }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tiderace_engine::error::{Code, Diagnostic};
 use unicode_width::UnicodeWidthStr;
 
-use crate::cli::Console;
 use crate::cli::args::TopArgs;
 use crate::cli::exit::Exit;
+use crate::output::console::Console;
 
 pub(crate) use sample::Sample;
 pub(crate) use socket::Socket;
@@ -26,8 +26,8 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 /// Shows jobs until they end or `q` is pressed; once, if stdout is not a terminal.
 pub(crate) fn run(console: &Console, arguments: &TopArgs) -> Exit {
     show(console, arguments).unwrap_or_else(|error| {
-        let error = Diagnostic::new(Code::InvalidConfig, format!("running jobs can't be looked for: {error}"));
-        console.refuse_alone(error.hint("set XDG_RUNTIME_DIR to a folder of your own, for `tiderace run` too"))
+        let error = Diagnostic::new(Code::InvalidConfig, format!("cannot list running jobs: {error}"));
+        console.refuse_alone(error.hint("set XDG_RUNTIME_DIR to a private directory, both here and for `tiderace run`"))
     })
 }
 
@@ -47,10 +47,12 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
             None => std::thread::sleep(INTERVAL),
         }
         let now = socket::ask_all(&folder)?;
-        let page = |now: &Sample| page::render(now, before.iter().find(|then| then.process == now.process).unwrap_or(now));
+        let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_col > 0);
+        let width = size.map_or(usize::MAX, |size| size.ws_col.into());
+        let page = |now: &Sample| page::render(now, before.iter().find(|then| then.process == now.process).unwrap_or(now), width);
         let pages = now.iter().filter(is_wanted).map(page).collect::<Vec<_>>().join("\n");
         if pages.is_empty() {
-            console.info("the job has ended, or is suspended");
+            console.info("the job has ended or is suspended");
             return Ok(Exit::Success);
         }
         if !is_live {
@@ -65,12 +67,12 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
 
 fn not_running(wanted: Option<&str>, running: &[Sample]) -> Diagnostic {
     let name = wanted.map(|job| format!(" '{job}'")).unwrap_or_default();
-    let error = Diagnostic::new(Code::InvalidConfig, format!("no job{name} of yours runs on this machine"));
+    let error = Diagnostic::new(Code::InvalidConfig, format!("you have no running job{name} on this machine"));
     let names: Vec<String> = running.iter().map(|one| format!("{} (process {})", one.job, one.process)).collect();
     if names.is_empty() {
-        error.hint("start one with `tiderace run JOB`; jobs in a cluster are shown by `kubectl tiderace top`")
+        error.hint("start one with `tiderace run JOB`; for jobs in a cluster, use `kubectl tiderace top`")
     } else {
-        error.hint(format!("these run: {}", names.join(", ")))
+        error.hint(format!("running jobs: {}", names.join(", ")))
     }
 }
 
@@ -82,7 +84,7 @@ fn fit_to_screen(text: &str) -> String {
     for line in text.lines() {
         rows += line.width().div_ceil(size.ws_col.into()).max(1);
         if rows > size.ws_row.into() {
-            return shown + "… --once prints all\n";
+            return shown + "… use --once to print everything\n";
         }
         shown.extend([line, "\n"]);
     }

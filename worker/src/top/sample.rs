@@ -25,6 +25,8 @@ pub(crate) struct Sample {
     pub nodes: Vec<NodeSample>,
     /// A sentence for each source that keeps windows open.
     pub silences: Vec<String>,
+    /// What keeps the job from processing its first rows.
+    pub waiting_for: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -83,6 +85,7 @@ impl Sample {
             cores: cores.collect(),
             nodes: nodes.collect(),
             silences,
+            waiting_for: None,
         }
     }
 
@@ -95,8 +98,15 @@ impl Sample {
         self.cores.iter().zip(&before.cores).map(share).collect()
     }
 
-    /// Describes the job's bottleneck since `before`.
-    pub fn bottleneck(&self, before: &Self) -> String {
+    /// What the job is waiting for, or else its bottleneck since `before`.
+    pub fn status(&self, before: &Self) -> String {
+        match &self.waiting_for {
+            Some(what) => format!("waiting for {what}"),
+            None => format!("limited by {}", self.bottleneck(before)),
+        }
+    }
+
+    fn bottleneck(&self, before: &Self) -> String {
         if self.cores.iter().zip(&before.cores).any(|(now, then)| now.pages_read > then.pages_read) {
             return "state on disk (more --memory helps)".to_owned();
         }

@@ -25,6 +25,7 @@ use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Given};
 use crate::job::secret_files;
 use crate::job::slots::Slots;
+use crate::output::events::Events;
 use crate::output::progress::Silences;
 use crate::run;
 
@@ -66,7 +67,7 @@ pub(crate) fn main() -> Exit {
     let mut child = match Child::connect() {
         Ok(child) => child,
         Err(error) => {
-            eprintln!("error: `tiderace {COMMAND}` is started by `tiderace run --workers`, and got no job from it: {error}");
+            eprintln!("error: `tiderace {COMMAND}` is internal to `tiderace run --workers` and received no job: {error}");
             return Exit::Usage;
         }
     };
@@ -147,6 +148,7 @@ impl Child {
         let file = JobFile::of_sql(&job.name, &job.sql, job.max_parallelism);
         let secrets = job.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default();
         let given = Given { variables: job.variables.clone(), settings: job.settings.clone(), secrets };
+        let events = Events::collect(given.secrets.clone());
         let all_cores = job.addresses.len() * job.cores;
         let new_plan = || {
             let first = |errors: Diagnostics| errors.0.into_iter().next();
@@ -174,10 +176,12 @@ impl Child {
             if self.is_asked_to_end() {
                 break (End::Idle, Vec::new());
             }
+            plan.views.values().for_each(|view| view.set_keeps_final_rows(job.exports_views));
             let run = Job::start_as(&worker, plan.graph.clone(), options.clone());
-            let (flowed, mut notes) = self.watch(&group, &plan, &run);
+            let (flowed, mut notes) = self.watch(&group, &plan, &run, &events);
             let end = group.end_of(&run, || self.is_asked_to_end());
             self.report_progress(&group, &plan, &run);
+            events.take().into_iter().for_each(|note| self.report(&Report::Note(note)));
             notes.extend(connectors::at_end(&run.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)));
             notes.extend(Slots::of(&plan.graph).taken().iter().map(|(_, slot)| run::slot_note(slot, &given)));
             match end {
@@ -229,7 +233,7 @@ impl Child {
     }
 
     /// Polls a run until it has ended. Returns how long rows flowed, and what to tell the user if the job ends here.
-    fn watch(&mut self, group: &Group, plan: &JobPlan, job: &Job) -> (Duration, Vec<String>) {
+    fn watch(&mut self, group: &Group, plan: &JobPlan, job: &Job, events: &Events) -> (Duration, Vec<String>) {
         let (began, mut opened, mut reported) = (Instant::now(), None, Instant::now());
         let (mut waits, mut silences, mut awaited) = (Waits::default(), Silences::default(), None);
         let (mut has_stopped, mut has_ordered) = (false, false);
@@ -245,7 +249,8 @@ impl Child {
             if reported.elapsed() >= REPORT_INTERVAL {
                 reported = Instant::now();
                 self.report_progress(group, plan, job);
-                let mut notes = waits.news(&job.connectors());
+                let mut notes = waits.changes(&job.connectors());
+                notes.extend(events.take());
                 if !is_ending {
                     notes.extend(silences.news(&job.silent_sources()));
                 }
@@ -274,7 +279,7 @@ impl Child {
 
     fn pause(&mut self, pause: Duration, reason: &str) {
         if pause >= PAUSE_NOTICE {
-            self.report(&Report::Note(format!("runs keep ending early; last time, {reason}")));
+            self.report(&Report::Note(format!("the job keeps restarting; last cause: {reason}")));
         }
         let began = Instant::now();
         while began.elapsed() < pause && !self.is_asked_to_end() {

@@ -82,7 +82,7 @@ impl WorkerDirectory {
 
 fn unusable(path: &Path, error: &io::Error) -> Diagnostic {
     Diagnostic::new(Code::CheckpointFailed, format!("cannot use the checkpoint directory {}: {error}", path.display()))
-        .hint("check its permissions and free space, or name another with --checkpoint-dir")
+        .hint("check its permissions and free space, or choose another with --checkpoint-dir")
 }
 
 fn mismatch(path: &Path, written: &str, resume: &str) -> Diagnostic {
@@ -105,10 +105,8 @@ impl Shape {
             ));
         }
         match (self.collects_results, new.collects_results) {
-            (true, false) => {
-                Err(mismatch(path, "by a job that collects its result for a table", "the same job without --changes"))
-            }
-            (false, true) => Err(mismatch(path, "by a job that collects no result for a table", "the same job with --changes")),
+            (true, false) => Err(mismatch(path, "by a job that prints a final table", "the same job without --changes")),
+            (false, true) => Err(mismatch(path, "by a job that prints changes", "the same job with --changes")),
             _ => Ok(()),
         }
     }
@@ -151,7 +149,9 @@ impl Directory {
         create_directory(&path).map_err(failed)?;
         let lock = File::options().create(true).truncate(false).write(true).open(path.join(LOCK_FILE)).map_err(failed)?;
         lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => failed(io::Error::other("another process uses it")).hint("stop the other job first"),
+            TryLockError::WouldBlock => {
+                failed(io::Error::other("it is in use by another process")).hint("stop the other job first")
+            }
             TryLockError::Error(error) => failed(error),
         })?;
         if path.join(ONE_PROCESS_FILE).exists() {

@@ -31,14 +31,15 @@ use self::certificates::Pem;
 use self::directory::{Directory, Record, Shape, WorkerDirectory};
 use self::messages::{Assignment, End};
 use self::supervisor::Supervisor;
-use crate::cli::Console;
 use crate::cli::args::{LogFormat, RunArgs};
 use crate::cli::exit::Exit;
 use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::{machine, plan_check};
+use crate::output::console::Console;
 use crate::output::dropped_rows::LeftOut;
-use crate::output::progress::{bytes, grouped};
+use crate::output::layout::printable;
+use crate::output::progress::{bytes, counted, grouped};
 use crate::output::report::Located;
 use crate::output::summary::{Ending, Summary};
 use crate::run::{self, Screen, Totals};
@@ -71,8 +72,8 @@ enum Outcome {
 }
 
 /// Runs the job of `file` on `workers` processes.
-pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, workers: usize, pin: bool) -> Exit {
-    let launched = Launch::check(console, file, arguments, workers).and_then(|launch| launch.run(arguments, pin));
+pub(crate) fn run(console: &Console, file: &JobFile, arguments: &RunArgs, workers: usize) -> Exit {
+    let launched = Launch::check(console, file, arguments, workers).and_then(|launch| launch.run(arguments));
     launched.unwrap_or_else(|errors| console.refuse(&Located::in_sql(&errors, file), &errors))
 }
 
@@ -116,10 +117,10 @@ impl<'a> Launch<'a> {
         Ok(Self { console, file, given, plan, queries, shape, named })
     }
 
-    fn run(&self, arguments: &RunArgs, pin: bool) -> Result<Exit, Diagnostics> {
+    fn run(&self, arguments: &RunArgs) -> Result<Exit, Diagnostics> {
         let console = self.console;
         plan_check::notes(&self.plan, self.file).iter().for_each(|note| console.info(note));
-        let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", text.trim_end())));
+        let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", printable(text.trim_end()))));
         if let Some(exit) = printed.find(|exit| *exit != Exit::Success) {
             return Ok(exit);
         }
@@ -137,7 +138,7 @@ impl<'a> Launch<'a> {
         if let Some(found) = &found {
             console.info(&run::resume_note(found, &directory.path, !self.queries.is_empty()));
         }
-        let mut supervisor = Supervisor::start(self.assignment(arguments, &directory, pin)?, &self.plan.graph)?;
+        let mut supervisor = Supervisor::start(self.assignment(arguments, &directory)?, &self.plan.graph)?;
         self.announce(&supervisor, &directory);
         let resumed = found.map_or(0, |found| found.version);
         let mut outcome = self.watch(&mut supervisor, &mut directory, signals.as_ref(), resumed);
@@ -165,9 +166,12 @@ impl<'a> Launch<'a> {
         Ok(exit)
     }
 
-    fn assignment(&self, arguments: &RunArgs, directory: &Directory, pin: bool) -> Result<Assignment, Diagnostic> {
+    fn assignment(&self, arguments: &RunArgs, directory: &Directory) -> Result<Assignment, Diagnostic> {
+        // A port is unbound while its worker starts or restarts. On a loopback address of the job's own, no other job takes it then.
+        let [_, high, middle, low] = std::process::id().to_be_bytes();
+        let own = Ipv4Addr::new(127, 128 | high, middle, low);
         // All stay bound until each has its port, so that they differ.
-        let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+        let bind = |_| TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let listeners: std::io::Result<Vec<_>> = (0..self.shape.workers).map(bind).collect();
         let addresses = listeners.and_then(|all| all.iter().map(|one| Ok(one.local_addr()?.to_string())).collect());
         let addresses = addresses.map_err(|error| {
@@ -185,7 +189,7 @@ impl<'a> Launch<'a> {
             expects_checkpoint: directory.record.has_checkpoint,
             cores: self.shape.cores,
             memory_bytes: run::memory_bytes(arguments, &self.plan, self.file, self.shape.workers),
-            pin,
+            pin: !arguments.pinning.no_pin,
             collects_results: self.shape.collects_results,
             exports_views: !self.queries.is_empty(),
             name: self.file.name.clone(),
@@ -203,8 +207,8 @@ impl<'a> Launch<'a> {
         let list = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         self.console.note(&match self.console.style.format {
             LogFormat::Text => {
-                let (workers, cores) = (counted(workers, "worker"), counted(cores, "core"));
-                format!("{workers} of {cores} (PID {list}), checkpoints in {path}\n")
+                let (workers, cores) = (counted(workers as u64, "worker"), counted(cores as u64, "core"));
+                format!("{workers} with {cores} each (PID {list}), checkpoints in {path}\n")
             }
             LogFormat::Json => {
                 let line =
@@ -246,13 +250,13 @@ impl<'a> Launch<'a> {
             match signals.and_then(|signals| signals.try_recv().ok()) {
                 Some(signal) if workers.is_stopping => return Outcome::Aborted(signal),
                 Some(_) => {
-                    screen.say(console, "stopping at a last checkpoint (again to abort)");
+                    screen.say(console, "stopping: taking a final checkpoint (press Ctrl-C again to abort)");
                     workers.stop();
                 }
                 None if workers.is_stopping => {}
                 None if workers.counts().any(|counts| counts.is_complete) => workers.stop(),
                 None if workers.counts().any(|counts| counts.is_abandoned) => {
-                    screen.say(console, "stopping: nobody reads what the job prints any more");
+                    screen.say(console, "stopping: the output pipe was closed");
                     workers.stop();
                 }
                 None => {}
@@ -285,7 +289,7 @@ impl<'a> Launch<'a> {
             Outcome::Ended(End::Stopped) => (show(), Ending::Stopped),
             Outcome::Ended(End::Idle) => (Exit::Success, Ending::Stopped),
             Outcome::Ended(End::Interrupted) => {
-                self.console.info("a worker was lost before the last checkpoint: the job will resume from the previous one");
+                self.console.info("a worker was lost before the final checkpoint: the job will resume from the previous one");
                 (Exit::Failed, Ending::Aborted)
             }
             Outcome::Aborted(signal) => {
@@ -317,7 +321,7 @@ impl<'a> Launch<'a> {
         let ((sent_rows, sent_bytes), restarts) = (supervisor.sent(), supervisor.restarts);
         self.console.note(&match self.console.style.format {
             LogFormat::Text if restarts > 0 => {
-                format!("{}: the counts include rows that were read again\n", counted(restarts as usize, "restart"))
+                format!("{}: the counts include rows that were read again\n", counted(restarts.into(), "restart"))
             }
             LogFormat::Text if supervisor.was_interrupted => {
                 "a run was interrupted: the counts include rows that were read again\n".to_owned()
@@ -348,8 +352,4 @@ fn dismiss(supervisor: &mut Supervisor, outcome: &Outcome, signals: Option<&Rece
         is_flushed = supervisor.is_flushed();
     }
     is_flushed.err().map(Outcome::Failed)
-}
-
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

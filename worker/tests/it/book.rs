@@ -7,6 +7,7 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::root;
 use crate::serve::Pod;
@@ -114,6 +115,13 @@ fn fits(shown: &str, text: &str) -> bool {
     rest.is_empty() || pieces.len() > 1
 }
 
+/// A port below the ephemeral ones, so that no other socket is assigned it before the example binds it.
+fn free_port() -> u16 {
+    static PAGES: AtomicU32 = AtomicU32::new(0);
+    let next = || 26_000 + ((std::process::id() * 200 + PAGES.fetch_add(1, Ordering::Relaxed)) % 4000) as u16;
+    std::iter::repeat_with(next).take(4000).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap()
+}
+
 /// Runs a page's commands and returns the failures.
 fn run(page: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(page).unwrap();
@@ -168,7 +176,7 @@ fn run(page: &Path) -> Vec<String> {
     std::os::unix::fs::symlink(root().join(events), folder.join(events)).unwrap();
     std::fs::create_dir_all(folder.join(".shell/bin")).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_tiderace"), folder.join(".shell/bin/tiderace")).unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+    let port = free_port().to_string();
     let mut script = String::new();
     for (i, step) in own.iter().enumerate() {
         match step {

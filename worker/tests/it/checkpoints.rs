@@ -49,7 +49,7 @@ fn the_views_of_a_job_that_has_ended_can_still_be_asked() {
             outcome.rows,
             outcome.notes
         );
-        assert_eq!(outcome.notes.contains("come to its end before"), run > 0, "{}", outcome.notes);
+        assert_eq!(outcome.notes.contains("has already finished"), run > 0, "{}", outcome.notes);
     }
 }
 
@@ -68,11 +68,17 @@ fn visible(folder: &Path) -> BTreeMap<String, u64> {
 
 #[test]
 fn a_killed_job_goes_on_and_shows_each_row_once() {
+    // Where checkpoints are slow, the input may end before the last kill. The test then starts over at a lower rate.
+    assert!([20_000, 2000, 100].into_iter().any(kill_and_resume));
+}
+
+/// Returns false if the job read all of its input before the last kill.
+fn kill_and_resume(rows_per_second: u32) -> bool {
     let folder = tempfile::tempdir().unwrap();
     let (folder, deadline) = (folder.path(), Instant::now() + PATIENCE);
     let sql = format!(
         "SET 'engine.tick' = '10 ms'; SET 'checkpoint.interval' = '50 ms';
-         CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '{ROWS}', 'rows-per-second' = '20000',
+         CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '{ROWS}', 'rows-per-second' = '{rows_per_second}',
            'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '{}');
          CREATE TABLE out (n BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv');
          CREATE TABLE sums (k BIGINT, n BIGINT, s BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'changelog-json');
@@ -88,7 +94,10 @@ fn a_killed_job_goes_on_and_shows_each_row_once() {
         // Kill the job at a varying delay after it has committed something.
         while newest(folder) <= before + 1 {
             assert!(Instant::now() < deadline, "kill {kill}: no checkpoint");
-            assert!(job.try_wait().unwrap().is_none(), "kill {kill}: it ended by itself");
+            if let Some(status) = job.try_wait().unwrap() {
+                assert!(status.success(), "kill {kill}: {:?}", job.wait_with_output());
+                return false;
+            }
             std::thread::sleep(Duration::from_millis(1));
         }
         std::thread::sleep(Duration::from_millis(u64::from(kill) * 13));
@@ -97,7 +106,11 @@ fn a_killed_job_goes_on_and_shows_each_row_once() {
     }
     let end = run(folder, &sql).wait_with_output().unwrap();
     let notes = String::from_utf8(end.stderr).unwrap();
-    assert!(end.status.success() && notes.contains("going on from checkpoint"), "{notes}");
+    assert!(end.status.success(), "{notes}");
+    if notes.contains("has already finished") {
+        return false;
+    }
+    assert!(notes.contains("resuming from checkpoint"), "{notes}");
     let out = visible(&folder.join("out"));
     assert!(out.values().all(|n| *n == 1), "rows that are there twice");
     assert!(out.len() as u64 == ROWS && (0..ROWS).all(|n| out.contains_key(&n.to_string())), "{} rows", out.len());
@@ -114,6 +127,7 @@ fn a_killed_job_goes_on_and_shows_each_row_once() {
     // A further run has nothing to do.
     let again = run(folder, &sql).wait_with_output().unwrap();
     let notes = String::from_utf8(again.stderr).unwrap();
-    assert!(again.status.success() && notes.contains("come to its end before"), "{notes}");
+    assert!(again.status.success() && notes.contains("has already finished"), "{notes}");
     assert_eq!(visible(&folder.join("out")), out);
+    true
 }

@@ -25,7 +25,8 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The net rows of a table's files, projected onto `columns`. Each retraction must match an earlier row digit for digit.
-fn net(folder: &Path, columns: &[&str]) -> BTreeMap<String, i64> {
+/// `None` if one doesn't, which a listing may also show while files are being published.
+fn net(folder: &Path, columns: &[&str]) -> Option<BTreeMap<String, i64>> {
     let (mut rows, mut texts) = (BTreeMap::new(), BTreeMap::<String, i64>::new());
     for file in std::fs::read_dir(folder).into_iter().flatten() {
         let file = file.unwrap().path();
@@ -40,9 +41,8 @@ fn net(folder: &Path, columns: &[&str]) -> BTreeMap<String, i64> {
             *texts.entry(line.rsplit_once(",\"op\"").unwrap().0.to_owned()).or_default() += weight;
         }
     }
-    assert!(texts.values().all(|weight| *weight >= 0), "{texts:?}");
     rows.retain(|_, weight| *weight != 0);
-    rows
+    texts.values().all(|weight| *weight >= 0).then_some(rows)
 }
 
 fn rows(of: &[&str]) -> BTreeMap<String, i64> {
@@ -64,7 +64,7 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         .args(["run", "--cores", "1", "--checkpoint-dir", "checkpoints", "job.sql"])
         .current_dir(folder)
         .stdin(Stdio::null())
-        .stdout(Stdio::piped())
+        .stdout(std::fs::File::create(folder.join("stdout")).unwrap())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
@@ -91,14 +91,16 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         let sums = net(&out.join("sums"), &["station", "n", "total", "clock"]);
         (sums, net(&out.join("sets"), &["station", "sensor", "n", "total"]), net(&out.join("none"), &["station", "n"]))
     };
-    let expected = (sums, sets, rows(&["null 0"]));
-    while shown() != expected && Instant::now() < deadline && job.try_wait().unwrap().is_none() {
+    let expected = (Some(sums), Some(sets), Some(rows(&["null 0"])));
+    // Rows that were waiting for the end of an hour that has now passed.
+    let printed = || std::fs::read_to_string(folder.join("stdout")).unwrap();
+    let has_printed = || ["fjord", "still"].iter().all(|station| printed().contains(station));
+    while !(shown() == expected && has_printed()) && Instant::now() < deadline && job.try_wait().unwrap().is_none() {
         std::thread::sleep(Duration::from_millis(20));
     }
     job.kill().unwrap();
     let output = job.wait_with_output().unwrap();
-    let (printed, notes) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let notes = String::from_utf8(output.stderr).unwrap();
     assert_eq!(shown(), expected, "{notes}");
-    // Rows that were waiting for the end of an hour that has now passed.
-    assert!(printed.contains("fjord") && printed.contains("still"), "{printed}{notes}");
+    assert!(has_printed(), "{}{notes}", printed());
 }

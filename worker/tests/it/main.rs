@@ -10,6 +10,7 @@ mod full_disk;
 mod job_tests;
 mod layouts;
 mod queries;
+mod reporting;
 mod serve;
 mod stopping;
 mod text_files;
@@ -36,7 +37,9 @@ fn tiderace_with(arguments: &[&str], stdin: &str) -> Outcome {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
+    // A command that is refused may exit before it reads its input.
+    let written = child.stdin.take().unwrap().write_all(stdin.as_bytes());
+    assert!(written.as_ref().err().is_none_or(|error| error.kind() == std::io::ErrorKind::BrokenPipe), "{written:?}");
     let output = child.wait_with_output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     Outcome { exit: output.status.code().unwrap(), rows: text(output.stdout), notes: text(output.stderr) }
@@ -85,7 +88,7 @@ fn slots_are_not_dropped_while_checkpoints_need_them() {
     let folder = tempfile::tempdir().unwrap();
     let sql = format!("SET 'checkpoint.directory' = '{}'; SELECT 1", folder.path().display());
     let out = tiderace_with(&["drop-slots", "-"], &sql);
-    assert_eq!((out.exit, out.notes.trim()), (0, "no source of the job has a slot"));
+    assert_eq!((out.exit, out.notes.trim()), (0, "the job has no replication slots"));
     std::fs::write(folder.path().join("job.json"), "{}").unwrap();
     let out = tiderace_with(&["--log", "json", "drop-slots", "-"], &sql);
     assert!(out.exit == 1 && out.notes.starts_with('{') && out.notes.contains("need the slots"), "{}", out.notes);

@@ -56,7 +56,7 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
         assert_eq!((out.exit, out.rows.as_str()), (0, ""), "{}", out.notes);
         assert_eq!(ask(dir.path(), &format!("SELECT * FROM '@/{name}'"), &["--format", "csv"]).rows, csv.rows, "{name}");
         let again = ask(dir.path(), "SELECT 1 AS one", &["-o", path.to_str().unwrap()]);
-        assert!(again.exit == 1 && again.notes.contains("there already"), "{}", again.notes);
+        assert!(again.exit == 1 && again.notes.contains("already exists"), "{}", again.notes);
         let replaced =
             ask(dir.path(), &format!("SELECT id FROM '@/{name}' LIMIT 1"), &["-o", path.to_str().unwrap(), "--overwrite"]);
         assert_eq!(replaced.exit, 0, "{}", replaced.notes);
@@ -72,7 +72,7 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
     assert_eq!(fs::read_to_string(tabs).unwrap(), "a,b\n1,2\n");
     let packed = dir.path().join("a.parquet.gz");
     let out = ask(dir.path(), "SELECT 1", &["-o", packed.to_str().unwrap()]);
-    assert!(out.notes.contains("leave out `.gz`") && !packed.exists(), "{}", out.notes);
+    assert!(out.notes.contains("remove `.gz`") && !packed.exists(), "{}", out.notes);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn errors_point_into_the_question() {
         assert!(out.exit == exit && parts.iter().all(|part| notes.contains(part)), "{sql}: {} {notes}", out.exit);
     }
     let two = ask(dir.path(), "SELECT 1 AS a; SELECT 2 AS b", &["--format", "json"]);
-    assert!(two.exit == 1 && two.notes.contains("more than one answer"), "{}", two.notes);
+    assert!(two.exit == 1 && two.notes.contains("more than one result"), "{}", two.notes);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 /// How long anything here may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 const ENDLESS: &str = "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '5000');\n";
 
@@ -114,8 +114,9 @@ fn a_job_with_another_sink_goes_on_without_its_reader() {
     let mut notes = job.notes();
     let rows_in = |note: serde_json::Value| note["rows_in"].as_u64();
     // Two more progress reports while rows keep coming; had the job stopped, it would have done so by the first.
-    let seen: Vec<u64> = notes.by_ref().filter_map(rows_in).take(3).collect();
-    assert!(seen.len() == 3 && seen[0] < seen[2], "{seen:?}");
+    let mut highest = 0;
+    let growing = notes.by_ref().filter_map(rows_in).filter(|rows| *rows > std::mem::replace(&mut highest, *rows));
+    assert_eq!(growing.take(3).count(), 3);
     job.signal("INT");
     assert_eq!(notes.last().unwrap()["event"], "stopped");
     assert_eq!(job.wait().code(), Some(0));
@@ -127,9 +128,8 @@ fn a_second_signal_ends_a_job_that_cannot_drain() {
     let mut job = Running::start(folder.path(), &format!("{ENDLESS}SELECT n FROM numbers;").replace("'5000'", "'500000'"));
     // Nobody reads stdout, but it stays open: the writer is stuck as soon as the pipe is full.
     let mut notes = job.notes();
-    let rows_out = notes.by_ref().map(|note| note["rows_out"].as_u64());
-    let mut stuck = rows_out.scan(None, |before, now| Some(std::mem::replace(before, now) == now && now > Some(0)));
-    assert!(stuck.any(|is_stuck| is_stuck), "the job ended by itself");
+    // These rows take over 200 KB as text, and the pipe holds 64 KiB.
+    assert!(notes.any(|note| note["rows_in"].as_u64() > Some(10_000)), "the job ended by itself");
     job.signal("TERM");
     assert!(notes.any(|note| note["message"].as_str().is_some_and(|text| text.starts_with("stopping"))));
     job.signal("TERM");

@@ -49,9 +49,9 @@ fn a_job_is_shown_with_what_holds_it_up_until_it_is_killed() {
     let job = Killed(job.unwrap());
     let page = until_top_says(folder, &[&job.0.id().to_string()], "limited by the sink `shown`");
     assert!(page.contains("core 0") && page.contains("numbers"), "{page}");
-    until_top_says(folder, &["other"], "these run: flood");
+    until_top_says(folder, &["other"], "running jobs: flood");
     drop(job);
-    assert!(top(folder, &[]).contains("no job of yours runs"));
+    assert!(top(folder, &[]).contains("you have no running job"));
     let sockets = folder.join(format!("tiderace-{}", rustix::process::geteuid().as_raw()));
     assert_eq!(std::fs::read_dir(&sockets).unwrap().count(), 0);
     std::fs::set_permissions(&sockets, std::fs::Permissions::from_mode(0o777)).unwrap();

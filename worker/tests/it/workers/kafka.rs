@@ -126,7 +126,7 @@ fn every_order_is_counted_once_when_the_leader_is_killed() {
         await_totals(&expected);
         pods.await_state("Running");
         let partitions = |worker| pods.status(worker)["cluster"]["partitions"]["orders"].as_array().map_or(0, Vec::len);
-        assert_eq!(pods.all().map(partitions).sum::<usize>(), 6);
+        until("all partitions to be assigned", || holds(pods.all().map(partitions).sum::<usize>() == 6, ()));
 
         // The leader dies with rows that it has read and that may or may not be published.
         let leader = pods.leader();

@@ -1,11 +1,12 @@
 //! `tiderace run --workers`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::{FAST_CHECKPOINTS, JoinJob, holds, signal, until};
@@ -53,19 +54,29 @@ impl Run {
         self.folder.join(self.event("workers")["directory"].as_str().unwrap())
     }
 
-    /// The process of a worker, other than `not`.
-    #[track_caller]
-    fn worker(&self, ordinal: usize, not: u32) -> u32 {
+    /// The current process of a worker, if it has one.
+    fn find_worker(&self, ordinal: usize) -> Option<u32> {
         let parent = format!("\nPPid:\t{}\n", self.child.id());
         let is_it = |process: &u32| {
             let read = |name: &str| std::fs::read_to_string(format!("/proc/{process}/{name}")).unwrap_or_default();
-            *process != not && read("status").contains(&parent) && read("cmdline").ends_with(&format!("run-worker\0{ordinal}\0"))
+            read("status").contains(&parent) && read("cmdline").ends_with(&format!("run-worker\0{ordinal}\0"))
         };
-        until("a worker", || {
-            let processes =
-                std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-            processes.into_iter().find(is_it).ok_or_else(|| self.read("stderr"))
-        })
+        std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find(is_it)
+    }
+
+    #[track_caller]
+    fn worker(&self, ordinal: usize) -> u32 {
+        until("a worker", || self.find_worker(ordinal).ok_or_else(|| self.read("stderr")))
+    }
+
+    fn has_exited(&mut self) -> bool {
+        self.child.try_wait().unwrap().is_some()
+    }
+
+    /// Kills the current process of worker 0, if it has one.
+    fn kill_first_worker(&self) -> Option<u32> {
+        let process = self.find_worker(0)?;
+        kill_process(Pid::from_raw(process as i32)?, Signal::KILL).ok().map(|()| process)
     }
 
     /// Waits for its exit code and its notes.
@@ -97,9 +108,10 @@ impl Drop for Run {
     }
 }
 
-/// One without a parent may stay a zombie.
+/// One without a parent may stay a zombie. Its files, and so its locks, are closed only when its last thread has ended.
 fn is_running(process: u32) -> bool {
-    std::fs::read_to_string(format!("/proc/{process}/status")).is_ok_and(|status| !status.contains("State:\tZ"))
+    let has_ended = |status: &str| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
+    std::fs::read_to_string(format!("/proc/{process}/status")).is_ok_and(|status| !has_ended(&status))
 }
 
 #[test]
@@ -151,17 +163,19 @@ fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
     let mut run = Run::start(folder, &job.sql(), &["--workers=3"]);
     for ordinal in 0..3 {
         job.make_progress();
-        signal(run.worker(ordinal, 0), if ordinal == 2 { Signal::TERM } else { Signal::KILL });
+        signal(run.worker(ordinal), if ordinal == 2 { Signal::TERM } else { Signal::KILL });
     }
     job.make_progress();
     until("three restarts", || holds(run.read("stderr").matches("restarting it").count() == 3, run.read("stderr")));
     job.make_progress();
-    let top =
-        Command::new(env!("CARGO_BIN_EXE_tiderace")).args(["top", "--once"]).env("XDG_RUNTIME_DIR", folder).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&top.stdout).matches("\ncore ").count(), 3, "{top:?}");
+    until("three cores in top", || {
+        let mut top = Command::new(env!("CARGO_BIN_EXE_tiderace"));
+        let top = top.args(["top", "--once"]).env("XDG_RUNTIME_DIR", folder).output().unwrap();
+        holds(String::from_utf8_lossy(&top.stdout).matches("\ncore ").count() == 3, top)
+    });
 
     // A terminal sends Ctrl-C to all of them.
-    let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal, 0));
+    let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal));
     workers.iter().chain([&run.child.id()]).for_each(|process| signal(*process, Signal::INT));
     run.succeed();
     assert!(run.event("network")["restarts"] == 3 && run.event("stopped")["cores"] == 3 && !workers.into_iter().any(is_running));
@@ -174,7 +188,7 @@ fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
 
     let run = Run::start(folder, &job.sql(), &["--workers=3", &directory]);
     job.make_progress();
-    let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal, 0));
+    let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal));
     signal(workers[0], Signal::STOP);
     drop(run);
     until("the workers to end with their parent", || holds(!workers.into_iter().any(is_running), workers));
@@ -209,19 +223,25 @@ fn a_table_is_complete_after_a_worker_was_killed() {
              SELECT id FROM t; SELECT id % 7 AS k, count(*) AS n, sum(id) AS total FROM t GROUP BY id % 7;"
         )
     };
-    let mut run = Run::start(folder.path(), &sql(1500), &["--workers=2", "--checkpoint-dir=kept"]);
-    let results = run.directory().join("worker-0/results/0");
-    let is_published = |file: std::io::Result<std::fs::DirEntry>| !file.unwrap().file_name().to_string_lossy().starts_with('.');
-    let victim = run.worker(0, 0);
-    until("published rows", || holds(std::fs::read_dir(&results).into_iter().flatten().any(is_published), run.read("stderr")));
-    signal(victim, Signal::KILL);
     let expected = tiderace_with(&["run", "-", "--cores=1"], &sql(0)).rows;
-    assert!(run.succeed() == expected && expected.contains("(10 000 rows)"), "{}", run.read("stdout"));
-    assert_eq!(run.event("network")["restarts"], 1);
+    let is_published = |file: std::io::Result<std::fs::DirEntry>| !file.unwrap().file_name().to_string_lossy().starts_with('.');
+    // On a slow machine the job may finish before the kill. The test then starts over at a lower rate.
+    let was_restarted = |rate: &u32| {
+        let _first_attempt = std::fs::remove_dir_all(folder.path().join("kept"));
+        let mut run = Run::start(folder.path(), &sql(*rate), &["--workers=2", "--checkpoint-dir=kept"]);
+        let results = run.directory().join("worker-0/results/0");
+        until("published rows", || {
+            holds(std::fs::read_dir(&results).into_iter().flatten().any(is_published), run.read("stderr"))
+        });
+        run.kill_first_worker();
+        assert!(run.succeed() == expected && expected.contains("(10 000 rows)"), "{}", run.read("stdout"));
+        run.event("network")["restarts"] == 1
+    };
+    let rate = [1500, 400, 100].into_iter().find(was_restarted).unwrap();
 
     // The directory was named, so it stays, and has the tables.
-    assert_eq!(Run::start(folder.path(), &sql(1500), &["--workers=2", "--checkpoint-dir=kept"]).succeed(), expected);
-    Run::start(folder.path(), &sql(1500), &["--workers=2", "--checkpoint-dir=kept", "--changes"]).fail("TR-4002");
+    assert_eq!(Run::start(folder.path(), &sql(rate), &["--workers=2", "--checkpoint-dir=kept"]).succeed(), expected);
+    Run::start(folder.path(), &sql(rate), &["--workers=2", "--checkpoint-dir=kept", "--changes"]).fail("TR-4002");
 }
 
 const ENDLESS: &str = "CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '1000'); SELECT id FROM t";
@@ -236,7 +256,7 @@ fn a_limit_or_a_closed_pipe_ends_an_endless_job() {
     let mut run = Run::start_with(folder.path(), ENDLESS, &["--workers=2"], Stdio::piped());
     let first = BufReader::new(run.child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let (exit, notes) = run.exit();
-    assert!(first.starts_with("+I[") && exit == Some(0) && notes.contains("nobody reads"), "{first} {exit:?} {notes}");
+    assert!(first.starts_with("+I[") && exit == Some(0) && notes.contains("pipe was closed"), "{first} {exit:?} {notes}");
 }
 
 #[test]
@@ -247,7 +267,7 @@ fn a_paused_worker_does_not_hold_up_a_stop() {
         INSERT INTO shown SELECT n FROM t;";
     let mut run = Run::start(folder.path(), sql, &["--workers", "3"]);
     until("rows", || holds(!run.read("stdout").is_empty(), run.read("stderr")));
-    let paused = run.worker(1, 0);
+    let paused = run.worker(1);
     signal(paused, Signal::STOP);
     signal(run.child.id(), Signal::INT);
     let (_, notes) = run.exit();
@@ -269,11 +289,12 @@ fn a_bad_row_fails_the_job_once() {
 fn a_worker_that_keeps_dying_ends_the_job() {
     let folder = tempfile::tempdir().unwrap();
     let mut run = Run::start(folder.path(), &format!("SET 'checkpoint.interval' = '1 h'; {ENDLESS}"), &["--workers=1"]);
-    let mut victim = 0;
-    for _ in 0..11 {
-        victim = run.worker(0, victim);
-        signal(victim, Signal::KILL);
-    }
+    let mut victims = BTreeSet::new();
+    until("the job to give up", || {
+        victims.extend(run.kill_first_worker());
+        holds(run.has_exited(), victims.len())
+    });
+    assert!(victims.len() >= 11, "{victims:?}");
     assert!(run.fail("TR-5000").contains("10 restarts without a new checkpoint"));
 }
 

@@ -4,6 +4,8 @@
 mod kafka;
 mod local;
 mod pods;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod serve;
 
 use std::fmt::Debug;

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -35,29 +35,20 @@ impl Pods {
         static JOBS: AtomicU32 = AtomicU32::new(1);
         let (process, folder) = (std::process::id(), tempfile::tempdir().unwrap());
         let host = format!("127.{}.{}.{}", 1 + process / 256 % 250, process % 256, JOBS.fetch_add(1, Ordering::Relaxed));
-        let (ca_key, mut ca) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
-        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        ca.distinguished_name.push(DnType::CommonName, "test CA");
-        let root = ca.self_signed(&ca_key).unwrap();
-        let issuer = Issuer::new(ca, ca_key);
-        let issue = |name: &str| {
-            let key = KeyPair::generate().unwrap();
-            (CertificateParams::new(vec![name.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap(), key)
-        };
-        let ((worker, worker_key), (operator, operator_key)) = (issue("tiderace-worker"), issue("tiderace-operator"));
         std::fs::create_dir(folder.path().join("tls")).unwrap();
-        for (name, text) in [("ca.crt", root.pem()), ("tls.crt", worker.pem()), ("tls.key", worker_key.serialize_pem())] {
-            std::fs::write(folder.path().join("tls").join(name), text).unwrap();
-        }
-        let mut roots = RootCertStore::empty();
-        roots.add(root.der().clone()).unwrap();
-        let operator = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_client_auth_cert(vec![operator.der().clone()], PrivateKeyDer::Pkcs8(operator_key.serialize_der().into()))
-            .unwrap();
-        Self { folder, host, operator: Arc::new(operator), processes: (0..workers).map(|_| None).collect(), epoch: 1 }
+        let operator = issue_certificates(&folder.path().join("tls"));
+        Self { folder, host, operator, processes: (0..workers).map(|_| None).collect(), epoch: 1 }
+    }
+
+    /// Replaces the CA and all certificates.
+    pub fn rotate_certificates(&mut self) {
+        self.operator = issue_certificates(&self.root().join("tls"));
+    }
+
+    /// Changes the number of workers; none may be running.
+    pub fn resize(&mut self, workers: usize) {
+        assert!(self.processes.iter().all(Option::is_none));
+        self.processes.resize_with(workers, || None);
     }
 
     pub fn root(&self) -> PathBuf {
@@ -135,6 +126,8 @@ impl Pods {
     /// Sends SIGTERM to all, as when the pods are deleted.
     #[track_caller]
     pub fn terminate_all(&mut self) {
+        // A process that has just started has no signal handler yet; it listens only once it has.
+        self.all().for_each(|worker| drop(self.get(worker, "/livez")));
         self.all().for_each(|worker| self.signal(worker, Signal::TERM));
         for worker in self.all() {
             assert_eq!(self.exit(worker), (0, String::new()));
@@ -221,6 +214,31 @@ impl Drop for Pods {
             }
         }
     }
+}
+
+/// Writes a new CA and a worker's certificate to `folder`, and returns the operator's configuration.
+fn issue_certificates(folder: &Path) -> Arc<ClientConfig> {
+    let (ca_key, mut ca) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.distinguished_name.push(DnType::CommonName, "test CA");
+    let root = ca.self_signed(&ca_key).unwrap();
+    let issuer = Issuer::new(ca, ca_key);
+    let issue = |name: &str| {
+        let key = KeyPair::generate().unwrap();
+        (CertificateParams::new(vec![name.to_owned()]).unwrap().signed_by(&key, &issuer).unwrap(), key)
+    };
+    let ((worker, worker_key), (operator, operator_key)) = (issue("tiderace-worker"), issue("tiderace-operator"));
+    for (name, text) in [("ca.crt", root.pem()), ("tls.crt", worker.pem()), ("tls.key", worker_key.serialize_pem())] {
+        std::fs::write(folder.join(name), text).unwrap();
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add(root.der().clone()).unwrap();
+    let operator = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(vec![operator.der().clone()], PrivateKeyDer::Pkcs8(operator_key.serialize_der().into()));
+    Arc::new(operator.unwrap())
 }
 
 fn request(mut stream: impl Read + Write, method: &str, path: &str, body: &str) -> io::Result<(u16, String)> {

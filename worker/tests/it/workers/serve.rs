@@ -128,6 +128,7 @@ fn a_worker_that_has_missed_the_end_of_the_input_does_not_run_again() {
 #[test]
 fn without_a_quorum_nothing_is_committed_and_orders_still_work() {
     let (mut pods, mut job) = started(3);
+    pods.await_state("Running");
     let leader = pods.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     others.iter().for_each(|worker| pods.kill(*worker));
@@ -147,6 +148,45 @@ fn without_a_quorum_nothing_is_committed_and_orders_still_work() {
     job.await_all_rows();
     pods.terminate_all();
     job.assert_output_of_one_process();
+}
+
+#[test]
+fn certificates_of_the_peer_port_rotate_without_a_restart() {
+    let (mut pods, mut job) = started(3);
+    pods.rotate_certificates();
+    // The admin API accepts the new CA once a worker has reloaded its files.
+    pods.await_state("Running");
+    job.make_progress();
+    // A new process knows only the new CA, and must both accept and make connections to the others.
+    pods.kill(1);
+    pods.start(1);
+    pods.await_state("Running");
+    job.make_progress();
+    job.await_all_rows();
+    pods.terminate_all();
+    job.assert_output_of_one_process();
+}
+
+#[test]
+fn another_number_of_workers_says_that_it_starts_empty() {
+    let mut pods = Pods::new(2);
+    let mut run = |workers: usize| {
+        pods.resize(workers);
+        pods.set_job(&format!("{FAST_CHECKPOINTS} {ENDLESS}"));
+        let before = pods.log(0).len();
+        pods.start_all();
+        pods.await_status(0, |status| status["state"] == "Running" && status["checkpointsCompleted"] != 0);
+        pods.terminate_all();
+        pods.epoch += 1;
+        pods.log(0)[before..].lines().find(|line| line.contains("starting with empty state")).map(str::to_owned)
+    };
+    assert_eq!(run(2), None);
+    for (workers, size) in [(1, "1 core on 1 worker"), (3, "3 cores on 3 workers")] {
+        let warning = run(workers).unwrap();
+        assert!(["WARN", "taken on 2 cores", size].iter().all(|part| warning.contains(part)), "{warning}");
+    }
+    assert_eq!(run(2), None, "the hint works");
+    assert!(pods.log(0).contains("resuming from a checkpoint"));
 }
 
 fn copy(from: &Path, to: &Path) {

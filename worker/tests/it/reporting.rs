@@ -1,0 +1,76 @@
+//! What commands print for unusual input.
+
+use std::process::Command;
+
+use crate::{tiderace, tiderace_with};
+
+#[test]
+fn an_error_in_a_long_line_quotes_an_excerpt() {
+    let sql = format!("SELECT {} nope", " ".repeat(70_000));
+    for command in ["check", "query"] {
+        let out = tiderace_with(&[command, "-"], &sql);
+        assert!(out.exit == 1 && out.notes.len() < 2000, "{command}: {}", out.notes);
+        assert!(["TR-1002", ":1:70009", " nope"].iter().all(|part| out.notes.contains(part)), "{command}: {}", out.notes);
+    }
+}
+
+#[test]
+fn thousands_of_errors_are_counted_in_little_memory() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = folder.path().join("job.sql");
+    // A copy of this file for each error would take 2.3 GB.
+    std::fs::write(&job, format!("INSERT INTO orders VALUES (1); -- {}\n", "x".repeat(220)).repeat(3000)).unwrap();
+    let limited = r#"ulimit -d 2000000; exec "$0" check --cores 1 "$1""#;
+    let out = Command::new("sh").args(["-c", limited, env!("CARGO_BIN_EXE_tiderace")]).arg(job).output().unwrap();
+    let notes = String::from_utf8(out.stderr).unwrap();
+    assert!(out.status.code() == Some(1) && notes.ends_with("… and 2950 more errors\n"), "{notes}");
+}
+
+#[test]
+fn a_url_is_never_taken_for_a_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("job.sql"), "SELECT 1 AS a").unwrap();
+    let run = |argument: String| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
+        let out = command.args(["run", "job.sql", "--log=json", &argument]).current_dir(folder.path()).output().unwrap();
+        (out.status.code().unwrap(), String::from_utf8(out.stderr).unwrap())
+    };
+    for (flag, exit) in
+        [("--checkpoint-dir", 2), ("--state-dir", 2), ("--set=checkpoint.directory", 1), ("--set=state.directory", 1)]
+    {
+        for url in ["s3://bucket/job", "file:/data"] {
+            let (found, notes) = run(format!("{flag}={url}"));
+            assert!(found == exit && notes.contains("not a URL"), "{flag}={url}: {notes}");
+        }
+    }
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    assert_eq!(run("--checkpoint-dir=./at-12:/00".to_owned()).0, 0);
+}
+
+#[test]
+fn plans_have_no_control_characters() {
+    let sql = "CREATE TABLE \"t\u{1b}[2J\" (a INT) WITH (connector = 'datagen'); SELECT a FROM \"t\u{1b}[2J\";";
+    for format in ["text", "dot", "svg"] {
+        let out = tiderace_with(&["explain", "-", "--format", format], sql);
+        assert!(out.rows.contains("[2J") && !out.rows.contains('\u{1b}'), "{format}: {}{}", out.rows, out.notes);
+    }
+    assert!(tiderace_with(&["check", "-"], sql).notes.contains("1 source, 1 sink, "));
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_plan_does_not_reveal_a_secret_that_is_a_common_word() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("db"), "postgres").unwrap();
+    let sql = "CREATE TABLE t (a INT PRIMARY KEY NOT ENFORCED) WITH (connector = 'postgres-cdc', hostname = 'unused.invalid',
+        username = 'u', password = SECRET 'db', 'database-name' = 'd', 'schema-name' = 's', 'table-name' = 't', 'slot.name' = 's');
+        SELECT a FROM t;";
+    let out = tiderace_with(&["explain", "-", "--secrets", folder.path().to_str().unwrap()], sql);
+    assert!(out.rows.contains("connector postgres-cdc"), "{}{}", out.rows, out.notes);
+}
+
+#[test]
+fn the_first_example_has_no_notes() {
+    let out = tiderace(&["check", crate::EXAMPLE, "-D", crate::EVENTS]);
+    assert!(out.exit == 0 && out.notes.lines().count() == 1, "{}", out.notes);
+}
