@@ -27,7 +27,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::{Cluster, cache};
 use crate::job::{API_VERSION, endless, http_get, manifest};
-use crate::space::resource;
+use crate::namespace::resource;
 use crate::wait::{secs, until};
 
 const NAMESPACE: &str = "e2e-scale";

@@ -10,7 +10,7 @@ use kube::api::{Api, ListParams, LogParams};
 
 use crate::cluster::{Cluster, cache};
 use crate::install::OPERATOR_NAMESPACE;
-use crate::space::Space;
+use crate::namespace::Space;
 
 /// How many lines of a log go into a dump.
 const LOG_LINES_MAX: i64 = 2000;

@@ -9,7 +9,7 @@ use kube::api::{Api, DeleteParams, ListParams, LogParams};
 use serde_json::{Value, json};
 use tiderace_crds::admin::HEALTH_PORT;
 
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// Group and version of StreamingJob.

@@ -13,6 +13,7 @@
 //! and GitOps tools see them. SQL is tested elsewhere, without a cluster.
 
 pub mod bench;
+pub mod chaos;
 pub mod charts;
 pub mod cluster;
 pub mod collector;
@@ -20,8 +21,7 @@ pub mod dump;
 pub mod images;
 pub mod install;
 pub mod job;
+pub mod namespace;
 pub mod runner;
 pub mod scenarios;
-pub mod space;
-pub mod storm;
 pub mod wait;

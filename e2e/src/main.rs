@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use tiderace_e2e::cluster::{self, Cluster};
-use tiderace_e2e::{bench, charts, install, runner, scenarios, storm};
+use tiderace_e2e::{bench, chaos, charts, install, runner, scenarios};
 
 /// Tests of the whole product on a real Kubernetes.
 #[derive(Parser)]
@@ -102,7 +102,7 @@ async fn run(order: Order) -> Result<ExitCode> {
             if let Some(code) = skipped() {
                 return Ok(code);
             }
-            let outcome = async { storm::run(&up(nodes).await?, minutes, seed).await }.await;
+            let outcome = async { chaos::run(&up(nodes).await?, minutes, seed).await }.await;
             if !keep {
                 Cluster::down()?;
             }

@@ -8,7 +8,7 @@ use futures::stream::{self, StreamExt as _};
 
 use crate::cluster::Cluster;
 use crate::dump;
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::secs;
 
 /// Time limit for one scenario.

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::install::WEBHOOK_LABEL;
 use crate::job::{API_VERSION, Job, condition, endless, manifest, settled, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// New SQL replaces the worker, and two workers never write at once.

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::install;
 use crate::job::{Job, condition, endless, manifest};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 async fn node_ready(cluster: &Cluster, name: &str) -> Result<bool> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::servers::{KAFKA_BROKERS, Servers};
 use crate::cluster::checkout;
 use crate::job::{Job, condition, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// Copies a table to a topic. The source isn't Kafka, so rows can arrive while the broker is down.

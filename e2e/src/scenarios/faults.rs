@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use crate::job::{Job, condition, endless, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// SIGKILL to the worker's process.

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::install;
 use crate::job::{Job, endless, manifest};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// A new operator with a new default image restarts no worker; `helm test` agrees that all is well.

@@ -6,7 +6,7 @@ use kube::api::{DeleteParams, PropagationPolicy};
 use serde_json::{Value, json};
 
 use crate::job::{API_VERSION, Job, bounded, condition, endless, manifest, settled, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// A job deleted and reapplied on its retained volume runs its new definition.

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::job::{Job, bounded, condition, endless, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// A new user's first steps: apply the example, wait, read the output.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, cache, pod_processes};
 use crate::install;
 use crate::job::{Job, condition, endless, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 async fn definitions(cluster: &Cluster, verb: &[&str], file: &str) -> Result<()> {

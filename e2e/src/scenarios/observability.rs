@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::cluster::{cache, output};
 use crate::install;
 use crate::job::{Job, endless, http_get, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 const PORT: u16 = 29091;

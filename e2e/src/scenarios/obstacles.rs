@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::install;
 use crate::job::{Job, condition, endless, http_get, manifest, with};
-use crate::space::{MANAGER, Space};
+use crate::namespace::{MANAGER, Space};
 use crate::wait::{secs, until};
 
 /// Without the PodMonitor CRD, new jobs still start and running ones can be changed.

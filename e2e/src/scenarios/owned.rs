@@ -6,7 +6,7 @@ use kube::api::{Api, DeleteParams};
 use serde_json::json;
 
 use crate::job::{Job, endless, manifest};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// Every kind that the operator creates, with its name for the job `owner`. The StatefulSet is tested separately.

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cluster::cache;
 use crate::job::{Job, endless, manifest};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// Runs this build's plugin in the scenario's namespace and returns the outcome, successful or not.

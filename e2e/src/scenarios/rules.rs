@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::job::{endless, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 
 /// Manifests that `kubectl apply` must reject, each with part of the expected message.
 fn refused() -> Vec<(&'static str, Value, &'static str)> {

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::cluster::{checkout, output, output_with_input};
-use crate::space::Space;
+use crate::namespace::Space;
 
 /// The options of a table on that broker.
 pub(super) const KAFKA_BROKERS: &str = "'properties.bootstrap.servers' = '10.210.0.1:29092'";

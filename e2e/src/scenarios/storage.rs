@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use crate::job::{Job, endless, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 async fn claims(space: &Space, job: &str) -> Result<Vec<Value>> {

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::collector::{Collector, Span};
 use crate::install;
 use crate::job::{Job, endless, manifest};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// This machine, as pods reach it (`e2e/cluster/README.md`).

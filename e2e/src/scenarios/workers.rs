@@ -17,7 +17,7 @@ use super::chaos::{node_of, operators_off, until_schedulable};
 use super::plugin::{has, printed};
 use super::servers::{KAFKA_BROKERS, Servers};
 use crate::job::{Job, condition, endless, http_get, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 /// How long a start or a recovery may take, with unoptimized programs on a busy machine.

@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::install;
 use crate::job::{API_VERSION, Job, endless, manifest, with};
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::wait::{secs, until};
 
 const JOBS: usize = 4;
