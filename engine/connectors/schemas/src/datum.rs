@@ -30,7 +30,7 @@ pub enum Datum<'a> {
 impl<'a> Datum<'a> {
     #[inline]
     pub fn text(bytes: &'a [u8]) -> Decode<Self> {
-        std::str::from_utf8(bytes).map(Self::Text).or_else(|_| flaw(Code::BadUtf8, "a string of the record is not UTF-8"))
+        std::str::from_utf8(bytes).map(Self::Text).or_else(|_| flaw(Code::BadUtf8, "a string in the record is not valid UTF-8"))
     }
 
     pub fn unsigned(number: u64) -> Self {
@@ -44,7 +44,7 @@ impl<'a> Datum<'a> {
             bytes.iter().try_fold(sign, |digits, byte| (digits << 8 >> 8 == digits).then(|| (digits << 8) | i128::from(*byte)));
         match (digits, i8::try_from(scale)) {
             (Some(digits), Ok(scale)) => Ok(Self::Decimal(digits, scale)),
-            _ => flaw(Code::FieldRange, "a decimal of the record has more than 38 digits"),
+            _ => flaw(Code::FieldRange, "a decimal in the record has more than 38 digits"),
         }
     }
 
@@ -84,7 +84,7 @@ impl<'a> Datum<'a> {
             (Self::Null, _) => {
                 return flaw(
                     Code::MissingField,
-                    format!("field '{}' is missing or null, and its column is NOT NULL", column.field.name()),
+                    format!("field '{}' is missing or null, but the column is NOT NULL", column.field.name()),
                 );
             }
             (Self::Text(text), _) => return column.append_text(text, rules),
@@ -95,6 +95,10 @@ impl<'a> Datum<'a> {
             | (Self::Time(number), Kind::Time(_))
             | (Self::Timestamp(number), Kind::Timestamp(..)) => {
                 return column.misfit(Misfit::Range, &number.to_string());
+            }
+            (Self::Decimal(digits, scale), Kind::Decimal(_, _, wanted)) if loses_digits(digits, scale, *wanted) => {
+                let (name, kind) = (column.field.name(), sql_type(&column.field));
+                return flaw(Code::FieldRange, format!("field '{name}' has more decimal places than {kind} can hold"));
             }
             (Self::Bool(value), _) => text = value.to_string(),
             (Self::Int(value), _) => text = value.to_string(),
@@ -110,6 +114,11 @@ impl<'a> Datum<'a> {
     }
 }
 
+fn loses_digits(digits: i128, scale: i8, wanted: i8) -> bool {
+    let dropped = u32::try_from(i32::from(scale) - i32::from(wanted)).unwrap_or(0);
+    10_i128.checked_pow(dropped).map_or(digits, |divisor| digits % divisor) != 0
+}
+
 /// The fewest bytes that hold `digits` in two's complement.
 pub fn decimal_bytes(digits: i128) -> usize {
     (129 - (digits ^ (digits >> 127)).leading_zeros() as usize).div_ceil(8)
@@ -119,7 +128,11 @@ pub fn decimal_bytes(digits: i128) -> usize {
 pub fn mismatch<T>(column: &Column, found: &str) -> Decode<T> {
     flaw(
         Code::FieldType,
-        format!("field '{}' is {found} in the record's schema, and its column {}", column.field.name(), sql_type(&column.field)),
+        format!(
+            "field '{}' is {found} in the record's schema, but the column is {}",
+            column.field.name(),
+            sql_type(&column.field)
+        ),
     )
 }
 

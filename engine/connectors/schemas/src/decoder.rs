@@ -12,8 +12,9 @@ use tiderace_connect::format::columns::{Decode, FieldSet, flaw};
 use tiderace_connect::format::records::{Decoders, RecordDecoder, RecordTable};
 
 use crate::datum::settle;
+use crate::framing::Framing;
 use crate::options::FormatOptions;
-use crate::registry::{Language, Registered, Registry, RequestStatus, SCHEMAS_MAX, SchemaCache, Subject};
+use crate::registry::{Language, Registered, Registry, RequestStatus, SCHEMAS_MAX, SchemaCache, SchemaId, Subject};
 
 /// Reads records of one schema.
 pub trait RowReader: Send {
@@ -23,17 +24,6 @@ pub trait RowReader: Send {
 
 /// A reader, or why the schema can't be used.
 pub type Compiled = Result<Box<dyn RowReader>, String>;
-
-/// The id of a record's schema, and what follows it.
-pub fn unframe(record: &[u8]) -> Decode<(u32, &[u8])> {
-    match record {
-        [0, a, b, c, d, rest @ ..] => Ok((u32::from_be_bytes([*a, *b, *c, *d]), rest)),
-        _ => flaw(
-            Code::BadRecord,
-            "the record doesn't begin with a zero and the id of a schema: it wasn't written with a schema registry",
-        ),
-    }
-}
 
 /// The state of a batch, apart from its columns.
 #[derive(Clone, Default)]
@@ -56,7 +46,10 @@ impl Tally {
         if record.len() <= self.record_bytes_max {
             return Ok(());
         }
-        flaw(Code::RecordTooLong, format!("the record has {} bytes; at most {} are allowed", record.len(), self.record_bytes_max))
+        flaw(
+            Code::RecordTooLong,
+            format!("the record has {} bytes, but 'max-record-size' is {}", record.len(), self.record_bytes_max),
+        )
     }
 
     /// Ends a record.
@@ -102,7 +95,7 @@ pub fn framed(
     compile: impl Fn(&Registered) -> Compiled + Send + Sync + 'static,
 ) -> Result<Decoders> {
     options.pass_over(Subject::OPTIONS);
-    let cache = Arc::new(SchemaCache::new(Registry::read(options)?));
+    let cache = Arc::new(SchemaCache::new(Registry::read(options)?, Subject::of_source(table, options)));
     let compile: Compile = Arc::new(move |schema| schema.must_be(language).and_then(|()| compile(schema)));
     decoders(table, options, move || Ok(Readers::ById { cache: cache.clone(), compile: compile.clone(), known: BTreeMap::new() }))
 }
@@ -114,20 +107,28 @@ fn decoders(
 ) -> Result<Decoders> {
     let (schema, tally) = (table.schema.clone(), Tally::new(options)?);
     FieldSet::new(&schema)?;
-    Ok(Arc::new(move || Ok(Box::new(Decoder { readers: readers()?, fields: FieldSet::new(&schema)?, tally: tally.clone() }))))
+    Ok(Arc::new(move || {
+        Ok(Box::new(Decoder {
+            readers: readers()?,
+            fields: FieldSet::new(&schema)?,
+            tally: tally.clone(),
+            framing: Framing::default(),
+        }))
+    }))
 }
 
 type Compile = Arc<dyn Fn(&Registered) -> Compiled + Send + Sync>;
 
 enum Readers {
     One(Box<dyn RowReader>),
-    ById { cache: Arc<SchemaCache>, compile: Compile, known: BTreeMap<u32, Compiled> },
+    ById { cache: Arc<SchemaCache>, compile: Compile, known: BTreeMap<SchemaId, Compiled> },
 }
 
 struct Decoder {
     readers: Readers,
     fields: FieldSet,
     tally: Tally,
+    framing: Framing,
 }
 
 impl Decoder {
@@ -136,14 +137,14 @@ impl Decoder {
         let (reader, rest) = match &mut self.readers {
             Readers::One(reader) => (reader, record),
             Readers::ById { known, .. } => {
-                let (id, rest) = unframe(record)?;
+                let (id, rest) = self.framing.split(record)?;
                 match known.get_mut(&id) {
                     Some(Ok(reader)) => (reader, rest),
                     Some(Err(why)) => {
-                        return flaw(Code::UnusableSchema, format!("the record's schema {id} can't be used: {why}"));
+                        return flaw(Code::UnusableSchema, format!("cannot use the record's schema {id}: {why}"));
                     }
                     None => {
-                        return flaw(Code::UnusableSchema, format!("the registry has no schema {id}, which the record names"));
+                        return flaw(Code::UnusableSchema, format!("the record's schema {id} was not found in the registry"));
                     }
                 }
             }
@@ -153,15 +154,23 @@ impl Decoder {
 }
 
 impl RecordDecoder for Decoder {
+    fn reads_schema_header(&self) -> bool {
+        matches!(self.readers, Readers::ById { .. })
+    }
+
+    fn set_schema_header(&mut self, header: Option<&[u8]>) {
+        self.framing.set_header(header);
+    }
+
     fn waits_for(&mut self, record: &[u8]) -> Result<Option<String>> {
         if let Readers::ById { cache, compile, known } = &mut self.readers
-            && let Ok((id, _)) = unframe(record)
+            && let Ok((id, _)) = self.framing.split(record)
             && !known.contains_key(&id)
         {
             match cache.get(id)? {
-                RequestStatus::Waits(registry) => return Ok(Some(format!("schema {id} from {registry}"))),
-                RequestStatus::Has(None) => {}
-                RequestStatus::Has(Some(schema)) => {
+                RequestStatus::Pending(registry) => return Ok(Some(format!("schema {id} from {registry}"))),
+                RequestStatus::Ready(None) => {}
+                RequestStatus::Ready(Some(schema)) => {
                     if known.len() == SCHEMAS_MAX {
                         known.pop_first();
                     }

@@ -1,6 +1,6 @@
 //! Logic shared by all encoders: agree on a schema with the registry, and prefix records with its id.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arrow::array::RecordBatch;
 use tiderace_base::error::{Code, Diagnostic, Result};
@@ -40,12 +40,12 @@ impl Unwritable {
 
 impl From<Unwritable> for Diagnostic {
     fn from(Unwritable { path, why }: Unwritable) -> Self {
-        Self::new(Code::NotOfSchema, format!("a value of '{}' can't be written: {why}", path.join(".")))
+        Self::new(Code::NotOfSchema, format!("cannot write column '{}': {why}", path.join(".")))
     }
 }
 
 pub fn unfit(why: String) -> Diagnostic {
-    Diagnostic::new(Code::UnsupportedSchema, format!("the table doesn't fit the schema: {why}"))
+    Diagnostic::new(Code::UnsupportedSchema, format!("the table does not match the schema: {why}"))
 }
 
 struct Bare(Arc<dyn RowWriter>);
@@ -65,6 +65,7 @@ type Agreed = (u32, Arc<dyn RowWriter>);
 struct Framed {
     /// Shared by all cores, so that they write the same schema.
     request: Arc<Mutex<Request<Agreed>>>,
+    earlier: Arc<OnceLock<u32>>,
     agreed: Option<Agreed>,
 }
 
@@ -74,24 +75,37 @@ pub fn framed(
     propose: impl Fn() -> Result<Proposal> + Send + Sync + 'static,
     fit: impl Fn(&Registered) -> Fitted + Send + Sync + 'static,
 ) -> Encoders {
-    let request = Arc::new(Mutex::new(Request::new(registry, move |client| subject.agree(client, &propose()?, &fit))));
-    Arc::new(move || Ok(Box::new(Framed { request: request.clone(), agreed: None })))
+    let earlier = Arc::new(OnceLock::new());
+    let preferred = earlier.clone();
+    let request = Request::new(registry, move |client| subject.agree(client, &propose()?, preferred.get().copied(), &fit));
+    let request = Arc::new(Mutex::new(request));
+    Arc::new(move || Ok(Box::new(Framed { request: request.clone(), earlier: earlier.clone(), agreed: None })))
 }
 
 impl RecordEncoder for Framed {
+    fn prefer_schema(&mut self, id: u32) {
+        self.earlier.get_or_init(|| id);
+    }
+
+    fn schema_id(&self) -> Option<u32> {
+        self.agreed.as_ref().map(|(id, _)| *id)
+    }
+
     fn waits_for(&mut self) -> Result<Option<String>> {
         if self.agreed.is_none() {
             match self.request.lock().unwrap_or_else(PoisonError::into_inner).poll()? {
-                RequestStatus::Waits(registry) => return Ok(Some(registry)),
-                RequestStatus::Has(agreed) => self.agreed = Some(agreed),
+                RequestStatus::Pending(registry) => return Ok(Some(registry)),
+                RequestStatus::Ready(agreed) => self.agreed = Some(agreed),
             }
         }
         Ok(None)
     }
 
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
-        let (id, writer) =
-            self.agreed.as_ref().ok_or_else(|| Diagnostic::new(Code::Internal, "rows came before their schema"))?;
+        let (id, writer) = self
+            .agreed
+            .as_ref()
+            .ok_or_else(|| Diagnostic::new(Code::Internal, "rows were encoded before their schema was resolved"))?;
         let [a, b, c, d] = id.to_be_bytes();
         writer.write(&[0, a, b, c, d], rows, kinds, out)
     }

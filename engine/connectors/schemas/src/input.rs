@@ -16,7 +16,7 @@ pub struct Input<'a> {
 
 #[cold]
 pub fn damaged<T>(why: &str) -> Decode<T> {
-    flaw(Code::BadRecord, format!("the record doesn't follow its schema: {why}"))
+    flaw(Code::BadRecord, format!("the record does not match its schema: {why}"))
 }
 
 impl<'a> Input<'a> {
@@ -25,21 +25,21 @@ impl<'a> Input<'a> {
     }
 
     pub fn count_value(&mut self) -> Decode<()> {
-        let Some(left) = self.values_left.checked_sub(1) else { return damaged("it has far more values than bytes") };
+        let Some(left) = self.values_left.checked_sub(1) else { return damaged("too many values for its size") };
         self.values_left = left;
         Ok(())
     }
 
     #[inline]
     pub fn take(&mut self, length: u64) -> Decode<&'a [u8]> {
-        let Some((first, rest)) = self.rest.split_at_checked(length as usize) else { return damaged("it ends too early") };
+        let Some((first, rest)) = self.rest.split_at_checked(length as usize) else { return damaged("unexpected end of data") };
         self.rest = rest;
         Ok(first)
     }
 
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Decode<[u8; N]> {
-        let Some((first, rest)) = self.rest.split_first_chunk() else { return damaged("it ends too early") };
+        let Some((first, rest)) = self.rest.split_first_chunk() else { return damaged("unexpected end of data") };
         self.rest = rest;
         Ok(*first)
     }
@@ -54,7 +54,7 @@ impl<'a> Input<'a> {
                 return Ok(number);
             }
         }
-        damaged("a number has no end")
+        damaged("unterminated varint")
     }
 
     #[inline]
@@ -63,7 +63,7 @@ impl<'a> Input<'a> {
     }
 
     pub fn end(&self) -> Decode<()> {
-        if self.rest.is_empty() { Ok(()) } else { damaged("bytes are left at its end") }
+        if self.rest.is_empty() { Ok(()) } else { damaged("trailing bytes after the last field") }
     }
 }
 

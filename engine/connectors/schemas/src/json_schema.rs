@@ -12,8 +12,9 @@ use tiderace_connect::format::records::{Decoders, Encoders, RecordDecoder, Recor
 use tiderace_connect::format::scalar::TimestampStandard;
 use tiderace_connect::format::{Decoded, FormatSpec, JsonOptions, RecordReader, RecordWriter};
 
-use crate::decoder::{Tally, unframe};
+use crate::decoder::Tally;
 use crate::encoder::{self, Fitted, RowWriter, unfit};
+use crate::framing::Framing;
 use crate::options::FormatOptions;
 use crate::registry::{Language, Proposal, Registered, Registry, Subject};
 use crate::view::entry;
@@ -26,7 +27,7 @@ const DETOURS_MAX: usize = 10_000;
 pub static FORMAT: RecordFormat = RecordFormat {
     spec: FormatSpec {
         name: NAME,
-        doc: "JSON whose records name their schema in a registry.",
+        doc: "JSON with the id of a schema in a schema registry.",
         options: with_registry!("json-schema", option("json-schema.schema", Text, "", "The schema that a sink writes.")),
         is_append_only: true,
     },
@@ -45,25 +46,36 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     let (schema, declared, tally) = (table.schema.clone(), table.declared.clone(), Tally::new(options)?);
     let reader = move || RecordReader::new(&schema, &declared, JsonOptions::default());
     reader()?;
-    Ok(Arc::new(move || Ok(Box::new(Decoder { reader: reader()?, tally: tally.clone() }))))
+    Ok(Arc::new(move || Ok(Box::new(Decoder { reader: reader()?, tally: tally.clone(), framing: Framing::default() }))))
 }
 
 struct Decoder {
     reader: RecordReader,
     tally: Tally,
+    framing: Framing,
 }
 
 impl Decoder {
     fn read(&mut self, record: &[u8]) -> Decode<()> {
         self.tally.check_size(record)?;
-        self.reader
-            .record(std::str::from_utf8(unframe(record)?.1).or_else(|_| flaw(Code::BadUtf8, "the record is not UTF-8"))?)?;
+        self.reader.record(
+            std::str::from_utf8(self.framing.split(record)?.1)
+                .or_else(|_| flaw(Code::BadUtf8, "the record is not valid UTF-8"))?,
+        )?;
         self.tally.weights.push(1);
         Ok(())
     }
 }
 
 impl RecordDecoder for Decoder {
+    fn reads_schema_header(&self) -> bool {
+        true
+    }
+
+    fn set_schema_header(&mut self, header: Option<&[u8]>) {
+        self.framing.set_header(header);
+    }
+
     fn push(&mut self, ordinal: u64, record: &[u8]) {
         let answer = self.read(record);
         self.tally.note(self.reader.fields(), ordinal, record, answer);
@@ -82,7 +94,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     let row = Field::new_struct("the row", table.schema.fields().clone(), false);
     let given = options.text("schema");
     let own = match given {
-        Some(text) => serde_json::from_str(text).map_err(|e| options.invalid("schema", format!("is no JSON: {e}")))?,
+        Some(text) => serde_json::from_str(text).map_err(|e| options.invalid("schema", format!("is not valid JSON: {e}")))?,
         None => {
             let mut own = derive(&row);
             own["$schema"] = "http://json-schema.org/draft-07/schema#".into();
@@ -90,7 +102,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
         }
     };
     let fit = move |schema: &Registered| -> Fitted {
-        let root: Value = serde_json::from_str(&schema.text).map_err(|e| format!("it is no JSON: {e}"))?;
+        let root: Value = serde_json::from_str(&schema.text).map_err(|e| format!("invalid JSON: {e}"))?;
         Fit { root: &root, detours: 0 }.check(&root, &row, 0).map(|()| writer.clone())
     };
     let text = given.map_or_else(|| own.to_string(), str::to_owned);
@@ -154,15 +166,19 @@ struct Fit<'a> {
 impl Fit<'_> {
     fn check(&mut self, schema: &Value, column: &Field, depth: usize) -> Result<(), String> {
         let kind = json_type(column.data_type());
-        let unfit = || format!("it doesn't take '{}' as {kind}", column.name());
+        let unfit = || format!("the schema does not allow '{}' to be of type {kind}", column.name());
         let (root, alternatives) = (self.root, schema["oneOf"].as_array().or(schema["anyOf"].as_array()));
         self.detours += alternatives.map_or(0, Vec::len);
         if depth > crate::input::DEPTH_MAX || self.detours > DETOURS_MAX {
-            return Err("it is nested too deeply".into());
+            return Err("the schema is nested too deeply".into());
         }
         if let Some(reference) = schema["$ref"].as_str() {
             let found = reference.strip_prefix('#').and_then(|path| root.pointer(path));
-            return self.check(found.ok_or_else(|| format!("its reference '{reference}' isn't followed"))?, column, depth + 1);
+            return self.check(
+                found.ok_or_else(|| format!("cannot resolve reference '{reference}'; only local references are supported"))?,
+                column,
+                depth + 1,
+            );
         }
         if let Some(alternatives) = alternatives {
             return alternatives.iter().find_map(|schema| self.check(schema, column, depth + 1).ok()).ok_or_else(unfit);
@@ -178,7 +194,7 @@ impl Fit<'_> {
             (DataType::Struct(fields), _) => {
                 let mut required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
                 if let Some(name) = required.find(|name| fields.find(name).is_none_or(|(_, field)| field.is_nullable())) {
-                    return Err(format!("it requires '{name}', which is no column with NOT NULL"));
+                    return Err(format!("the schema requires '{name}', which is not a NOT NULL column"));
                 }
                 let property = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
                 fields.iter().try_for_each(|field| self.check(property(field.name()), field, depth + 1))

@@ -10,6 +10,7 @@ mod avro;
 mod datum;
 mod decoder;
 mod encoder;
+mod framing;
 mod input;
 mod json_schema;
 mod protobuf;

@@ -15,18 +15,18 @@ macro_rules! with_registry {
         use tiderace_connect::connect::OptionType::{Bool, Choice, Text};
         use $crate::options::{STRATEGIES, option};
         &[
-            option(concat!($format, ".url"), Text, "", "The schema registry; several with commas between them are tried in turn."),
-            option(concat!($format, ".subject"), Text, "", "The subject of a sink; by its strategy when left out."),
-            option(concat!($format, ".subject-name-strategy"), Choice(STRATEGIES), "topic", "`<topic>-value` or `-key`, `<record>`, or `<topic>-<record>`."),
-            option(concat!($format, ".auto.register.schemas"), Bool, "true", "Whether a sink may add a schema to its subject."),
-            option(concat!($format, ".basic-auth.credentials-source"), Choice(&["USER_INFO", "URL"]), "USER_INFO", "Where user and password stand."),
-            option(concat!($format, ".basic-auth.user-info"), Text, "", "`user:password`."),
+            option(concat!($format, ".url"), Text, "", "The URL of the schema registry. Several URLs, separated by commas, are tried in order."),
+            option(concat!($format, ".subject"), Text, "", "The subject; by default derived by `subject-name-strategy`. For a source, `:.CONTEXT:NAME` selects the context of schema ids."),
+            option(concat!($format, ".subject-name-strategy"), Choice(STRATEGIES), "topic", "How a sink names its subject: `<topic>-value` or `-key`, `<record>`, or `<topic>-<record>`."),
+            option(concat!($format, ".auto.register.schemas"), Bool, "true", "Whether a sink may register a new schema."),
+            option(concat!($format, ".basic-auth.credentials-source"), Choice(&["USER_INFO", "URL"]), "USER_INFO", "Where the user name and password come from."),
+            option(concat!($format, ".basic-auth.user-info"), Text, "", "Credentials for basic authentication, as `user:password`."),
             option(concat!($format, ".bearer-auth.credentials-source"), Choice(&["STATIC_TOKEN"]), "STATIC_TOKEN", "Where the token comes from."),
-            option(concat!($format, ".bearer-auth.token"), Text, "", "The token."),
-            option(concat!($format, ".ssl.truststore.location"), Text, "", "The trusted certificates, PEM or its file; the system's when left out."),
-            option(concat!($format, ".ssl.keystore.location"), Text, "", "The client's certificate and key, PEM or its file."),
-            option(concat!($format, ".ssl.*.password"), Text, "", "Refused: stores are PEM, without a password."),
-            option(concat!($format, ".schema-registry.*"), Text, "", "The older names of `url`, `subject` and `schema`."),
+            option(concat!($format, ".bearer-auth.token"), Text, "", "The bearer token."),
+            option(concat!($format, ".ssl.truststore.location"), Text, "", "Trusted certificates, as PEM text or the path of a PEM file. Defaults to the system's."),
+            option(concat!($format, ".ssl.keystore.location"), Text, "", "The client certificate and key, as PEM text or the path of a PEM file."),
+            option(concat!($format, ".ssl.*.password"), Text, "", "Not supported: stores must be unencrypted PEM."),
+            option(concat!($format, ".schema-registry.*"), Text, "", "Older names for `url`, `subject` and `schema`."),
             $($own,)*
         ]
     }};
@@ -85,7 +85,7 @@ impl<'a> FormatOptions<'a> {
     pub fn record_bytes_max(self) -> Result<usize> {
         match self.all.bytes("max-record-size")?.unwrap_or(1 << 20) {
             bytes @ 16..=0x1000_0000 => Ok(bytes as usize),
-            _ => Err(self.all.invalid("max-record-size", "must lie between 16 B and 256 MiB")),
+            _ => Err(self.all.invalid("max-record-size", "must be between 16 B and 256 MiB")),
         }
     }
 }

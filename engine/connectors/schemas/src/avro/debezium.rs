@@ -33,7 +33,7 @@ pub fn envelope(columns: &Fields) -> Fields {
 }
 
 /// A field with its bytes.
-type Cut<'a> = (&'a Member, &'a [u8]);
+type RawField<'a> = (&'a Member, &'a [u8]);
 
 /// Resolves a union to the value's actual type and bytes.
 fn unwrapped<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<(&'a Type, Input<'a>)> {
@@ -43,25 +43,25 @@ fn unwrapped<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<(&'a T
 }
 
 /// The fields of a record; empty for other types.
-fn cut<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<SmallVec<[Cut<'a>; 16]>> {
-    let mut cuts = SmallVec::new();
+fn split_fields<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<SmallVec<[RawField<'a>; 16]>> {
+    let mut raw_fields = SmallVec::new();
     if let (Type::Record { fields, .. }, mut input) = unwrapped(types, id, bytes)? {
         for field in fields {
             let start = input.rest;
             skip(types, field.kind, &mut input, 0)?;
-            cuts.push((field, &start[..start.len() - input.rest.len()]));
+            raw_fields.push((field, &start[..start.len() - input.rest.len()]));
         }
         input.end()?;
     }
-    Ok(cuts)
+    Ok(raw_fields)
 }
 
-fn named<'a>(cuts: &[Cut<'a>], name: &str) -> Option<Cut<'a>> {
-    cuts.iter().find(|(field, _)| field.name == name).copied()
+fn named<'a>(raw_fields: &[RawField<'a>], name: &str) -> Option<RawField<'a>> {
+    raw_fields.iter().find(|(field, _)| field.name == name).copied()
 }
 
 /// `None` for nested values.
-fn datum<'a>(types: &'a Types, (field, bytes): Cut<'a>) -> Option<Datum<'a>> {
+fn datum<'a>(types: &'a Types, (field, bytes): RawField<'a>) -> Option<Datum<'a>> {
     match unwrapped(types, field.kind, bytes).ok()? {
         (Type::Plain(kind), mut input) => plain(kind, &mut input).ok(),
         (Type::Null, _) => Some(Datum::Null),
@@ -96,7 +96,7 @@ impl ChangeReader {
             let of = |id: TypeId| types.members(id).iter().find(|field| field.name == name).map(|field| field.kind);
             let writer = of(envelope).filter(|id| !types.members(*id).is_empty());
             let writer = writer.ok_or_else(|| {
-                format!("it has no record '{name}', so it is no envelope of Debezium; rows are read by 'avro-confluent'")
+                format!("not a Debezium envelope: it has no record '{name}'; use the format 'avro-confluent' for plain rows")
             })?;
             Root::new(&types, writer, reader.and_then(of), columns)
         };
@@ -106,35 +106,35 @@ impl ChangeReader {
 
     /// Whether a deletion shows that old rows are complete. PostgreSQL logs only the key by default, and Debezium fills the rest
     /// with null, 0 and the empty string.
-    fn check_deleted(&self, before: Cut<'_>, source: Option<Cut<'_>>) -> Decode<bool> {
+    fn check_deleted(&self, before: RawField<'_>, source: Option<RawField<'_>>) -> Decode<bool> {
         let (types, Columns { built, declared }) = (&self.types, &self.columns);
-        let source = source.map(|(field, bytes)| cut(types, field.kind, bytes)).transpose()?.unwrap_or_default();
+        let source = source.map(|(field, bytes)| split_fields(types, field.kind, bytes)).transpose()?.unwrap_or_default();
         if !matches!(named(&source, "connector").and_then(|name| datum(types, name)), Some(Datum::Text("postgresql"))) {
             return Ok(true);
         }
-        let mut beside_key = cut(types, before.0.kind, before.1)?;
+        let mut beside_key = split_fields(types, before.0.kind, before.1)?;
         beside_key.retain(|(field, _)| column(declared, field).is_none_or(Field::is_nullable));
-        let is_filler = |cut: &Cut<'_>| match datum(types, *cut) {
+        let is_filler = |raw: &RawField<'_>| match datum(types, *raw) {
             Some(Datum::Null | Datum::Decimal(0, _)) => true,
             Some(Datum::Text(text)) if matches!(text, "{}" | "00:00:00Z") || text.starts_with("1970-01-01T00:00:00") => true,
             Some(Datum::Text(text)) if text.bytes().all(|byte| matches!(byte, b'0' | b'.')) => true,
             _ => {
-                cut.1.iter().all(|byte| *byte == 0)
-                    || super::write::default_bytes(types, cut.0).is_ok_and(|default| default == cut.1)
+                raw.1.iter().all(|byte| *byte == 0)
+                    || super::write::default_bytes(types, raw.0).is_ok_and(|default| default == raw.1)
             }
         };
         // Without a declared key, a single value is assumed to be the key.
         let has_no_key = declared.iter().all(|column| column.is_nullable());
-        if beside_key.iter().filter(|cut| !is_filler(cut)).count() > usize::from(has_no_key) {
+        if beside_key.iter().filter(|raw| !is_filler(raw)).count() > usize::from(has_no_key) {
             return Ok(true);
         }
-        let Some((field, _)) = beside_key.iter().find(|cut| is_filler(cut) && column(built, cut.0).is_some()) else {
+        let Some((field, _)) = beside_key.iter().find(|raw| is_filler(raw) && column(built, raw.0).is_some()) else {
             return Ok(false);
         };
         flaw(
             Code::PartialRow,
             format!(
-                "'before' seems to have only the key, and the old row can't be retracted without '{}': {WHOLE_ROWS}; if it is set, say so by \
+                "'before' seems to contain only the key, and the old row cannot be retracted without '{}': {WHOLE_ROWS}; if that is already done, set \
                  'debezium-avro-confluent.whole-old-rows' = 'true'",
                 field.name
             ),
@@ -142,13 +142,13 @@ impl ChangeReader {
     }
 
     /// The new row of an update, with the values that weren't sent taken from the old one.
-    fn completed<'a>(&self, before: Cut<'_>, after: Cut<'a>) -> Decode<Cow<'a, [u8]>> {
+    fn completed<'a>(&self, before: RawField<'_>, after: RawField<'a>) -> Decode<Cow<'a, [u8]>> {
         let is_unsent = |bytes: &[u8]| self.unsent.find(bytes).is_some();
         if !is_unsent(after.1) {
             return Ok(Cow::Borrowed(after.1));
         }
-        let (old, new) = (cut(&self.types, before.0.kind, before.1)?, cut(&self.types, after.0.kind, after.1)?);
-        let mut row = after.1[..after.1.len() - new.iter().map(|cut| cut.1.len()).sum::<usize>()].to_vec();
+        let (old, new) = (split_fields(&self.types, before.0.kind, before.1)?, split_fields(&self.types, after.0.kind, after.1)?);
+        let mut row = after.1[..after.1.len() - new.iter().map(|raw| raw.1.len()).sum::<usize>()].to_vec();
         for (field, bytes) in new {
             let is_needed = is_unsent(bytes) && column(&self.columns.built, field).is_some();
             match named(&old, &field.name) {
@@ -158,7 +158,7 @@ impl ChangeReader {
                 _ => {
                     return flaw(
                         Code::PartialRow,
-                        format!("field '{}' was not sent, as the update didn't change it: {WHOLE_ROWS}", field.name),
+                        format!("field '{}' is missing because the update did not change it: {WHOLE_ROWS}", field.name),
                     );
                 }
             }
@@ -170,13 +170,13 @@ impl ChangeReader {
 impl RowReader for ChangeReader {
     fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()> {
         let types = &self.types;
-        let parts = cut(types, self.envelope, record)?;
+        let parts = split_fields(types, self.envelope, record)?;
         let Some(Datum::Text(op)) = named(&parts, "op").and_then(|op| datum(types, op)) else {
             return flaw(Code::BadRecord, "the envelope has no 'op'");
         };
         let image = |name: &str| match named(&parts, name).filter(|image| datum(types, *image).is_none()) {
             Some(image) => Ok(image),
-            None => flaw(Code::PartialRow, format!("an envelope of op \"{op}\" needs '{name}', which is null: {WHOLE_ROWS}")),
+            None => flaw(Code::PartialRow, format!("'{name}' is null in an event with op \"{op}\": {WHOLE_ROWS}")),
         };
         let mut add = |root: &Root, bytes: &[u8], weight: i64| {
             root.read(types, &mut Input::new(bytes), fields).map(|()| weights.push(weight))
@@ -195,10 +195,8 @@ impl RowReader for ChangeReader {
                 self.are_whole = self.are_whole || self.check_deleted(before, named(&parts, "source"))?;
                 add(&self.before, before.1, -1)
             }
-            "t" => flaw(Code::PartialRow, "the table was truncated, and the record doesn't say which rows it had"),
-            _ => {
-                flaw(Code::BadRecord, format!("the envelope has the op {}, not c, r, u or d", value(format_args!("'{op:.20}'"))))
-            }
+            "t" => flaw(Code::PartialRow, "cannot apply a truncate event: it does not list the deleted rows"),
+            _ => flaw(Code::BadRecord, format!("unknown op {}; expected c, r, u or d", value(format_args!("'{op:.20}'")))),
         }
     }
 }

@@ -14,6 +14,20 @@ pub struct Mapping {
     pub is_legacy: bool,
 }
 
+/// The first column or nested field whose name Avro doesn't allow.
+pub fn invalid_name(kind: &DataType) -> Option<&str> {
+    let is_valid = |name: &str| {
+        name.starts_with(|c: char| c.is_alphabetic() || c == '_') && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+    };
+    match kind {
+        DataType::Struct(fields) => fields
+            .iter()
+            .find_map(|field| if is_valid(field.name()) { invalid_name(field.data_type()) } else { Some(field.name().as_str()) }),
+        DataType::List(item) => invalid_name(item.data_type()),
+        _ => entry(kind).and_then(|(_, value)| invalid_name(value.data_type())),
+    }
+}
+
 impl Mapping {
     pub fn schema(self, columns: &Fields) -> Result<String, String> {
         let mut record = self.record("record", columns, &mut Vec::new())?;
@@ -63,7 +77,9 @@ impl Mapping {
                 Some((key, value)) if key.data_type().is_string() => {
                     json!({ "type": "map", "values": self.kind(name, value, taken)? })
                 }
-                _ => return Err(format!("Avro has no type for {} of '{}'", sql_type(column), column.name())),
+                _ => {
+                    return Err(format!("column '{}' has type {}, which Avro cannot represent", column.name(), sql_type(column)));
+                }
             },
         };
         Ok(if column.is_nullable() { json!(["null", kind]) } else { kind })

@@ -8,7 +8,7 @@ mod write;
 
 use std::sync::Arc;
 
-use arrow::datatypes::Fields;
+use arrow::datatypes::{DataType, Fields};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::OptionType;
 use tiderace_connect::format::FormatSpec;
@@ -29,10 +29,10 @@ const SCHEMA_DOC: &str = "The schema that a sink writes, and whose defaults and 
 pub static BARE: RecordFormat = RecordFormat {
     spec: FormatSpec {
         name: "avro",
-        doc: "Avro without a header: all records have one schema, which can't evolve.",
+        doc: "Plain Avro without a schema id. All records have the same schema, which cannot evolve.",
         options: &[
-            option("avro.schema", OptionType::Text, "", "The records' schema; made from the table when left out."),
-            option("avro.encoding", OptionType::Choice(&["binary"]), "binary", "Avro's JSON encoding is not read."),
+            option("avro.schema", OptionType::Text, "", "The schema of the records. By default it is derived from the table."),
+            option("avro.encoding", OptionType::Choice(&["binary"]), "binary", "Only the binary encoding is supported."),
             option(
                 "avro.timestamp_mapping.legacy",
                 OptionType::Bool,
@@ -46,10 +46,10 @@ pub static BARE: RecordFormat = RecordFormat {
     metadata: &[],
     decoders: |table| {
         let (schema, columns) = (bare_schema(table)?, columns(table));
-        decoder::bare(table, options(table, &BARE), move || reader(&schema, None, &columns, Shape::Rows).map_err(unfit))
+        decoder::bare(table, options(table, &BARE), move || reader(&schema, None, &columns, Shape::Bare).map_err(unfit))
     },
     encoders: |table| {
-        let writer = writer(&bare_schema(table)?, table.schema.fields(), false).map_err(unfit)?;
+        let writer = writer(&bare_schema(table)?, table.schema.fields(), Shape::Bare).map_err(unfit)?;
         Ok(encoder::bare(move || Ok(writer.clone())))
     },
 };
@@ -57,7 +57,7 @@ pub static BARE: RecordFormat = RecordFormat {
 pub static CONFLUENT: RecordFormat = RecordFormat {
     spec: FormatSpec {
         name: "avro-confluent",
-        doc: "Avro whose records name their schema in a registry.",
+        doc: "Avro with the id of a schema in a schema registry.",
         options: with_registry!("avro-confluent", option("avro-confluent.schema", Text, "", SCHEMA_DOC)),
         is_append_only: true,
     },
@@ -70,7 +70,7 @@ pub static CONFLUENT: RecordFormat = RecordFormat {
 pub static DEBEZIUM: RecordFormat = RecordFormat {
     spec: FormatSpec {
         name: "debezium-avro-confluent",
-        doc: "Debezium's changes as `avro-confluent`.",
+        doc: "Debezium change events, encoded as `avro-confluent`.",
         options: with_registry!(
             "debezium-avro-confluent",
             option("debezium-avro-confluent.schema", Text, "", SCHEMA_DOC),
@@ -78,7 +78,7 @@ pub static DEBEZIUM: RecordFormat = RecordFormat {
                 "debezium-avro-confluent.whole-old-rows",
                 Bool,
                 "false",
-                "Whether a deleted row that has nothing but its key is believed."
+                "Treat the old row of a delete as complete, even if it seems to contain only the key."
             ),
         ),
         is_append_only: false,
@@ -94,8 +94,12 @@ pub static DEBEZIUM: RecordFormat = RecordFormat {
 
 #[derive(Clone, Copy)]
 enum Shape {
+    /// Rows without a registry.
+    Bare,
     Rows,
-    Changes { are_whole: bool },
+    Changes {
+        are_whole: bool,
+    },
 }
 
 fn options<'a>(table: &RecordTable<'a>, format: &RecordFormat) -> FormatOptions<'a> {
@@ -108,7 +112,7 @@ fn columns(table: &RecordTable<'_>) -> Columns {
 
 fn given(options: FormatOptions<'_>) -> Result<Option<Registered>> {
     let Some(schema) = options.text("schema").map(|text| Registered::alone(AVRO, text)) else { return Ok(None) };
-    Types::default().add(&schema).map_err(|why| options.invalid("schema", format!("is no schema of Avro: {why}")))?;
+    Types::default().add(&schema).map_err(|why| options.invalid("schema", format!("is not a valid Avro schema: {why}")))?;
     Ok(Some(schema))
 }
 
@@ -130,16 +134,24 @@ fn reader(written: &Registered, wanted: Option<&Registered>, columns: &Columns, 
     let mut types = Types::default();
     let (writer, reader) = (types.add(written)?, wanted.map(|wanted| types.add(wanted)).transpose()?);
     Ok(match shape {
-        Shape::Rows => Box::new(Rows { root: Root::new(&types, writer, reader, columns)?, types }),
+        Shape::Rows if types.is_bytes(writer) => Box::new(read::RawBytes {
+            rows: Rows { root: Root::new(&types, writer, reader, columns)?, types },
+            buffer: Vec::new(),
+        }),
+        Shape::Bare | Shape::Rows => Box::new(Rows { root: Root::new(&types, writer, reader, columns)?, types }),
         Shape::Changes { are_whole } => Box::new(ChangeReader::new(types, writer, reader, columns, are_whole)?),
     })
 }
 
-fn writer(schema: &Registered, columns: &Fields, has_changes: bool) -> Fitted {
+fn writer(schema: &Registered, columns: &Fields, shape: Shape) -> Fitted {
     let mut types = Types::default();
     let root = types.add(schema)?;
     let step = write::Step::root(&types, root, columns)?;
-    Ok(if has_changes { Arc::new(ChangeWriter(step)) } else { Arc::new(step) })
+    Ok(match shape {
+        Shape::Changes { .. } => Arc::new(ChangeWriter(step)),
+        Shape::Rows if types.is_bytes(root) => Arc::new(write::RawBytes),
+        Shape::Bare | Shape::Rows => Arc::new(step),
+    })
 }
 
 fn framed_decoders(table: &RecordTable<'_>, options: FormatOptions<'_>, shape: Shape) -> Result<Decoders> {
@@ -150,13 +162,18 @@ fn framed_decoders(table: &RecordTable<'_>, options: FormatOptions<'_>, shape: S
 fn framed_encoders(table: &RecordTable<'_>, options: FormatOptions<'_>, has_changes: bool) -> Result<Encoders> {
     options.pass_over(&["whole-old-rows"]);
     let columns = if has_changes { envelope(table.schema.fields()) } else { table.schema.fields().clone() };
+    let shape = if has_changes { Shape::Changes { are_whole: true } } else { Shape::Rows };
     let own = given_or_derived(options, &columns, true)?;
-    writer(&own, &columns, has_changes).map_err(unfit)?;
+    writer(&own, &columns, shape).map_err(unfit)?;
     let mut types = Types::default();
     let root = types.add(&own).map_err(unfit)?;
     let record = if let Type::Record { name, .. } = types.essence(root) { name.clone() } else { String::new() };
     let is_given = options.text("schema").is_some();
+    if let Some(name) = derive::invalid_name(&DataType::Struct(columns.clone())).filter(|_| !is_given) {
+        return Err(Diagnostic::new(Code::UnsupportedSchema, format!("'{name}' is not a valid Avro field name"))
+            .hint("rename the column: use only letters, digits and '_', and don't start with a digit"));
+    }
     let proposal = Proposal { language: AVRO, record, schema: Ok(own.text), is_given };
     let (registry, subject) = (Registry::read(options)?, Subject::read(table, options)?);
-    Ok(encoder::framed(registry, subject, move || Ok(proposal.clone()), move |schema| writer(schema, &columns, has_changes)))
+    Ok(encoder::framed(registry, subject, move || Ok(proposal.clone()), move |schema| writer(schema, &columns, shape)))
 }

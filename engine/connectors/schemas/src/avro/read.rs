@@ -8,7 +8,7 @@ use super::schema::{Meaning, Member, Plain, STEPS_MAX, Type, TypeId, Types, Unit
 use super::write::default_bytes;
 use crate::datum::{Datum, mismatch, position};
 use crate::decoder::RowReader;
-use crate::input::{DEPTH_MAX, Input, damaged};
+use crate::input::{DEPTH_MAX, Input, damaged, write_long};
 use crate::view::entry;
 
 /// How one value gets into its column.
@@ -71,7 +71,7 @@ impl Root {
 impl Compiler<'_> {
     fn count(&mut self, steps: usize) -> Result<(), String> {
         self.steps += steps;
-        if self.steps > STEPS_MAX { Err(format!("it unfolds to more than {STEPS_MAX} fields")) } else { Ok(()) }
+        if self.steps > STEPS_MAX { Err(format!("the schema expands to more than {STEPS_MAX} fields")) } else { Ok(()) }
     }
 
     fn root(&mut self, writer: TypeId, reader: Option<TypeId>, columns: &Columns) -> Result<Root, String> {
@@ -88,9 +88,7 @@ impl Compiler<'_> {
             (Type::Union(branches), _) => {
                 Root::Union(branches.iter().map(|id| self.root(*id, reader, columns)).collect::<Result<_, _>>()?)
             }
-            _ if columns.declared.len() != 1 => {
-                Root::Bad("the record is a single value, and the table has several columns for it")
-            }
+            _ if columns.declared.len() != 1 => Root::Bad("the record is a single value, but the table expects several columns"),
             // A bare value rather than a record, as is common for keys.
             (_, Some(only)) => Root::Parts(vec![Part::Read(0, self.step(writer, None, only)?)]),
             (_, None) => Root::Parts(vec![Part::Skip(writer)]),
@@ -120,7 +118,7 @@ impl Compiler<'_> {
                 (Some(found), _) if matches!(parts[found], Part::Skip(_)) => {
                     parts[found] = Part::Read(at, self.step(fields[found].kind, wanted.map(|wanted| wanted.kind), column)?);
                 }
-                (Some(found), _) => return Err(format!("its field '{}' matches two columns", fields[found].name)),
+                (Some(found), _) => return Err(format!("field '{}' matches two columns", fields[found].name)),
                 (None, Some(wanted)) if wanted.default.is_some() => {
                     parts.push(Part::Absent(at, self.step(wanted.kind, None, column)?, default_bytes(types, wanted)?));
                 }
@@ -141,6 +139,9 @@ impl Compiler<'_> {
             (Type::Null, _) => Step::Null,
             (Type::Union(branches), _) => {
                 Step::Union(branches.iter().map(|id| self.step(*id, reader, column)).collect::<Result<_, _>>()?)
+            }
+            (Type::Plain(Plain::Number { meaning: Meaning::LocalTimestamp(_), .. }), DataType::Timestamp(_, Some(_))) => {
+                Step::Mismatch("a timestamp without a time zone")
             }
             (Type::Plain(Plain::Number { is_long, meaning }), wanted) => {
                 // A bare number is read as in Flink; a numeric column takes any number unchanged.
@@ -175,7 +176,7 @@ impl Compiler<'_> {
 /// The branch of a union, or the symbol of an enum.
 #[inline]
 pub fn pick<'t, T>(among: &'t [T], input: &mut Input<'_>) -> Decode<&'t T> {
-    among.get(input.long()? as usize).map_or_else(|| damaged("a union or enum has no such member"), Ok)
+    among.get(input.long()? as usize).map_or_else(|| damaged("union or enum index out of range"), Ok)
 }
 
 #[inline]
@@ -217,7 +218,7 @@ pub fn plain<'a: 'd, 'd>(kind: &'d Plain, input: &mut Input<'a>) -> Decode<Datum
             (number, Meaning::None) => Datum::Int(number),
             (number, Meaning::Date) => Datum::Date(number),
             (number, Meaning::Time(unit)) => Datum::Time(micros(number, unit)),
-            (number, Meaning::Timestamp(unit)) => Datum::Timestamp(micros(number, unit)),
+            (number, Meaning::Timestamp(unit) | Meaning::LocalTimestamp(unit)) => Datum::Timestamp(micros(number, unit)),
         },
         Plain::Float => Datum::Float(f32::from_le_bytes(input.array()?)),
         Plain::Double => Datum::Double(f64::from_le_bytes(input.array()?)),
@@ -265,7 +266,7 @@ fn read(types: &Types, mut step: &Step, input: &mut Input<'_>, column: &mut Colu
             validity.append_non_null();
         }
         (Step::Mismatch(found), _) => return mismatch(column, found),
-        _ => return flaw(Code::Internal, "a step of Avro was compiled for another column"),
+        _ => return flaw(Code::Internal, "an Avro decoding step was compiled for a different column"),
     }
     Ok(())
 }
@@ -276,7 +277,7 @@ pub fn skip(types: &Types, id: TypeId, input: &mut Input<'_>, depth: usize) -> D
         Type::Plain(Plain::String | Plain::Bytes { size: None, .. }) => bytes(input).map(drop),
         Type::Plain(Plain::Bytes { size: Some(size), .. }) => input.take(*size).and_then(|_| input.count_value()),
         Type::Plain(kind) => plain(kind, input).map(drop),
-        _ if depth == DEPTH_MAX => damaged("its values are nested too deeply"),
+        _ if depth == DEPTH_MAX => damaged("values are nested too deeply"),
         Type::Union(branches) => skip(types, *pick(branches, input)?, input, depth + 1),
         Type::Array(item) => items(input, |input| skip(types, *item, input, depth + 1)),
         Type::Map(value) => items(input, |input| bytes(input).and_then(|_| skip(types, *value, input, depth + 1))),
@@ -299,5 +300,20 @@ impl RowReader for Rows {
         self.root.read(&self.types, &mut input, fields)?;
         weights.push(1);
         input.end()
+    }
+}
+
+/// For the schema `bytes` in a registry, whose records lack the length that Avro puts in front.
+pub struct RawBytes {
+    pub rows: Rows,
+    pub buffer: Vec<u8>,
+}
+
+impl RowReader for RawBytes {
+    fn read(&mut self, record: &[u8], fields: &mut FieldSet, weights: &mut Vec<i64>) -> Decode<()> {
+        self.buffer.clear();
+        write_long(record.len() as i64, &mut self.buffer);
+        self.buffer.extend_from_slice(record);
+        self.rows.read(&self.buffer, fields, weights)
     }
 }

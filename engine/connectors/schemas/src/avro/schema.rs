@@ -48,6 +48,8 @@ pub enum Meaning {
     Date,
     Time(Unit),
     Timestamp(Unit),
+    /// A wall-clock time in an unknown zone.
+    LocalTimestamp(Unit),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +86,7 @@ fn texts(list: &Value) -> impl Iterator<Item = String> {
 /// Recognises Avro's logical types and Debezium's equivalents.
 fn meaning(json: &Value) -> Meaning {
     let debezium = json["connect.name"].as_str().and_then(|name| name.strip_prefix("io.debezium.time."));
-    match json["logicalType"].as_str().or(debezium).unwrap_or_default().trim_start_matches("local-") {
+    match json["logicalType"].as_str().or(debezium).unwrap_or_default() {
         "date" | "Date" => Meaning::Date,
         "time-millis" | "Time" => Meaning::Time(Unit::Milli),
         "time-micros" | "MicroTime" => Meaning::Time(Unit::Micro),
@@ -92,6 +94,9 @@ fn meaning(json: &Value) -> Meaning {
         "timestamp-millis" | "Timestamp" => Meaning::Timestamp(Unit::Milli),
         "timestamp-micros" | "MicroTimestamp" => Meaning::Timestamp(Unit::Micro),
         "timestamp-nanos" | "NanoTimestamp" => Meaning::Timestamp(Unit::Nano),
+        "local-timestamp-millis" => Meaning::LocalTimestamp(Unit::Milli),
+        "local-timestamp-micros" => Meaning::LocalTimestamp(Unit::Micro),
+        "local-timestamp-nanos" => Meaning::LocalTimestamp(Unit::Nano),
         _ => Meaning::None,
     }
 }
@@ -102,7 +107,7 @@ impl Types {
         let (mut names, mut root) = (HashMap::new(), 0);
         for text in schema.references.iter().map(|(_, text)| text).chain([&schema.text]) {
             // serde_json bounds the depth, and so that of `parse`.
-            root = self.parse(&serde_json::from_str(text).map_err(|e| format!("it is no JSON: {e}"))?, "", &mut names)?;
+            root = self.parse(&serde_json::from_str(text).map_err(|e| format!("invalid JSON: {e}"))?, "", &mut names)?;
         }
         Ok(root)
     }
@@ -119,7 +124,7 @@ impl Types {
                 self.0.push(Type::Union(branches));
                 return Ok(self.0.len() - 1);
             }
-            _ => match json.get("type").ok_or("a type is missing")? {
+            _ => match json.get("type").ok_or("missing attribute 'type'")? {
                 Value::String(word) => word,
                 inner => return self.parse(inner, space, names),
             },
@@ -143,7 +148,7 @@ impl Types {
             "string" => Type::Plain(Plain::String),
             "bytes" => Type::Plain(Plain::Bytes { size: None, decimal }),
             "fixed" if is_complex => {
-                Type::Plain(Plain::Bytes { size: Some(json["size"].as_u64().ok_or("a fixed has no size")?), decimal })
+                Type::Plain(Plain::Bytes { size: Some(json["size"].as_u64().ok_or("a fixed type has no size")?), decimal })
             }
             "enum" if is_complex => Type::Plain(Plain::Enum(texts(&json["symbols"]).collect())),
             "array" if is_complex => Type::Array(self.parse(&json["items"], space, names)?),
@@ -166,10 +171,15 @@ impl Types {
                     .get(&full(space, other))
                     .or(names.get(other))
                     .copied()
-                    .ok_or_else(|| format!("there is no type '{other}'"));
+                    .ok_or_else(|| format!("unknown type '{other}'"));
             }
         };
         Ok(id)
+    }
+
+    /// Whether it is plain `bytes`. Confluent's serializers write a record of that type without its length.
+    pub fn is_bytes(&self, id: TypeId) -> bool {
+        matches!(self[id], Type::Plain(Plain::Bytes { size: None, decimal: None }))
     }
 
     /// The type itself, or the first branch of a union that isn't null.

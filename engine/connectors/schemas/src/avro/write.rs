@@ -14,7 +14,8 @@ use crate::encoder::{RowWriter, Unwritable};
 use crate::input::{DEPTH_MAX, write_long};
 use crate::view::{View, entry, specimen};
 
-const OUT_OF_RANGE: &str = "it is out of the range of its field";
+const OUT_OF_RANGE: &str = "the value is out of range for the field";
+const NOT_NULLABLE: &str = "the value is NULL, but the field is not nullable";
 /// The widest `fixed` that a decimal is written to.
 const DECIMAL_BYTES_MAX: u64 = 64;
 
@@ -47,15 +48,21 @@ impl Step {
 
     fn new(types: &Types, id: TypeId, column: &Field, steps: &mut usize) -> Result<Self, String> {
         *steps += 1;
-        let unfit = || Err(format!("its field for '{}' can't take every {}", column.name(), sql_type(column)));
+        let unfit = || Err(format!("field '{}' cannot hold every value of type {}", column.name(), sql_type(column)));
         match (&types[id], column.data_type(), specimen(column.data_type())) {
-            _ if *steps > STEPS_MAX => Err(format!("it unfolds to more than {STEPS_MAX} fields")),
+            _ if *steps > STEPS_MAX => Err(format!("the schema expands to more than {STEPS_MAX} fields")),
             (Type::Union(branches), ..) => {
                 let null = branches.iter().position(|id| matches!(types[*id], Type::Null));
-                let others = branches.iter().enumerate().filter(|(at, _)| Some(*at) != null);
-                others.fold(unfit(), |found, (at, id)| {
+                let mut others = Vec::from_iter(branches.iter().enumerate().filter(|(at, _)| Some(*at) != null));
+                // An integer is promoted only if no branch takes it as it is.
+                others
+                    .sort_by_key(|(_, id)| column.data_type().is_integer() && matches!(types[**id], Type::Plain(Plain::Double)));
+                others.into_iter().fold(unfit(), |found, (at, id)| {
                     found.or_else(|_| Self::new(types, *id, column, steps).map(|step| Self::Union(null, at, Box::new(step))))
                 })
+            }
+            (Type::Plain(Plain::Number { meaning: Meaning::LocalTimestamp(_), .. }), DataType::Timestamp(_, Some(_)), _) => {
+                unfit()
             }
             (Type::Plain(kind @ Plain::Enum(_)), _, Datum::Text(_))
             | (Type::Plain(kind @ Plain::Bytes { .. }), _, Datum::Bytes(_)) => Ok(Self::Plain(kind.clone())),
@@ -71,8 +78,9 @@ impl Step {
                 let mut parts: Vec<Option<Part>> = fields.iter().map(|_| None).collect();
                 for (at, column) in columns.iter().enumerate() {
                     let found = position(fields.iter().map(|field| field.name.as_str()), column.name(), columns);
-                    let found =
-                        found.filter(|at| parts[*at].is_none()).ok_or_else(|| format!("it has no field '{}'", column.name()))?;
+                    let found = found
+                        .filter(|at| parts[*at].is_none())
+                        .ok_or_else(|| format!("the schema has no field '{}'", column.name()))?;
                     parts[found] =
                         Some(Part::Column(at, column.name().clone(), Self::new(types, fields[found].kind, column, steps)?));
                 }
@@ -89,7 +97,7 @@ impl Step {
     fn value(&self, view: &View, row: usize, out: &mut Vec<u8>) -> Result<(), Unwritable> {
         match self {
             Self::Union(Some(null), ..) if view.is_null(row) => write_long(*null as i64, out),
-            _ if view.is_null(row) => return Err("it is NULL, which the schema doesn't allow".into()),
+            _ if view.is_null(row) => return Err(NOT_NULLABLE.into()),
             Self::Union(_, branch, step) => {
                 write_long(*branch as i64, out);
                 step.value(view, row, out)?;
@@ -133,29 +141,48 @@ impl RowWriter for Step {
     }
 }
 
+/// For the schema `bytes` in a registry, whose records lack the length that Avro puts in front.
+pub struct RawBytes;
+
+impl RowWriter for RawBytes {
+    fn write(&self, frame: &[u8], rows: &RecordBatch, _kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
+        let view = View::of_rows(rows)?;
+        for row in 0..rows.num_rows() {
+            let (false, Datum::Bytes(bytes)) = (view.children[0].is_null(row), view.children[0].get(row)) else {
+                return Err(Unwritable::from(NOT_NULLABLE).within(rows.schema_ref().field(0).name()).into());
+            };
+            out.bytes.extend_from_slice(frame);
+            out.bytes.extend_from_slice(bytes);
+            out.end(row);
+        }
+        Ok(())
+    }
+}
+
 fn sized(bytes: &[u8], out: &mut Vec<u8>) {
     write_long(bytes.len() as i64, out);
     out.extend_from_slice(bytes);
 }
 
-fn counted(us: i64, unit: Unit) -> Result<i64, &'static str> {
+fn in_unit(us: i64, unit: Unit) -> Result<i64, &'static str> {
     match unit {
         Unit::Milli if us % 1000 == 0 => Ok(us / 1000),
-        Unit::Milli => Err("it has microseconds, and its field milliseconds: declare the column with 3 digits"),
+        Unit::Milli => Err("the value has microseconds, but the field stores milliseconds; declare the column with precision 3"),
         Unit::Micro => Ok(us),
         Unit::Nano => us.checked_mul(1000).ok_or(OUT_OF_RANGE),
     }
 }
 
 fn plain(kind: &Plain, datum: Datum<'_>, out: &mut Vec<u8>) -> Result<(), &'static str> {
-    const OTHER: &str = "its field has another type or size";
+    const OTHER: &str = "the field has a different type or size";
     match (kind, datum) {
         (Plain::Boolean, Datum::Bool(value)) => out.push(value.into()),
         (Plain::Number { is_long, meaning }, _) => {
             let number = match (meaning, datum) {
                 (_, Datum::Int(number)) | (Meaning::Date, Datum::Date(number)) => number,
-                (Meaning::Time(unit), Datum::Time(us)) | (Meaning::Timestamp(unit), Datum::Timestamp(us)) => counted(us, *unit)?,
-                (Meaning::None, Datum::Timestamp(us)) if *is_long => counted(us, Unit::Milli)?,
+                (Meaning::Time(unit), Datum::Time(us))
+                | (Meaning::Timestamp(unit) | Meaning::LocalTimestamp(unit), Datum::Timestamp(us)) => in_unit(us, *unit)?,
+                (Meaning::None, Datum::Timestamp(us)) if *is_long => in_unit(us, Unit::Milli)?,
                 _ => return Err(OTHER),
             };
             if !is_long && i32::try_from(number).is_err() {
@@ -165,10 +192,16 @@ fn plain(kind: &Plain, datum: Datum<'_>, out: &mut Vec<u8>) -> Result<(), &'stat
         }
         (Plain::Float, Datum::Float(value)) => out.extend(value.to_le_bytes()),
         (Plain::Double, Datum::Float(value)) => out.extend(f64::from(value).to_le_bytes()),
+        (Plain::Double, Datum::Int(value)) if u32::try_from(value.unsigned_abs()).is_ok() => {
+            out.extend((value as f64).to_le_bytes())
+        }
         (Plain::Double, Datum::Double(value)) => out.extend(value.to_le_bytes()),
         (Plain::String, Datum::Text(text)) => sized(text.as_bytes(), out),
         (Plain::Enum(symbols), Datum::Text(text)) => {
-            write_long(symbols.iter().position(|symbol| symbol == text).ok_or("it is no symbol of its enum")? as i64, out);
+            write_long(
+                symbols.iter().position(|symbol| symbol == text).ok_or("the value is not a symbol of the enum")? as i64,
+                out,
+            );
         }
         (Plain::Bytes { size: None, .. }, Datum::Bytes(bytes)) => sized(bytes, out),
         (Plain::Bytes { size: Some(size), .. }, Datum::Bytes(bytes)) if bytes.len() as u64 == *size => {
@@ -197,7 +230,12 @@ fn plain(kind: &Plain, datum: Datum<'_>, out: &mut Vec<u8>) -> Result<(), &'stat
 pub fn default_bytes(types: &Types, field: &Member) -> Result<Vec<u8>, String> {
     let mut default = DefaultValue { types, out: Vec::new(), steps: 0 };
     let written = default.write(field.kind, field.default.as_ref().unwrap_or(&Value::Null), 0);
-    written.map(|()| default.out).ok_or_else(|| format!("its field '{}' has neither a column nor a valid default", field.name))
+    written.map(|()| default.out).ok_or_else(|| format!("field '{}' has neither a column nor a valid default", field.name))
+}
+
+/// JSON has no literals for NaN and the infinities, so schemas give them as strings.
+fn float(json: &Value) -> Option<f64> {
+    json.as_f64().or_else(|| json.as_str()?.parse().ok().filter(|number: &f64| !number.is_finite()))
 }
 
 struct DefaultValue<'a> {
@@ -226,8 +264,8 @@ impl DefaultValue<'_> {
                 let datum = match kind {
                     Plain::Boolean => Datum::Bool(json.as_bool()?),
                     Plain::Number { .. } => Datum::Int(json.as_i64()?),
-                    Plain::Float => Datum::Float(json.as_f64()? as f32),
-                    Plain::Double => Datum::Double(json.as_f64()?),
+                    Plain::Float => Datum::Float(float(json)? as f32),
+                    Plain::Double => Datum::Double(float(json)?),
                     _ => Datum::Text(json.as_str()?),
                 };
                 plain(kind, datum, &mut self.out).ok()

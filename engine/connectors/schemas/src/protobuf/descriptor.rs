@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const MAIN: &str = "the-schema.proto";
 
 /// Imports that Confluent's registry takes for granted, so schemas have no references to them.
-const BUILT_IN: [(&str, &str); 4] = [
+const BUILT_IN: &[(&str, &str)] = &[
     (
         "confluent/type/decimal.proto",
         "package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
@@ -30,8 +30,34 @@ const BUILT_IN: [(&str, &str); 4] = [
         "google/type/timeofday.proto",
         "package google.type; message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }",
     ),
-    (
-        "confluent/meta.proto",
+    ("google/type/calendar_period.proto", "package google.type; enum CalendarPeriod { CALENDAR_PERIOD_UNSPECIFIED = 0; DAY = 1; WEEK = 2; FORTNIGHT = 3; MONTH = 4; QUARTER = 5;
+         HALF = 6; YEAR = 7; }"),
+("google/type/color.proto", "package google.type; import 'google/protobuf/wrappers.proto';
+         message Color { float red = 1; float green = 2; float blue = 3; google.protobuf.FloatValue alpha = 4; }"),
+("google/type/datetime.proto", "package google.type; import 'google/protobuf/duration.proto';
+         message DateTime { int32 year = 1; int32 month = 2; int32 day = 3; int32 hours = 4; int32 minutes = 5; int32 seconds = 6;
+           int32 nanos = 7; oneof time_offset { google.protobuf.Duration utc_offset = 8; TimeZone time_zone = 9; } }
+         message TimeZone { string id = 1; string version = 2; }"),
+("google/type/dayofweek.proto", "package google.type; enum DayOfWeek { DAY_OF_WEEK_UNSPECIFIED = 0; MONDAY = 1; TUESDAY = 2; WEDNESDAY = 3; THURSDAY = 4;
+         FRIDAY = 5; SATURDAY = 6; SUNDAY = 7; }"),
+("google/type/decimal.proto", "package google.type; message Decimal { string value = 1; }"),
+("google/type/expr.proto", "package google.type; message Expr { string expression = 1; string title = 2; string description = 3; string location = 4; }"),
+("google/type/fraction.proto", "package google.type; message Fraction { int64 numerator = 1; int64 denominator = 2; }"),
+("google/type/interval.proto", "package google.type; import 'google/protobuf/timestamp.proto';
+         message Interval { google.protobuf.Timestamp start_time = 1; google.protobuf.Timestamp end_time = 2; }"),
+("google/type/latlng.proto", "package google.type; message LatLng { double latitude = 1; double longitude = 2; }"),
+("google/type/localized_text.proto", "package google.type; message LocalizedText { string text = 1; string language_code = 2; }"),
+("google/type/money.proto", "package google.type; message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }"),
+("google/type/month.proto", "package google.type; enum Month { MONTH_UNSPECIFIED = 0; JANUARY = 1; FEBRUARY = 2; MARCH = 3; APRIL = 4; MAY = 5;
+         JUNE = 6; JULY = 7; AUGUST = 8; SEPTEMBER = 9; OCTOBER = 10; NOVEMBER = 11; DECEMBER = 12; }"),
+("google/type/phone_number.proto", "package google.type; message PhoneNumber { message ShortCode { string region_code = 1; string number = 2; }
+         oneof kind { string e164_number = 1; ShortCode short_code = 2; } string extension = 3; }"),
+("google/type/postal_address.proto", "package google.type; message PostalAddress { int32 revision = 1; string region_code = 2; string language_code = 3;
+         string postal_code = 4; string sorting_code = 5; string administrative_area = 6; string locality = 7;
+         string sublocality = 8; repeated string address_lines = 9; repeated string recipients = 10; string organization = 11; }"),
+("google/type/quaternion.proto", "package google.type; message Quaternion { double x = 1; double y = 2; double z = 3; double w = 4; }"),
+(
+"confluent/meta.proto",
         "package confluent; import 'google/protobuf/descriptor.proto';
          message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; }
          extend google.protobuf.FileOptions { Meta file_meta = 1088; }
@@ -42,37 +68,76 @@ const BUILT_IN: [(&str, &str); 4] = [
     ),
 ];
 
-struct Texts(Vec<(String, String)>);
+struct Texts {
+    files: Vec<(String, String)>,
+    keeps_custom_options: bool,
+}
 
 impl FileResolver for Texts {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        let (_, text) = self.0.iter().find(|(of, _)| of == name).ok_or_else(|| protox::Error::file_not_found(name))?;
+        let (_, text) = self.files.iter().find(|(of, _)| of == name).ok_or_else(|| protox::Error::file_not_found(name))?;
         // Some clients register a compiled file, and some registries return it unchanged.
         match BASE64_STANDARD.decode(text).ok().and_then(|bytes| FileDescriptorProto::decode(&bytes[..]).ok()) {
             Some(file) => Ok(FileDescriptorProto { name: Some(name.to_owned()), ..file }.into()),
-            None => File::from_source(name, text),
+            None if self.keeps_custom_options => File::from_source(name, text),
+            None => Ok(without_custom_options(File::from_source(name, text)?.file_descriptor_proto().clone()).into()),
         }
     }
 }
 
+/// Removes options such as `(confluent.field_meta)`, which don't affect the encoding.
+fn without_custom_options(mut file: FileDescriptorProto) -> FileDescriptorProto {
+    macro_rules! strip {
+        ($item:expr) => {
+            if let Some(options) = &mut $item.options {
+                options.uninterpreted_option.retain(|option| !option.name.iter().any(|part| part.is_extension));
+            }
+        };
+    }
+    strip!(file);
+    (file.source_code_info, file.service) = (None, Vec::new());
+    let (mut messages, mut enums) = (Vec::from_iter(&mut file.message_type), Vec::from_iter(&mut file.enum_type));
+    while let Some(message) = messages.pop() {
+        strip!(message);
+        message.field.iter_mut().for_each(|field| strip!(field));
+        message.oneof_decl.iter_mut().for_each(|oneof| strip!(oneof));
+        messages.extend(&mut message.nested_type);
+        enums.extend(&mut message.enum_type);
+    }
+    for one in enums {
+        strip!(one);
+        one.value.iter_mut().for_each(|value| strip!(value));
+    }
+    file
+}
+
 /// `folder`: imports are looked for in it and above it.
 pub fn compile(schema: &Registered, folder: Option<&Path>) -> Result<FileDescriptor, String> {
-    let mut files = ChainFileResolver::new();
-    files.add(GoogleFileResolver::new());
-    files.add(Texts([(MAIN.to_owned(), schema.text.clone())].into_iter().chain(schema.references.clone()).collect()));
-    for folder in folder.into_iter().flat_map(Path::ancestors) {
-        files.add(IncludeFileResolver::new(folder.to_owned()));
-    }
-    files.add(Texts(BUILT_IN.map(|(name, text)| (name.to_owned(), format!("syntax = 'proto3'; {text}"))).into()));
-    let mut compiler = protox::Compiler::with_file_resolver(files);
-    // Its `Debug` form has file, line and column.
-    compiler.open_file(MAIN).map_err(|e| format!("{e:?}"))?;
-    compiler.descriptor_pool().get_file_by_name(MAIN).ok_or_else(|| "it is empty".to_owned())
+    let attempt = |keeps_custom_options| {
+        let texts = |files| Texts { files, keeps_custom_options };
+        let mut files = ChainFileResolver::new();
+        files.add(GoogleFileResolver::new());
+        files.add(texts([(MAIN.to_owned(), schema.text.clone())].into_iter().chain(schema.references.clone()).collect()));
+        for folder in folder.into_iter().flat_map(Path::ancestors) {
+            files.add(IncludeFileResolver::new(folder.to_owned()));
+        }
+        files
+            .add(texts(BUILT_IN.iter().map(|(name, text)| ((*name).to_owned(), format!("syntax = 'proto3'; {text}"))).collect()));
+        let mut compiler = protox::Compiler::with_file_resolver(files);
+        // Its `Debug` form has file, line and column.
+        compiler.open_file(MAIN).map_err(|e| format!("{e:?}"))?;
+        compiler.descriptor_pool().get_file_by_name(MAIN).ok_or_else(|| "the file is empty".to_owned())
+    };
+    // Kafka Connect uses custom options without importing them. Removing them loses line numbers, so the first error is kept.
+    attempt(true).or_else(|error| attempt(false).map_err(|_| error)).map_err(|error| {
+        let has_edition = schema.text.lines().any(|line| line.split('=').next().is_some_and(|word| word.trim() == "edition"));
+        if has_edition { "Protobuf editions are not supported; use proto2 or proto3 syntax".to_owned() } else { error }
+    })
 }
 
 /// Finds a message by its Protobuf name or generated Java class name; without a name, the file's first.
 pub fn message(file: &FileDescriptor, class: Option<&str>) -> Result<MessageDescriptor, String> {
-    let Some(class) = class else { return file.messages().next().ok_or_else(|| "it has no message".to_owned()) };
+    let Some(class) = class else { return file.messages().next().ok_or_else(|| "the schema defines no message".to_owned()) };
     let (pool, dotted) = (file.parent_pool(), format!(".{}", class.replace('$', ".")));
     if let Some(exact) = pool.get_message_by_name(&dotted[1..]) {
         return Ok(exact);
@@ -86,8 +151,8 @@ pub fn message(file: &FileDescriptor, class: Option<&str>) -> Result<MessageDesc
     let names = |all: &[MessageDescriptor]| all.iter().map(MessageDescriptor::full_name).collect::<Vec<_>>().join(", ");
     match &like[..] {
         [only] => Ok(only.clone()),
-        [] => Err(format!("it has no message '{class}', but {}", names(&file.messages().collect::<Vec<_>>()))),
-        several => Err(format!("'{class}' may mean {}", names(several))),
+        [] => Err(format!("message '{class}' not found; the schema defines {}", names(&file.messages().collect::<Vec<_>>()))),
+        several => Err(format!("message name '{class}' is ambiguous: it matches {}", names(several))),
     }
 }
 
@@ -108,21 +173,20 @@ pub enum DescriptorSource {
 impl DescriptorSource {
     /// The message, and the schema's text unless it came compiled.
     pub fn load(&self, class: Option<&str>) -> Result<(MessageDescriptor, Option<String>)> {
-        let unusable = |why: String| Diagnostic::new(Code::InvalidOption, format!("the schema of Protobuf can't be used: {why}"));
+        let unusable = |why: String| Diagnostic::new(Code::InvalidOption, format!("invalid Protobuf schema: {why}"));
         let (text, folder) = match self {
             Self::Text(text) => (text.clone(), None),
             Self::File(path) => {
                 let unreadable =
-                    |e: std::io::Error| Diagnostic::new(Code::FileUnreadable, format!("'{}' can't be read: {e}", path.display()));
+                    |e: std::io::Error| Diagnostic::new(Code::FileUnreadable, format!("cannot read '{}': {e}", path.display()));
                 if path.metadata().map_err(unreadable)?.len() > FILE_BYTES_MAX {
-                    return Err(unusable(format!("its file has more than {} MiB", FILE_BYTES_MAX >> 20)));
+                    return Err(unusable(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
                 }
                 let bytes = std::fs::read(path).map_err(unreadable)?;
                 if path.extension().is_none_or(|end| end != "proto") {
-                    let hint =
-                        "a file whose name doesn't end in .proto must come from protoc --include_imports --descriptor_set_out";
+                    let hint = "unless its name ends in .proto, the file must be a descriptor set from protoc --include_imports --descriptor_set_out";
                     let pool = DescriptorPool::decode(&bytes[..]).map_err(|e| unusable(e.to_string()).hint(hint))?;
-                    let file = pool.files().last().ok_or_else(|| unusable("it is empty".into()))?;
+                    let file = pool.files().last().ok_or_else(|| unusable("the file is empty".into()))?;
                     return Ok((message(&file, class).map_err(unusable)?, None));
                 }
                 (String::from_utf8_lossy(&bytes).into_owned(), path.parent())

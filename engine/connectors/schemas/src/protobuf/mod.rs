@@ -25,7 +25,7 @@ const PROTOBUF: Language = "PROTOBUF";
 pub static FORMAT: RecordFormat = RecordFormat {
     spec: FormatSpec {
         name: "protobuf",
-        doc: "Protocol Buffers: bare messages, or with a `url` messages that name their schema in a registry.",
+        doc: "Protocol Buffers: plain messages or, if `protobuf.url` is set, messages with the id of a schema in a schema registry.",
         options: with_registry!(
             "protobuf",
             option("protobuf.schema", Text, "", "The text of a `.proto` file."),
@@ -34,21 +34,21 @@ pub static FORMAT: RecordFormat = RecordFormat {
                 "protobuf.message-class-name",
                 Text,
                 "",
-                "The message, by its own or its Java class's name. Left out: the first, or the one that a record names."
+                "The name of the message or of its Java class. Defaults to the first message, or to the one that each record specifies."
             ),
             option(
                 "protobuf.read-default-values",
                 Bool,
                 "false",
-                "Whether absent fields are their defaults, not NULL. Plain proto3 fields always are."
+                "Read absent fields as their default values instead of NULL. Always applies to proto3 fields without presence."
             ),
             option(
                 "protobuf.write-null-string-literal",
                 Text,
                 "",
-                "What is written for a NULL among the strings of an array or map; the empty string when left out."
+                "The text written for a NULL string in an array or map. Defaults to the empty string."
             ),
-            option("protobuf.ignore-parse-errors", Bool, "false", "`true` is refused: see `on_error`."),
+            option("protobuf.ignore-parse-errors", Bool, "false", "`true` is not supported; use `on_error`."),
         ),
         is_append_only: true,
     },
@@ -68,16 +68,16 @@ impl Settings {
     fn read(options: FormatOptions<'_>) -> Result<Self> {
         if options.bool("ignore-parse-errors")? == Some(true) {
             return Err(options
-                .invalid("ignore-parse-errors", "is not used here, since it loses records without a count")
-                .hint("'on_error' = 'dead_letter(<table>)' keeps bad records apart; 'skip' counts them and leaves them out"));
+                .invalid("ignore-parse-errors", "is not supported, because it drops records without counting them")
+                .hint("set 'on_error' = 'dead_letter(<table>)' to keep bad records, or 'skip' to drop and count them"));
         }
         let given = options.text("schema").map(|text| DescriptorSource::Text(text.to_owned()));
         let given = given.or_else(|| options.text("schema-file").map(|path| DescriptorSource::File(path.into())));
         let has_registry = options.text("url").is_some();
         if given.is_none() && !has_registry {
-            return Err(Diagnostic::new(Code::MissingOption, "format 'protobuf' needs a schema: no Java class can be loaded")
+            return Err(Diagnostic::new(Code::MissingOption, "format 'protobuf' requires a schema; Java classes are not supported")
                 .hint(
-                    "add 'protobuf.schema-file' = 'orders.proto', its text as 'protobuf.schema', or a registry's 'protobuf.url'",
+                    "set 'protobuf.schema-file' to a .proto file, 'protobuf.schema' to its text, or 'protobuf.url' to a schema registry",
                 ));
         }
         Ok(Self { given, class: options.text("message-class-name").map(str::to_owned), has_registry })
@@ -133,7 +133,11 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
         let file = compile(schema, None)?;
         let message = message(&file, named.as_deref())?;
         // A record can only name a message of the file itself.
-        if message.parent_file() == file { writer(&message) } else { Err(format!("it only imports {}", message.full_name())) }
+        if message.parent_file() == file {
+            writer(&message)
+        } else {
+            Err(format!("message {} is imported by the schema, not defined in it", message.full_name()))
+        }
     };
     Ok(encoder::framed(
         Registry::read(options)?,
@@ -150,10 +154,10 @@ fn proposal(given: Option<&DescriptorSource>, class: Option<&str>) -> Result<Pro
             let alone = text.filter(|text| compile(&Registered::alone(PROTOBUF, text), None).is_ok());
             (
                 message.full_name().to_owned(),
-                alone.ok_or("a descriptor set or a file with imports of its own must be registered beforehand"),
+                alone.ok_or("a descriptor set or a file with custom imports must be registered in advance"),
             )
         }
-        None => (class.unwrap_or_default().to_owned(), Err("neither 'protobuf.schema' nor 'protobuf.schema-file' gives one")),
+        None => (class.unwrap_or_default().to_owned(), Err("neither 'protobuf.schema' nor 'protobuf.schema-file' is set")),
     };
     Ok(Proposal { language: PROTOBUF, record, is_given: schema.is_ok(), schema: schema.map_err(str::to_owned) })
 }

@@ -129,7 +129,7 @@ impl Found {
         if self.wire == wire {
             Ok(Raw { number: self.number, bytes: &record[self.bytes.clone()] })
         } else {
-            damaged("a field has another wire type")
+            damaged("a field has an unexpected wire type")
         }
     }
 }
@@ -177,13 +177,13 @@ impl Shape {
             (Some(scalar), ..) => Ok(Self::Scalar(scalar)),
             (_, Some(message), DataType::Struct(columns)) => Message::new(message, columns, columns, rules).map(Self::Message),
             (_, Some(_), _) => Self::mismatch(field, "a message", rules),
-            _ => Self::mismatch(field, "a plain value", rules),
+            _ => Self::mismatch(field, "a scalar", rules),
         }
     }
 
     fn mismatch(field: &FieldDescriptor, what: &'static str, rules: Rules) -> Result<Self, String> {
         if rules.is_strict {
-            Err(format!("{} is {what}, and its column is not", field.full_name()))
+            Err(format!("field {} is {what}, which does not match the type of its column", field.full_name()))
         } else {
             Ok(Self::Mismatch(what))
         }
@@ -229,7 +229,7 @@ impl Shape {
                 close_list(keys.len(), offsets, validity, true);
             }
             (Self::Mismatch(what), ..) => return mismatch(column, what),
-            _ => return flaw(Code::Internal, "a field of Protobuf was compiled for another column"),
+            _ => return flaw(Code::Internal, "a Protobuf field was compiled for a different column"),
         }
         Ok(())
     }
@@ -260,9 +260,9 @@ impl AnyMessage {
     fn compile(&self, path: &[usize]) -> Result<Message, String> {
         let outer = self.file.messages().nth(path.first().copied().unwrap_or(0));
         let message = outer.and_then(|outer| path.iter().skip(1).try_fold(outer, |outer, at| outer.child_messages().nth(*at)));
-        let message = message.ok_or("its schema has no such message")?;
+        let message = message.ok_or("its message index is out of range")?;
         if let Some(only) = self.only.as_ref().filter(|only| **only != message) {
-            return Err(format!("it is {}, not {}", message.full_name(), only.full_name()));
+            return Err(format!("expected message {}, got {}", only.full_name(), message.full_name()));
         }
         if self.declared.iter().all(|column| descriptor::field(&message, column.name(), &self.declared).is_none()) {
             return Err(format!("{} has none of the table's columns", message.full_name()));
@@ -276,15 +276,14 @@ impl RowReader for AnyMessage {
         let mut input = Input::new(record);
         let depth = input.long()? as usize;
         if depth > DEPTH_MAX {
-            return damaged("it doesn't say which message it is");
+            return damaged("invalid message index");
         }
         let path = (0..depth).map(|_| input.long().map(|at| at as usize)).collect::<Decode<SmallVec<[usize; 4]>>>()?;
         if let Some(message) = self.known.get_mut(&path[..]) {
             return message.read(input.rest, fields, weights);
         }
-        let message = self
-            .compile(&path)
-            .or_else(|why| flaw(Code::UnusableSchema, format!("the record's message can't be used: {why}")))?;
+        let message =
+            self.compile(&path).or_else(|why| flaw(Code::UnusableSchema, format!("cannot read the record's message: {why}")))?;
         self.known.entry(path.to_vec()).or_insert(message).read(input.rest, fields, weights)
     }
 }

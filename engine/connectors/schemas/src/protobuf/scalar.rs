@@ -31,7 +31,7 @@ pub struct Raw<'a> {
 pub fn tag(input: &mut Input<'_>) -> Decode<(u32, u8)> {
     match u32::try_from(input.varint()?) {
         Ok(tag @ 8..) => Ok((tag >> 3, tag as u8 & 7)),
-        _ => damaged("a field has no valid number; a record that was written with a schema registry needs 'protobuf.url'"),
+        _ => damaged("invalid field number; if the record was written with a schema registry, set 'protobuf.url'"),
     }
 }
 
@@ -56,7 +56,7 @@ pub fn raw<'a>(wire: u8, input: &mut Input<'a>, depth: usize) -> Decode<Raw<'a>>
                 (_, wire) => raw(wire, input, depth + 1)?,
             };
         },
-        _ => return damaged("a field has no valid wire type"),
+        _ => return damaged("invalid wire type"),
     }
     Ok(value)
 }
@@ -167,7 +167,7 @@ impl Scalar {
                 [0, 0, 0, _] => Datum::Null,
                 [year, month, day, _] => match NaiveDate::from_ymd_opt(year as i32, month as u32, day as u32) {
                     Some(date) => Datum::Date(i64::from(date.num_days_from_ce()) - DAYS_BEFORE_1970),
-                    None => return flaw(Code::FieldRange, "a date of the record is no day of the calendar"),
+                    None => return flaw(Code::FieldRange, "the record contains an invalid date"),
                 },
             },
             Self::TimeOfDay => {
@@ -198,7 +198,7 @@ impl Scalar {
             (Self::Simple(kind), Datum::Decimal(number, 0)) => write_integer(kind, number, out)?,
             (Self::Names(names), Datum::Text(text)) => {
                 let number = names.iter().find(|(_, name)| name == text).map(|(number, _)| *number).or_else(|| text.parse().ok());
-                write_varint(i64::from(number.ok_or("it is no value of its enum")?) as u64, out);
+                write_varint(i64::from(number.ok_or("the value is not a member of the enum")?) as u64, out);
             }
             (Self::Wrapper(inner), _) => sized(out, |out| {
                 write_tag(1, inner.wire(), out);
@@ -211,7 +211,7 @@ impl Scalar {
                 let date = i32::try_from(days + DAYS_BEFORE_1970)
                     .ok()
                     .and_then(NaiveDate::from_num_days_from_ce_opt)
-                    .ok_or("it is no date")?;
+                    .ok_or("the date is out of range")?;
                 write_numbers(&[date.year().into(), date.month().into(), date.day().into()], out)?;
             }
             (Self::TimeOfDay, Datum::Time(us)) => {
@@ -224,7 +224,7 @@ impl Scalar {
                 write_tag(3, VARINT, out);
                 write_integer(&Kind::Int32, scale.into(), out)
             })?,
-            _ => return Err("its field has another type"),
+            _ => return Err("the field has a different type"),
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ fn write_integer(kind: &Kind, number: i128, out: &mut Vec<u8>) -> Result<(), &'s
         _ => false,
     };
     match kind {
-        _ if !fits => return Err("it is out of the range of its field"),
+        _ if !fits => return Err("the value is out of range for the field"),
         Kind::Sint32 | Kind::Sint64 => write_long(number as i64, out),
         Kind::Fixed32 | Kind::Sfixed32 => out.extend((number as u32).to_le_bytes()),
         Kind::Fixed64 | Kind::Sfixed64 => out.extend((number as u64).to_le_bytes()),

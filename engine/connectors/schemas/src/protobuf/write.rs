@@ -41,7 +41,7 @@ struct Part {
     count: Count,
     shape: Shape,
     /// Earlier columns of the same oneof.
-    rivals: Vec<usize>,
+    alternatives: Vec<usize>,
 }
 
 fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, String> {
@@ -62,29 +62,29 @@ fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, Str
             _ if field.is_required() => (Count::Required, column),
             _ => (if field.supports_presence() { Count::Optional } else { Count::Implicit }, column),
         };
-        let is_rival =
+        let is_alternative =
             |part: &&Part| field.containing_oneof().is_some_and(|oneof| oneof.fields().any(|of| of.number() == part.number));
-        let rivals = parts.iter().filter(is_rival).map(|part| part.column).collect();
+        let alternatives = parts.iter().filter(is_alternative).map(|part| part.column).collect();
         parts.push(Part {
             column: at,
             name: column.name().clone(),
             number: field.number(),
             count,
             shape: shape(&field, value)?,
-            rivals,
+            alternatives,
         });
     }
     if let Some(field) =
         message.fields().find(|field| field.is_required() && parts.iter().all(|part| part.number != field.number()))
     {
-        return Err(format!("{} is required, and has no column", field.full_name()));
+        return Err(format!("required field {} has no column", field.full_name()));
     }
     parts.sort_by_key(|part| part.number);
     Ok(parts)
 }
 
 fn unfit(field: &FieldDescriptor, column: &Field) -> String {
-    format!("{} can't take {}", field.full_name(), sql_type(column))
+    format!("field {} cannot hold values of type {}", field.full_name(), sql_type(column))
 }
 
 fn shape(field: &FieldDescriptor, column: &Field) -> Result<Shape, String> {
@@ -114,12 +114,12 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(message: &MessageDescriptor, columns: &Fields, null_text: &str) -> Result<Self, String> {
-        let mut places: Vec<i64> = message.path().iter().skip(1).step_by(2).map(|at| i64::from(*at)).collect();
-        if places == [0] {
-            places.clear();
+        let mut indexes: Vec<i64> = message.path().iter().skip(1).step_by(2).map(|at| i64::from(*at)).collect();
+        if indexes == [0] {
+            indexes.clear();
         }
         let mut path = Vec::new();
-        [places.len() as i64].into_iter().chain(places).for_each(|number| write_long(number, &mut path));
+        [indexes.len() as i64].into_iter().chain(indexes).for_each(|number| write_long(number, &mut path));
         Ok(Self { path, parts: parts(message, columns)?, null_text: null_text.to_owned() })
     }
 
@@ -131,10 +131,10 @@ impl Writer {
         let view = &columns[part.column];
         let wire = if let Shape::Scalar(scalar) = &part.shape { scalar.wire() } else { SIZED };
         match (part.count, &part.shape) {
-            (Count::Required, _) if view.is_null(row) => Err("it is NULL, and its field is required".into()),
+            (Count::Required, _) if view.is_null(row) => Err("the value is NULL, but the field is required".into()),
             (count, _) if count != Count::Always && view.is_null(row) => Ok(()),
-            _ if part.rivals.iter().any(|rival| !columns[*rival].is_null(row)) => {
-                Err("another member of its oneof has a value, too".into())
+            _ if part.alternatives.iter().any(|other| !columns[*other].is_null(row)) => {
+                Err("another field of the same oneof is also set".into())
             }
             (Count::Packed, shape) if !view.items(row).is_empty() => {
                 write_tag(part.number, SIZED, out);

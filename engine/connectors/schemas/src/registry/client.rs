@@ -12,18 +12,18 @@ use serde_json::Value;
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::connect::Secrets;
 
-use super::Registered;
+use super::{Registered, SchemaId};
 use crate::options::FormatOptions;
 
 /// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a response, and of all references of a schema together.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of schemas that one may refer to, directly or not.
 const REFERENCES_MAX: usize = 256;
 /// The registry's codes for no such subject, version, schema.
 const NOT_FOUND: [u64; 3] = [40401, 40402, 40403];
-const TO_PEM: &str = "keytool -importkeystore -srckeystore store.jks -destkeystore store.p12 && openssl pkcs12 -in store.p12 -nodes -out store.pem";
+const PEM_HINT: &str = "convert the store with: keytool -importkeystore -srckeystore store.jks -destkeystore store.p12 && openssl pkcs12 -in store.p12 -nodes -out store.pem";
 
 pub struct Registry {
     urls: Vec<Url>,
@@ -55,7 +55,9 @@ impl Registry {
         if let Some(name) =
             ["ssl.truststore.password", "ssl.keystore.password"].into_iter().find(|name| options.text(name).is_some())
         {
-            return Err(options.invalid(name, "has no effect here: stores are PEM, without a password").hint(TO_PEM));
+            return Err(options
+                .invalid(name, "is not supported: key stores and trust stores must be unencrypted PEM")
+                .hint(PEM_HINT));
         }
         if options.choice("basic-auth.credentials-source", &["USER_INFO", "URL"])? == Some("USER_INFO") {
             options.all.required(&options.key("basic-auth.user-info"))?;
@@ -66,7 +68,7 @@ impl Registry {
         let names = ["basic-auth.user-info", "bearer-auth.token", "ssl.truststore.location", "ssl.keystore.location"];
         let [user_info, token, truststore, keystore] = names.map(|name| options.text(name).map(str::to_owned));
         if user_info.is_some() && token.is_some() {
-            return Err(options.invalid("bearer-auth.token", "can't stand beside basic-auth"));
+            return Err(options.invalid("bearer-auth.token", "cannot be combined with basic-auth"));
         }
         Ok(Arc::new(Self { urls, is_secret, user_info, token, truststore, keystore, running: AtomicUsize::new(0) }))
     }
@@ -74,7 +76,7 @@ impl Registry {
 
 pub enum Failure {
     /// A retry may succeed.
-    Away(String),
+    Transient(String),
     Final(Diagnostic),
 }
 
@@ -92,7 +94,7 @@ impl From<reqwest::Error> for Failure {
         while let Some(inner) = cause.source() {
             cause = inner;
         }
-        Self::Away(cause.to_string())
+        Self::Transient(cause.to_string())
     }
 }
 
@@ -104,13 +106,17 @@ pub struct Client<'a> {
     runtime: tokio::runtime::Runtime,
 }
 
+/// The `:.NAME:` at the start of a subject; empty if it names no context.
+fn context(subject: &str) -> &str {
+    subject.strip_prefix(":.").and_then(|rest| rest.find(':')).map_or("", |end| &subject[..end + 3])
+}
+
 /// Parses PEM given inline or as a file path.
 fn store<T>(what: &str, given: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Result<T> {
-    let unusable =
-        |why: String| Diagnostic::new(Code::Certificates, format!("the {what} for the schema registry can't be used: {why}"));
+    let unusable = |why: String| Diagnostic::new(Code::Certificates, format!("cannot load the schema registry's {what}: {why}"));
     let bytes =
         if given.contains("-----BEGIN") { given.into() } else { std::fs::read(given).map_err(|e| unusable(e.to_string()))? };
-    parse(&bytes).ok_or_else(|| unusable("it is not PEM".into()).hint(TO_PEM))
+    parse(&bytes).ok_or_else(|| unusable("it is not in PEM format".into()).hint(PEM_HINT))
 }
 
 impl<'a> Client<'a> {
@@ -130,7 +136,7 @@ impl<'a> Client<'a> {
             http = http.identity(store("keystore", given, |pem| Identity::from_pem(pem).ok())?);
         }
         let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| Failure::Away(e.to_string()))?;
+            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| Failure::Transient(e.to_string()))?;
         Ok(Self { registry, http: http.build()?, runtime })
     }
 
@@ -139,19 +145,38 @@ impl<'a> Client<'a> {
     }
 
     /// A GET, or with a body a POST. `None`: the registry reports "not found".
-    pub fn call(&self, path: &[&str], query: Option<&str>, body: Option<&Value>) -> Answer<Option<Value>> {
-        let mut answer = Err(Failure::Away("it has no address".into()));
+    pub fn call(&self, path: &[&str], query: &[(&str, &str)], body: Option<&Value>) -> Answer<Option<Value>> {
+        let mut answer = Err(Failure::Transient("no URL is configured".into()));
         for mut url in self.registry.urls.iter().cloned() {
             if let Ok(mut segments) = url.path_segments_mut() {
                 segments.pop_if_empty().extend(path);
             }
-            url.set_query(query);
-            answer = self.runtime.block_on(self.exchange(url, &path.join("/"), body));
-            if !matches!(answer, Err(Failure::Away(_))) {
-                break;
+            url.set_query(None);
+            for (name, value) in query {
+                url.query_pairs_mut().append_pair(name, value);
+            }
+            match self.runtime.block_on(self.exchange(url, &path.join("/"), body)) {
+                Err(Failure::Transient(_)) if answer.is_ok() => {}
+                // This node may lag behind the others.
+                next @ (Ok(None) | Err(Failure::Transient(_))) => answer = next,
+                done => return done,
             }
         }
         answer
+    }
+
+    /// The schema with this id. `subject` tells the registry in which context to look.
+    pub fn schema(&self, id: SchemaId, subject: Option<&str>) -> Answer<Option<Registered>> {
+        let (name, is_number) = (id.to_string(), matches!(id, SchemaId::Number(_)));
+        let path = ["schemas", if is_number { "ids" } else { "guids" }, &name];
+        if let Some(subject) = subject.filter(|_| is_number) {
+            match self.call(&path, &[("subject", subject)], None) {
+                // The subject is a guess unless it names a context: records may have been written under another.
+                Ok(None) | Err(Failure::Final(_)) if context(subject).is_empty() => {}
+                found => return found?.map(|answer| self.complete(&answer, subject)).transpose(),
+            }
+        }
+        self.call(&path, &[], None)?.map(|answer| self.complete(&answer, "")).transpose()
     }
 
     async fn exchange(&self, url: Url, path: &str, body: Option<&Value>) -> Answer<Option<Value>> {
@@ -170,8 +195,8 @@ impl<'a> Client<'a> {
         }
         let (mut response, mut bytes) = (request.send().await?, Vec::new());
         while let Some(chunk) = response.chunk().await? {
-            if bytes.len() + chunk.len() > ANSWER_BYTES_MAX {
-                return Err(self.refusal(format!("answers /{path} with more than {} MiB", ANSWER_BYTES_MAX >> 20)).into());
+            if bytes.len() + chunk.len() > RESPONSE_BYTES_MAX {
+                return Err(self.refusal(format!("returned more than {} MiB for /{path}", RESPONSE_BYTES_MAX >> 20)).into());
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -180,47 +205,57 @@ impl<'a> Client<'a> {
             200 if json.is_object() => Ok(Some(json)),
             // Any other 404 means a wrong URL, which must not cause records to be rejected.
             404 if json["error_code"].as_u64().is_some_and(|code| NOT_FOUND.contains(&code)) => Ok(None),
-            408 | 429 | 500.. => Err(Failure::Away(format!("it answers {status}"))),
+            408 | 429 | 500.. => Err(Failure::Transient(format!("HTTP status {status}"))),
             code => {
-                let told: String = json["message"].as_str().unwrap_or("no reason is given").chars().take(500).collect();
+                let reason: String = json["message"].as_str().unwrap_or("no reason given").chars().take(500).collect();
                 let hint = match code {
-                    401 | 403 => "check the format's basic-auth or bearer-auth options, and the rights on the subject",
-                    409 | 422 => "make the table fit the subject's newest schema, or write to another subject",
-                    _ => "the URL must be the base of Confluent's API; Apicurio has that at /apis/ccompat/v7",
+                    401 | 403 => "check the format's basic-auth or bearer-auth options, and the permissions on the subject",
+                    409 | 422 => "change the table to match the subject's latest schema, or write to another subject",
+                    _ => "the URL must be the base of a Confluent-compatible API; for Apicurio it ends in /apis/ccompat/v7",
                 };
-                Err(self.refusal(format!("answers /{path} with {status}: {told}")).hint(hint).into())
+                Err(self.refusal(format!("returned {status} for /{path}: {reason}")).hint(hint).into())
             }
         }
     }
 
     /// The schema in a response, with its references in their exact versions.
-    pub fn complete(&self, answer: &Value) -> Answer<Registered> {
+    pub fn complete(&self, answer: &Value, subject: &str) -> Answer<Registered> {
         let mut references = Vec::new();
-        let text = self.gather(answer, &mut BTreeSet::new(), &mut references)?;
+        let text = self.gather(answer, subject, &mut BTreeSet::new(), &mut references)?;
         Ok(Registered { language: answer["schemaType"].as_str().unwrap_or("AVRO").to_owned(), text, references })
     }
 
-    fn gather(&self, answer: &Value, seen: &mut BTreeSet<String>, out: &mut Vec<(String, String)>) -> Answer<String> {
+    fn gather(
+        &self,
+        answer: &Value,
+        subject: &str,
+        seen: &mut BTreeSet<String>,
+        out: &mut Vec<(String, String)>,
+    ) -> Answer<String> {
+        // References inherit the context of the schema that has them.
+        let inherited = answer["subject"].as_str().map(context).filter(|own| !own.is_empty()).unwrap_or(context(subject));
         for reference in answer["references"].as_array().into_iter().flatten() {
             let [name, subject] = ["name", "subject"].map(|key| reference[key].as_str().unwrap_or_default());
             if !seen.insert(name.to_owned()) {
                 continue;
             }
-            if seen.len() > REFERENCES_MAX || out.iter().map(|(_, text)| text.len()).sum::<usize>() > ANSWER_BYTES_MAX {
+            if seen.len() > REFERENCES_MAX || out.iter().map(|(_, text)| text.len()).sum::<usize>() > RESPONSE_BYTES_MAX {
                 return Err(self
                     .refusal(format!(
-                        "has a schema with more than {REFERENCES_MAX} or {} MiB of references",
-                        ANSWER_BYTES_MAX >> 20
+                        "returned a schema whose references exceed the limit of {REFERENCES_MAX} schemas or {} MiB",
+                        RESPONSE_BYTES_MAX >> 20
                     ))
                     .into());
             }
+            let subject = &format!("{}{subject}", if context(subject).is_empty() { inherited } else { "" });
             let version = reference["version"].to_string();
-            let found = self.call(&["subjects", subject, "versions", &version], Some("deleted=true"), None)?;
-            let found =
-                found.ok_or_else(|| self.refusal(format!("lacks version {version} of '{subject}', which a schema refers to")))?;
-            let text = self.gather(&found, seen, out)?;
+            let found = self.call(&["subjects", subject, "versions", &version], &[("deleted", "true")], None)?;
+            let found = found.ok_or_else(|| {
+                self.refusal(format!("has no version {version} of subject '{subject}', which another schema references"))
+            })?;
+            let text = self.gather(&found, subject, seen, out)?;
             out.push((name.to_owned(), text));
         }
-        Ok(answer["schema"].as_str().ok_or_else(|| self.refusal("answers without a schema"))?.to_owned())
+        Ok(answer["schema"].as_str().ok_or_else(|| self.refusal("returned a response without a schema"))?.to_owned())
     }
 }

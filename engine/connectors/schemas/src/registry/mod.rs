@@ -4,12 +4,34 @@ mod client;
 mod request;
 mod subject;
 
+use std::fmt;
+
 pub use client::Registry;
 pub use request::{Request, RequestStatus, SCHEMAS_MAX, SchemaCache};
 pub use subject::{Proposal, Subject};
 
 /// The language of a schema, as the registry calls it.
 pub type Language = &'static str;
+
+/// How records refer to a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SchemaId {
+    /// Unique within one context of the registry.
+    Number(u32),
+    Guid([u8; 16]),
+}
+
+impl fmt::Display for SchemaId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => write!(f, "{number}"),
+            Self::Guid(bytes) => bytes
+                .iter()
+                .enumerate()
+                .try_for_each(|(at, byte)| write!(f, "{}{byte:02x}", if matches!(at, 4 | 6 | 8 | 10) { "-" } else { "" })),
+        }
+    }
+}
 
 /// A schema with all that it refers to.
 #[derive(Clone, Debug)]
@@ -29,7 +51,7 @@ impl Registered {
         if self.language == language {
             Ok(())
         } else {
-            Err(format!("it is {}, and the table's format is for {language}", self.language))
+            Err(format!("the schema type is {}, but the table's format expects {language}", self.language))
         }
     }
 }

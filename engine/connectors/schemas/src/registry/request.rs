@@ -1,15 +1,15 @@
 //! Non-blocking registry requests: a thread makes the call, and the caller polls for the result.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tiderace_base::error::Result;
 
-use super::Registered;
 use super::client::{Answer, Client, Failure, Registry};
+use super::{Registered, SchemaId};
 
 /// The maximum number of cached schemas per table.
 pub const SCHEMAS_MAX: usize = 1024;
@@ -20,10 +20,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a missing id is cached. The registry may assign it later.
 const MISSING_FOR: Duration = Duration::from_secs(1);
 
+/// How long a new id is asked for before it counts as missing, since a registry's nodes learn of new schemas with a delay.
+const NEW_ID_GRACE: Duration = Duration::from_secs(3);
+const NEW_ID_RETRY: Duration = Duration::from_millis(250);
+/// After this many missing ids a table's records are evidently garbage, and further ids get no grace.
+const GRACE_MISSES_MAX: usize = 16;
+
 pub enum RequestStatus<T> {
-    Has(T),
+    Ready(T),
     /// Still waiting; names the registry and its last failure.
-    Waits(String),
+    Pending(String),
 }
 
 /// Work that is retried until it succeeds or fails permanently.
@@ -44,7 +50,7 @@ impl<T: Clone + Send + 'static> Request<T> {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
             let ended = match thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
                 Ok(answer) => Ok(answer),
-                Err(Failure::Away(why)) => Err(why),
+                Err(Failure::Transient(why)) => Err(why),
                 Err(Failure::Final(error)) => return Err(error),
             };
             if let (Err(why), None) = (&ended, &self.last) {
@@ -53,14 +59,14 @@ impl<T: Clone + Send + 'static> Request<T> {
             self.last = Some((ended, Instant::now()));
         }
         let (waits, is_due) = match &self.last {
-            Some((Ok(answer), _)) => return Ok(RequestStatus::Has(answer.clone())),
+            Some((Ok(answer), _)) => return Ok(RequestStatus::Ready(answer.clone())),
             Some((Err(why), since)) => (format!("{}: {why}", self.registry), since.elapsed() >= PAUSE),
             None => (self.registry.to_string(), true),
         };
         if is_due && self.thread.is_none() && self.registry.running.load(Ordering::Relaxed) < RUNNING_MAX {
             self.start();
         }
-        Ok(RequestStatus::Waits(waits))
+        Ok(RequestStatus::Pending(waits))
     }
 
     fn start(&mut self) {
@@ -75,7 +81,7 @@ impl<T: Clone + Send + 'static> Request<T> {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => {
                 self.registry.running.fetch_sub(1, Ordering::Relaxed);
-                self.last = Some((Err(format!("no thread can be started: {error}")), Instant::now()));
+                self.last = Some((Err(format!("cannot start a thread: {error}")), Instant::now()));
             }
         }
     }
@@ -84,30 +90,46 @@ impl<T: Clone + Send + 'static> Request<T> {
 /// Schemas by id, for all cores.
 pub struct SchemaCache {
     registry: Arc<Registry>,
-    requests: Mutex<BTreeMap<u32, Request<Option<Arc<Registered>>>>>,
+    subject: Option<String>,
+    misses: Arc<AtomicUsize>,
+    requests: Mutex<BTreeMap<SchemaId, Request<Option<Arc<Registered>>>>>,
 }
 
 impl SchemaCache {
-    pub fn new(registry: Arc<Registry>) -> Self {
-        Self { registry, requests: Mutex::default() }
+    pub fn new(registry: Arc<Registry>, subject: Option<String>) -> Self {
+        Self { registry, subject, misses: Arc::default(), requests: Mutex::default() }
     }
 
-    pub fn get(&self, id: u32) -> Result<RequestStatus<Option<Arc<Registered>>>> {
+    pub fn get(&self, id: SchemaId) -> Result<RequestStatus<Option<Arc<Registered>>>> {
         // The registry's ids are Java `int`s.
-        if i32::try_from(id).is_err() {
-            return Ok(RequestStatus::Has(None));
+        if matches!(id, SchemaId::Number(number) if i32::try_from(number).is_err()) {
+            return Ok(RequestStatus::Ready(None));
         }
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if requests.len() == SCHEMAS_MAX && !requests.contains_key(&id) {
             requests.retain(|_, request| request.thread.is_some());
             if requests.len() == SCHEMAS_MAX {
-                return Ok(RequestStatus::Waits(self.registry.to_string()));
+                return Ok(RequestStatus::Pending(self.registry.to_string()));
             }
         }
         let request = requests.entry(id).or_insert_with(|| {
+            let (subject, misses, was_missing) = (self.subject.clone(), self.misses.clone(), AtomicBool::new(false));
             Request::new(self.registry.clone(), move |client| {
-                let found = client.call(&["schemas", "ids", &id.to_string()], None, None)?;
-                found.map(|answer| client.complete(&answer).map(Arc::new)).transpose()
+                let since = Instant::now();
+                loop {
+                    let found = client.schema(id, subject.as_deref())?;
+                    if found.is_some()
+                        || was_missing.load(Ordering::Relaxed)
+                        || misses.load(Ordering::Relaxed) >= GRACE_MISSES_MAX
+                    {
+                        return Ok(found.map(Arc::new));
+                    }
+                    std::thread::sleep(NEW_ID_RETRY);
+                    if since.elapsed() >= NEW_ID_GRACE {
+                        was_missing.store(true, Ordering::Relaxed);
+                        misses.fetch_add(1, Ordering::Relaxed);
+                    }
+                }
             })
         });
         request.last.take_if(|(answer, since)| matches!(answer, Ok(None)) && since.elapsed() >= MISSING_FOR);

@@ -20,7 +20,7 @@ SELECT count(*) AS n FROM u
 
 CREATE TABLE u (name BOOLEAN) WITH (${topic}'users', 'format' = 'avro-confluent', 'avro-confluent.url' = '${url}');
 INSERT INTO u VALUES (true)
---> TR-3250 its field for 'name' can't take every BOOLEAN
+--> TR-3250 field 'name' cannot hold every value of type BOOLEAN
 
 CREATE TABLE u (age INT) WITH (${topic}'users', 'format' = 'avro-confluent', 'avro-confluent.url' = '${url}',
   'avro-confluent.auto.register.schemas' = 'false', 'avro-confluent.subject-name-strategy' = 'topic-record');
@@ -33,7 +33,7 @@ SELECT * FROM u
 
 CREATE TABLE u (c STRING) WITH (${topic}'users', 'format' = 'avro', 'avro.schema' = '{"type": "enum", "name": "C", "symbols": ["RED"]}');
 INSERT INTO u VALUES ('GREEN')
---> TR-3252 a value of 'c' can't be written: it is no symbol of its enum
+--> TR-3252 cannot write column 'c': the value is not a symbol of the enum
 
 -- Changes go out and come back.
 CREATE TABLE numbers (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '200', 'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '100');
@@ -56,10 +56,10 @@ SELECT * FROM m
 
 -- Flink's options that can't hold.
 CREATE TABLE m (id INT) WITH (${topic}'mixed', 'format' = 'protobuf', 'protobuf.message-class-name' = 'com.example.Money'); SELECT * FROM m
---> TR-3004 no Java class can be loaded
+--> TR-3004 Java classes are not supported
 
 CREATE TABLE m (id INT) WITH (${topic}'mixed', 'format' = 'protobuf', 'protobuf.ignore-parse-errors' = 'true'); SELECT * FROM m
---> TR-3003 loses records without a count
+--> TR-3003 drops records without counting them
 
 CREATE TABLE m (id INT) WITH (${topic}'mixed', 'format' = 'avro', 'avro.encoding' = 'json'); SELECT * FROM m
 --> TR-3003 binary

@@ -26,6 +26,13 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Case {
+    /// A table without records or schemas.
+    pub fn new(format: &str, columns: &str, options: &[(&str, &str)]) -> Self {
+        let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let (name, schemas, records) = Default::default();
+        Self { name, format: format.to_owned(), columns: columns.to_owned(), options, schemas, records, writes: false }
+    }
+
     pub fn options(&self, url: &str) -> Vec<(String, String)> {
         let url = (!self.schemas.is_empty()).then(|| ("url".to_owned(), url.to_owned()));
         self.options.clone().into_iter().chain(url).map(|(key, value)| (format!("{}.{key}", self.format), value)).collect()
@@ -58,7 +65,7 @@ pub fn json(rows: &RecordBatch) -> Vec<Value> {
 pub fn until(mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < Duration::from_secs(120), "waited in vain");
+        assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting for a condition");
         std::thread::sleep(Duration::from_millis(5));
     }
 }

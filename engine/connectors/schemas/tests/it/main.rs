@@ -3,4 +3,5 @@
 
 mod cases;
 mod records;
+mod registry;
 mod topics;

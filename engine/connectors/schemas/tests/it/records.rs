@@ -23,7 +23,7 @@ fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
         for mut stream in listener.incoming().map(Result::unwrap) {
             let head: Vec<String> =
                 BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-            let id = head[0].split(['/', ' ']).find_map(|part| part.parse().ok()).unwrap_or(schemas.len() - 1);
+            let id = head[0].split(['/', ' ', '?']).find_map(|part| part.parse().ok()).unwrap_or(schemas.len() - 1);
             let (status, mut body) = match (told.load(Ordering::Relaxed), schemas.get(id)) {
                 _ if !head.iter().any(|line| line.ends_with("Basic dXNlcjpoaWRkZW4=")) => (401, json!({})),
                 (200, Some(schema)) => (200, schema.clone()),
@@ -37,7 +37,7 @@ fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
     (url, status)
 }
 
-fn planned<T>(case: &Case, url: &str, make: impl Fn(&RecordFormat, &RecordTable<'_>) -> T) -> T {
+pub fn planned<T>(case: &Case, url: &str, make: impl Fn(&RecordFormat, &RecordTable<'_>) -> T) -> T {
     let pipeline =
         Pipeline::start(&format!("CREATE TABLE t ({}) WITH ('connector' = 'memory'); SELECT * FROM t", case.columns)).unwrap();
     let schema = pipeline.input("t").unwrap().schema().clone();
@@ -46,11 +46,11 @@ fn planned<T>(case: &Case, url: &str, make: impl Fn(&RecordFormat, &RecordTable<
     make(connectors().format(&case.format).unwrap(), &table)
 }
 
-fn decoder(case: &Case, url: &str) -> Box<dyn RecordDecoder> {
+pub fn decoder(case: &Case, url: &str) -> Box<dyn RecordDecoder> {
     planned(case, url, |format, table| (format.decoders)(table).unwrap()().unwrap())
 }
 
-fn decode(decoder: &mut dyn RecordDecoder, records: &[Vec<u8>]) -> (Decoded, Vec<Value>) {
+pub fn decode(decoder: &mut dyn RecordDecoder, records: &[Vec<u8>]) -> (Decoded, Vec<Value>) {
     for (ordinal, record) in (0..).zip(records) {
         until(|| decoder.waits_for(record).unwrap().is_none());
         decoder.push(ordinal, record);
@@ -129,7 +129,7 @@ fn no_record_is_given_up_for_a_fault_of_the_registry() {
         });
     }
     status.store(503, Ordering::Relaxed);
-    until(|| decoder.waits_for(&records[1]).unwrap().unwrap().contains("answers 503"));
+    until(|| decoder.waits_for(&records[1]).unwrap().unwrap().contains("HTTP status 503"));
     assert_eq!(decoder.waits_for(&records[0]).unwrap(), None, "a known schema doesn't wait");
     status.store(200, Ordering::Relaxed);
     assert_eq!(decode(&mut *decoder, &records).1, case.expected());

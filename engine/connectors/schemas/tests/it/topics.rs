@@ -10,6 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
+use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -20,7 +21,7 @@ use crate::cases::{Case, cases, connectors, json, until};
 
 const SERVERS: [&str; 2] = ["kafka", "schema-registry"];
 const PORTS: [&str; 5] = ["KAFKA", "SR", "KAFKA_SASL", "KAFKA_CTRL", "KAFKA_SSL"];
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Servers {
     home: TempDir,
@@ -81,7 +82,7 @@ impl Servers {
     fn create_topics(&self, names: &std::collections::BTreeSet<String>) {
         let admin: AdminClient<DefaultClientContext> = self.config().create().unwrap();
         let topics: Vec<_> = names.iter().map(|name| NewTopic::new(name, 1, TopicReplication::Fixed(1))).collect();
-        let options = AdminOptions::new().operation_timeout(Some(PATIENCE));
+        let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
         assert!(futures::executor::block_on(admin.create_topics(&topics, &options)).unwrap().iter().all(Result::is_ok));
         names.iter().for_each(|name| until(|| admin.inner().fetch_watermarks(name, 0, Duration::from_secs(5)).is_ok()));
     }
@@ -117,7 +118,7 @@ impl Servers {
         let ids: Vec<u32> = case.schemas.iter().cloned().enumerate().map(register).collect();
         let records = case.records(|at| ids[at]);
         records.iter().for_each(|record| producer.send(BaseRecord::<(), _>::to(name).payload(record)).unwrap());
-        producer.flush(PATIENCE).unwrap();
+        producer.flush(TIMEOUT).unwrap();
         let options: Vec<_> = case.options(&self.url()).iter().map(|(key, value)| format!(", '{key}' = '{value}'")).collect();
         let table = format!("({columns}) WITH ('format' = '{format}'{}, ${{topic}}", options.concat());
         let source = format!("CREATE TABLE a {table}'{name}', ${{bounded}}, 'on_error' = 'skip');");
@@ -166,8 +167,59 @@ impl Servers {
         // A transaction's marker may reach the partition after its commit has returned.
         let count = format!("{to}, ${{bounded}}); SELECT count(*) AS n, count(DISTINCT n) AS different FROM copied");
         let once = net([(1, json!({ "n": 4000, "different": 4000 }))]);
-        let seen = (0..50).map(|_| self.run(&count).unwrap()).take_while(|rows| *rows != once).collect::<Vec<_>>();
-        assert!(seen.len() < 50, "{:?}", seen.last());
+        let mut seen = Rows::new();
+        until(|| {
+            seen = self.run(&count).unwrap();
+            seen.keys().all(|row| serde_json::from_str::<Value>(row).unwrap()["different"] == 4000)
+        });
+        assert_eq!(seen, once);
+    }
+
+    fn keys_keep_their_schema(&self) {
+        let register = |doc: &str| {
+            let schema = json!({ "type": "record", "name": "K", "fields": [{ "name": "id", "type": "int", "doc": doc }] });
+            self.call("POST", "/subjects/board-key/versions", &json!({ "schema": schema.to_string() }))["id"].clone()
+        };
+        let format = "'format' = 'raw', 'value.fields-include' = 'EXCEPT_KEY', 'key.fields' = 'id'";
+        let sql = format!(
+            "CREATE TABLE a (s STRING) WITH (${{topic}}'scores', 'format' = 'raw', 'scan.startup.mode' = 'earliest-offset');
+             CREATE TABLE b (id INT, s STRING) WITH (${{topic}}'board', {format}, 'key.format' = 'avro-confluent', 'key.avro-confluent.url' = '${{url}}');
+             INSERT INTO b SELECT 1, s FROM a"
+        );
+        let producer: BaseProducer = self.config().set("enable.idempotence", "true").create().unwrap();
+        let ids = ["first", "second"].map(|doc| {
+            let id = register(doc);
+            producer.send(BaseRecord::<(), _>::to("scores").payload(doc)).unwrap();
+            producer.flush(TIMEOUT).unwrap();
+            let job = self.job(&sql).checkpoints(self.home.path().join("board")).start().unwrap();
+            until(|| job.job().connectors().iter().any(|(_, name, status)| name == "a" && status.behind == Some(0)));
+            job.stop().unwrap();
+            id
+        });
+        assert_ne!(ids[0], ids[1]);
+        let keys = self.run(&format!(
+            "CREATE TABLE b (id BYTES, s STRING) WITH (${{topic}}'board', ${{bounded}}, {format}, 'key.format' = 'raw');
+             SELECT count(*) AS n, count(DISTINCT id) AS different FROM b"
+        ));
+        assert_eq!(keys.unwrap(), net([(1, json!({ "n": 2, "different": 1 }))]));
+    }
+
+    fn schema_ids_in_headers(&self, producer: &BaseProducer) {
+        let id = self.call("POST", "/subjects/headers-value/versions", &json!({ "schema": "\"int\"" }))["id"].as_u64().unwrap();
+        let id = [&[0][..], &(id as u32).to_be_bytes()].concat();
+        let headers = OwnedHeaders::new().insert(Header { key: "__value_schema_id", value: Some(&id) });
+        producer.send(BaseRecord::<(), _>::to("headers").payload(&[2_u8]).headers(headers)).unwrap();
+        producer.send(BaseRecord::<(), _>::to("headers").payload(&[&id[..], &[4]].concat())).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+        let table = |name: &str| {
+            format!(
+                "CREATE TABLE {name} (n INT, h MAP<STRING, BYTES> METADATA FROM 'headers')
+                 WITH (${{topic}}'{name}', ${{bounded}}, 'format' = 'avro-confluent', 'avro-confluent.url' = '${{url}}');"
+            )
+        };
+        self.run(&format!("{} {} INSERT INTO forwarded SELECT * FROM headers", table("headers"), table("forwarded"))).unwrap();
+        let rows = self.run(&format!("{} SELECT n FROM forwarded", table("forwarded")));
+        assert_eq!(rows.unwrap(), net([1, 2].map(|n| (1, json!({ "n": n })))));
     }
 }
 
@@ -184,7 +236,7 @@ fn formats_by_sql() {
         .split("${topic}'")
         .skip(1)
         .map(|rest| rest.split('\'').next().unwrap())
-        .chain(["counted", "copied"])
+        .chain(["counted", "copied", "scores", "board", "headers", "forwarded"])
         .map(str::to_owned);
     servers
         .create_topics(&cases.iter().flat_map(|case| [case.name.clone(), format!("{}-copy", case.name)]).chain(named).collect());
@@ -202,4 +254,6 @@ fn formats_by_sql() {
         }
     }
     servers.kills();
+    servers.keys_keep_their_schema();
+    servers.schema_ids_in_headers(&producer);
 }
