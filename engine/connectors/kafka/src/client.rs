@@ -35,11 +35,13 @@ pub const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// librdkafka's memory overhead per record.
 pub const RECORD_OVERHEAD_BYTES: usize = 512;
 
+pub const TOPIC_ACL_HINT: &str = "grant Read on the topic to a source, Write to a sink, and both to an exactly-once sink";
+
 /// Receives a client's callbacks.
 pub struct Context {
     login: Arc<Login>,
     /// The last error of a connection.
-    trouble: Mutex<Option<(RDKafkaErrorCode, String)>>,
+    last_error: Mutex<Option<(RDKafkaErrorCode, String)>>,
 }
 
 impl ClientContext for Context {
@@ -51,19 +53,19 @@ impl ClientContext for Context {
 
     fn error(&self, error: KafkaError, reason: &str) {
         if let Some(code) = code_of(&error).filter(|code| *code != RDKafkaErrorCode::AllBrokersDown) {
-            *lock(&self.trouble) = Some((code, reason.to_owned()));
+            *lock(&self.last_error) = Some((code, reason.to_owned()));
         }
     }
 
     fn generate_oauth_token(&self, _config: Option<&str>) -> Result<OAuthToken, Box<dyn std::error::Error>> {
-        Ok(self.login.tokens.as_ref().ok_or("the table names no source of tokens")?.fetch()?)
+        Ok(self.login.tokens.as_ref().ok_or("no OAuth token source is configured")?.fetch()?)
     }
 }
 
 impl ConsumerContext for Context {
     fn commit_callback(&self, result: KafkaResult<()>, _offsets: &TopicPartitionList) {
         if let Err(error) = result {
-            tracing::warn!(%error, "the group's offsets can't be written; the checkpoint has them");
+            tracing::warn!(%error, "cannot commit offsets to the consumer group; the checkpoint has them");
         }
     }
 }
@@ -77,52 +79,54 @@ fn code_of(error: &KafkaError) -> Option<RDKafkaErrorCode> {
 
 impl Context {
     pub fn new(login: &Arc<Login>) -> Self {
-        Self { login: login.clone(), trouble: Mutex::default() }
+        Self { login: login.clone(), last_error: Mutex::default() }
     }
 
     /// The brokers, with the last error of a connection.
     pub fn brokers(&self) -> String {
-        let trouble = lock(&self.trouble).as_ref().map(|(_, reason)| format!(" ({reason})")).unwrap_or_default();
-        format!("Kafka at {}{trouble}", self.login.servers())
+        let last_error = lock(&self.last_error).as_ref().map(|(_, reason)| format!(" ({reason})")).unwrap_or_default();
+        format!("Kafka at {}{last_error}", self.login.servers())
     }
 
-    /// An error about `what`: TR-3202 if the user has to act, else with the code `passing`.
-    pub fn explain(&self, error: &KafkaError, what: &str, passing: Code) -> Diagnostic {
+    /// An error about `what`: TR-3202 if the user has to act, else with the code `transient`.
+    pub fn explain(&self, error: &KafkaError, what: &str, transient: Code) -> Diagnostic {
         use RDKafkaErrorCode as E;
-        let is_locked_out = match &*lock(&self.trouble) {
-            Some((E::Authentication, reason)) => !reason.contains("token"),
+        let is_locked_out = match &*lock(&self.last_error) {
+            // librdkafka has one code for all of these. A missing token and MSK's throttling pass by themselves.
+            Some((E::Authentication, reason)) => !reason.contains("token") && !reason.contains("Too many connects"),
             Some((E::SSL, reason)) => reason.contains("certificate"),
             _ => false,
         };
         let hint = match code_of(error) {
-            Some(E::TopicAuthorizationFailed) => "a source needs Read on its topics, a sink Write, an exactly-once sink both",
-            Some(E::GroupAuthorizationFailed) => "the job needs Read on the group",
-            Some(E::TransactionalIdAuthorizationFailed) => "the job needs Write on the transactional id",
-            Some(E::ClusterAuthorizationFailed) => "the job needs IdempotentWrite on the cluster",
+            Some(E::TopicAuthorizationFailed) => TOPIC_ACL_HINT,
+            Some(E::GroupAuthorizationFailed) => "grant Read on the consumer group",
+            Some(E::TransactionalIdAuthorizationFailed) => "grant Write on the transactional id",
+            Some(E::ClusterAuthorizationFailed) => "grant IdempotentWrite on the cluster",
             Some(E::InvalidTransactionTimeout) => {
                 "set 'properties.transaction.timeout.ms' below the broker's transaction.max.timeout.ms"
             }
             Some(E::UnsupportedFeature | E::UnsupportedVersion) => {
-                "a service without transactions needs 'sink.delivery-guarantee' = 'at-least-once'"
+                "if the service does not support transactions, set 'sink.delivery-guarantee' = 'at-least-once'"
             }
-            _ if is_locked_out => "look at 'properties.sasl.*' and 'properties.ssl.*'",
-            _ => return Diagnostic::new(passing, format!("{}, {what}: {error}", self.brokers())),
+            _ if is_locked_out => "check 'properties.sasl.*' and 'properties.ssl.*'",
+            _ => return Diagnostic::new(transient, format!("{}: request for {what} failed: {error}", self.brokers())),
         };
-        Diagnostic::new(Code::BrokerRefuses, format!("{} refuses {what}: {error}", self.brokers())).hint(hint)
+        Diagnostic::new(Code::BrokerRefuses, format!("{} rejected the request for {what}: {error}", self.brokers())).hint(hint)
     }
 }
 
 /// The error for a failed client creation. The error's own text may contain the value of a setting.
 pub fn not_created(error: KafkaError) -> Diagnostic {
     let because = match error {
-        KafkaError::ClientConfig(_, _, name, _) => format!("{name} is not valid"),
+        KafkaError::ClientConfig(_, _, name, _) => format!("invalid value for {name}"),
         other => other.to_string(),
     };
-    Diagnostic::new(Code::InvalidOption, format!("the options 'properties.*' make no Kafka client: {because}"))
+    Diagnostic::new(Code::InvalidOption, format!("cannot create a Kafka client from the 'properties.*' options: {because}"))
 }
 
 pub fn unknown_topic(topic: &str, login: &Login) -> Diagnostic {
-    Diagnostic::new(Code::UnknownTopic, format!("Kafka at {} has no topic '{topic}'", login.servers())).hint("create it first")
+    Diagnostic::new(Code::UnknownTopic, format!("Kafka at {} has no topic '{topic}'", login.servers()))
+        .hint("check the name, or create the topic")
 }
 
 /// Tries `attempt` until it succeeds, fails permanently, the startup timeout expires, or the run is aborted.
@@ -130,13 +134,13 @@ pub fn at_start<T>(run: &JobRun, mut attempt: impl FnMut() -> Result<T>) -> Resu
     let since = Instant::now();
     loop {
         match attempt() {
-            Err(error) if since.elapsed() < patience(error.code) && !run.is_aborted() => std::thread::sleep(RETRY),
+            Err(error) if since.elapsed() < start_timeout(error.code) && !run.is_aborted() => std::thread::sleep(RETRY),
             done => return done,
         }
     }
 }
 
-fn patience(code: Code) -> Duration {
+fn start_timeout(code: Code) -> Duration {
     match code {
         Code::SourceUnavailable | Code::SinkUnavailable => START_TIMEOUT,
         Code::UnknownTopic => TOPIC_TIMEOUT,
@@ -175,9 +179,9 @@ impl Client {
         Self::start(login, run, &config)
     }
 
-    /// A client for queries only.
+    /// A client for queries only. Its end offsets include open transactions.
     pub fn without_group(login: &Arc<Login>, run: &JobRun) -> Result<Arc<Self>> {
-        Self::start(login, run, &login.consumer(&[]))
+        Self::start(login, run, login.consumer(&[]).set("isolation.level", "read_uncommitted"))
     }
 
     fn start(login: &Arc<Login>, run: &JobRun, config: &ClientConfig) -> Result<Arc<Self>> {
@@ -214,17 +218,14 @@ impl Client {
         self.has_stray.load(Ordering::Relaxed)
     }
 
-    /// The first offsets (`Beginning`), the ends (`End`), the group's (`Stored`), or the first from a time on (`Offset`). Partitions without
+    /// The first offsets (`Beginning`), the ends (`End`), or the first from a time on (`Offset`). Partitions without
     /// one are left out.
     pub fn offsets(&self, partitions: &[(String, i32)], which: Offset) -> KafkaResult<Offsets> {
         if partitions.is_empty() {
             return Ok(Offsets::new());
         }
         let asked = list(partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition, which)))?;
-        let found = match which {
-            Offset::Stored => self.consumer.committed_offsets(asked, REQUEST)?,
-            _ => self.consumer.offsets_for_times(asked, REQUEST)?,
-        };
+        let found = self.consumer.offsets_for_times(asked, REQUEST)?;
         let mut offsets = Offsets::new();
         for one in found.elements() {
             one.error()?;
@@ -246,4 +247,20 @@ pub fn list<'a>(offsets: impl IntoIterator<Item = (&'a str, i32, Offset)>) -> Ka
         list.add_partition(topic, partition).set_offset(offset)?;
     }
     Ok(list)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_throttled_login_is_retried_and_a_denied_one_is_not() {
+        let code = |reason: &str| {
+            let context = Context::new(&Arc::default());
+            context.error(KafkaError::Global(RDKafkaErrorCode::Authentication), reason);
+            context.explain(&KafkaError::Global(RDKafkaErrorCode::OperationTimedOut), "topic 't'", Code::SinkUnavailable).code
+        };
+        assert_eq!(code("SASL authentication error: [id]: Too many connects"), Code::SinkUnavailable);
+        assert_eq!(code("SASL authentication error: [id]: Access denied"), Code::BrokerRefuses);
+    }
 }

@@ -7,6 +7,7 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rdkafka::ClientContext;
 use rdkafka::bindings as c;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 
@@ -266,9 +267,29 @@ pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> K
     }
 }
 
+/// Has a producer send its queued records without lingering, for as long as this call waits for them.
+pub fn flush<C: ClientContext>(producer: &rdkafka::client::Client<C>, wait: Duration) {
+    // SAFETY: the client is alive. A timeout is expected; delivery reports tell the outcome.
+    unsafe { c::rd_kafka_flush(producer.native_ptr(), millis(wait)) };
+}
+
 /// The partition that the Java client chooses for a key.
 pub fn partition_of_key(key: &[u8], partitions: i32) -> i32 {
     let (none, partitions) = (ptr::null_mut(), partitions.max(1));
     // SAFETY: this partitioner reads nothing but the key.
     unsafe { c::rd_kafka_msg_partitioner_murmur2(ptr::null(), key.as_ptr().cast(), key.len(), partitions, none, none) }
+}
+
+#[cfg(test)]
+mod tests {
+    /// librdkafka doesn't promise that batches may be taken from several queues of one client while partitions are paused and
+    /// resumed. In this version that is safe if each partition has one thread, which also pauses it.
+    #[test]
+    fn batch_consumption_was_reviewed_for_this_librdkafka() {
+        let version = rdkafka::util::get_rdkafka_version().1;
+        assert!(
+            version.starts_with("2.16."),
+            "review rd_kafka_q_serve_rkmessages in librdkafka {version}, then update this test"
+        );
+    }
 }

@@ -41,7 +41,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// For EXPLAIN.
+    /// For EXPLAIN. The text is part of the plan's hash.
     pub fn notes(&self) -> Vec<String> {
         let is_bare = self.key.iter().chain([&self.value]).any(|part| part.format.spec.name == "avro");
         let note = "bare Avro: records name no schema, so it can't evolve; 'avro-confluent' can";
@@ -57,13 +57,13 @@ impl Layout {
         match &key {
             Some(key) if is_apart => columns.retain(|column| key.column(column.name()).is_none()),
             Some(key) if !key.names_prefix.is_empty() => {
-                return Err(options.invalid("key.fields-prefix", "needs 'value.fields-include' = 'EXCEPT_KEY'"));
+                return Err(options.invalid("key.fields-prefix", "requires 'value.fields-include' = 'EXCEPT_KEY'"));
             }
             _ => {}
         }
         let has_short_name = kind == Kind::Plain && options.text("format").is_some();
         if has_short_name && options.text("value.format").is_some() {
-            return Err(options.invalid("format", "is the same as 'value.format': give one of them"));
+            return Err(options.invalid("format", "cannot be combined with its synonym 'value.format'"));
         }
         let options_prefix = if has_short_name { "" } else { "value." };
         let format = number::for_columns(format(options, options_prefix, kind == Kind::Upsert)?, &columns);
@@ -75,7 +75,7 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
     let options = table.options;
     let names: Vec<&str> = match kind {
         Kind::Upsert if table.primary_key.is_empty() => {
-            let error = Diagnostic::new(Code::UnsupportedSchema, "'upsert-kafka' writes rows by key, and the table has none");
+            let error = Diagnostic::new(Code::UnsupportedSchema, "'upsert-kafka' requires a primary key");
             return Err(error.hint("add PRIMARY KEY (…) NOT ENFORCED"));
         }
         Kind::Upsert => table.primary_key.iter().map(|at| table.schema.field(*at).name().as_str()).collect(),
@@ -86,11 +86,11 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
     let mut columns = Vec::new();
     for name in names {
         let Some(column) = physical.iter().find(|column| column.name() == name && !columns.contains(*column)) else {
-            let message = format!("the key names `{name}`, which is no physical column, or names it twice");
+            let message = format!("key field `{name}` is not a physical column, or is listed twice");
             return Err(Diagnostic::new(Code::InvalidOption, message).at(options.span("key.fields")));
         };
         if !name.starts_with(&names_prefix) {
-            return Err(options.invalid("key.fields-prefix", format!("is not the beginning of the key's column `{name}`")));
+            return Err(options.invalid("key.fields-prefix", format!("is not a prefix of key column `{name}`")));
         }
         columns.push(column.clone());
     }
@@ -105,14 +105,14 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
 fn format(options: &Options, prefix: &str, needs_rows: bool) -> Result<&'static RecordFormat> {
     let key = format!("{prefix}format");
     let names: Vec<_> = options.connectors().formats().map(|format| format.spec.name).collect();
-    let hint = format!("the formats of records are: {}", names.join(", "));
+    let hint = format!("available formats: {}", names.join(", "));
     let name = options.required(&key).map_err(|error| error.hint(&hint))?;
     match options.connectors().format(name) {
-        None => Err(Diagnostic::new(Code::UnknownFormat, format!("there is no format of records '{name}'"))
-            .at(options.span(&key))
-            .hint(hint)),
+        None => {
+            Err(Diagnostic::new(Code::UnknownFormat, format!("unknown record format '{name}'")).at(options.span(&key)).hint(hint))
+        }
         Some(format) if needs_rows && !format.spec.is_append_only => {
-            Err(options.invalid(&key, format!("must be a format of plain rows, and '{name}' has changes")))
+            Err(options.invalid(&key, format!("must be an insert-only format, but '{name}' is a changelog format")))
         }
         Some(format) => Ok(format),
     }
@@ -131,6 +131,6 @@ pub fn header_entry(column: &DataType) -> Option<&FieldRef> {
 /// The error for a metadata column declared with the wrong type.
 pub fn wrong_metadata(column: &FieldRef, key: &str) -> Diagnostic {
     let listed = crate::options::KAFKA.metadata.iter().find(|(name, _)| *name == key).map_or("", |(_, sql_type)| sql_type);
-    Diagnostic::new(Code::UnsupportedSchema, format!("column `{}` can't take the metadata '{key}'", column.name()))
+    Diagnostic::new(Code::UnsupportedSchema, format!("column `{}` has the wrong type for metadata '{key}'", column.name()))
         .hint(format!("declare it as {listed}"))
 }

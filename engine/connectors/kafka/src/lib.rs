@@ -16,6 +16,7 @@ mod number;
 mod options;
 mod sink;
 mod source;
+mod table_files;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -37,7 +38,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn internal(what: impl std::fmt::Display) -> error::Diagnostic {
-    error::Diagnostic::new(error::Code::Internal, what.to_string())
+    error::Diagnostic::internal(what)
 }
 
 #[cfg(test)]

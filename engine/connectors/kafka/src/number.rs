@@ -28,7 +28,7 @@ fn width(columns: &[FieldRef]) -> usize {
 }
 
 /// From big endian to the machine's order, or back.
-fn append_turned(number: &[u8], out: &mut Vec<u8>) {
+fn append_swapped(number: &[u8], out: &mut Vec<u8>) {
     if cfg!(target_endian = "little") { out.extend(number.iter().rev()) } else { out.extend_from_slice(number) }
 }
 
@@ -55,15 +55,15 @@ struct Decoder {
 impl RecordDecoder for Decoder {
     fn push(&mut self, ordinal: u64, record: &[u8]) {
         if record.len() == self.width {
-            append_turned(record, &mut self.bytes);
+            append_swapped(record, &mut self.bytes);
             return self.lines.push(ordinal as i64);
         }
         self.rejected.push(Rejected {
             code: Code::BadRecord,
             message: format!(
-                "it has {} bytes, and the column's type has {}; digits have the format 'csv'",
-                record.len(),
-                self.width
+                "expected a binary number of {} bytes, got {} bytes; use the format 'csv' for numbers written as text",
+                self.width,
+                record.len()
             ),
             origin: String::new(),
             position: Some(ordinal),
@@ -94,7 +94,7 @@ impl RecordEncoder for Encoder {
             if column.is_null(row) {
                 out.absent(row);
             } else {
-                append_turned(number, &mut out.bytes);
+                append_swapped(number, &mut out.bytes);
                 out.end(row);
             }
         }

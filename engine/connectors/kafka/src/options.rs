@@ -1,4 +1,4 @@
-//! The options and metadata of the two connectors. Names and defaults are Flink's.
+//! The options and metadata of the two connectors. Names are Flink's; the guide lists the defaults that differ.
 
 use crate::connect::OptionType::{Choice, Duration, Integer, Text};
 use crate::connect::{ConnectorSpec, OptionSpec, OptionType, Options};
@@ -10,7 +10,7 @@ pub const END_MODES: &[&str] = &["unbounded", "latest-offset", "group-offsets", 
 pub const GUARANTEES: &[&str] = &["at-least-once", "exactly-once", "none"];
 pub const ON_DATA_LOSS: &[&str] = &["fail", "continue"];
 pub const ON_UNKNOWN_COMMIT: &[&str] = &["fail", "send-again", "was-sent"];
-pub const ON_TOO_LARGE: &[&str] = &["reject", "skip"];
+pub const REJECT_OR_SKIP: &[&str] = &["reject", "skip"];
 pub const FIELDS_INCLUDE: &[&str] = &["ALL", "EXCEPT_KEY"];
 
 /// A job resumes from its checkpoint when these change.
@@ -20,6 +20,7 @@ pub const RUNTIME_OPTIONS: &[&str] = &[
     "scan.topic-partition-discovery.interval",
     "sink.on-unknown-commit",
     "sink.on-too-large",
+    "sink.on-invalid-timestamp",
     "sink.buffer-flush.*",
 ];
 pub const RESULT_OPTIONS: &[&str] = &["properties.isolation.level"];
@@ -32,25 +33,26 @@ const fn option(key: &'static str, kind: OptionType, default: Option<&'static st
 macro_rules! with_common {
     ($($own:expr,)*) => {
         &[
-            option("topic", Text, None, "The topic. A source may name several, with `;` between them."),
-            option("topic-pattern", Text, None, "For a source, instead of `topic`: a regular expression for whole names."),
-            OptionSpec { required: true, ..option("properties.bootstrap.servers", Text, None, "Brokers as `host:port`, with commas between them.") },
-            option("properties.group.id", Text, None, "The group under which a source publishes its offsets after each checkpoint. Left out: `tiderace-JOB-TABLE`."),
-            option("properties.*", Text, None, "Settings of the client by their Java names: TLS, SASL, fetch sizes, compression. One without an effect is refused."),
+            option("topic", Text, None, "The topic. A source accepts several, separated by `;`."),
+            option("topic-pattern", Text, None, "A regular expression that matches the whole names of the topics to read. Replaces `topic`."),
+            OptionSpec { required: true, ..option("properties.bootstrap.servers", Text, None, "Comma-separated list of brokers, as `host:port`.") },
+            option("properties.group.id", Text, None, "The consumer group to which a source commits its offsets after each checkpoint. Defaults to `tiderace-JOB-TABLE`."),
+            option("properties.*", Text, None, "Client settings by their Java names: TLS, SASL, fetch sizes, compression. Unknown settings are rejected."),
             option("value.format", Text, None, "The format of values. Its options begin with `value.`."),
             option("key.format", Text, None, "The format of keys. Its options begin with `key.`."),
-            option("key.fields-prefix", Text, None, "What the key's columns have in front of their names in the table, and not in the record."),
-            option("value.fields-include", Choice(FIELDS_INCLUDE), Some("ALL"), "Whether the key's columns stand in the value, too."),
+            option("key.fields-prefix", Text, None, "A prefix that key columns have in the table but not in the record."),
+            option("value.fields-include", Choice(FIELDS_INCLUDE), Some("ALL"), "Whether the value also contains the key columns."),
             $($own,)*
-            option("scan.bounded.mode", Choice(END_MODES), Some("unbounded"), "Where a source ends; looked up at the first start."),
-            option("scan.bounded.specific-offsets", Text, None, "The first offsets that are not read: `partition:0,offset:42;partition:1,offset:300`."),
-            option("scan.bounded.timestamp-millis", Integer, None, "A partition ends before its first record of this time or later."),
-            option("scan.topic-partition-discovery.interval", Duration, Some("5 min"), "How often a source looks for new partitions and topics; 0: only at a start."),
-            option("scan.on-data-loss", Choice(ON_DATA_LOSS), Some("fail"), "What a source does when unread records are gone. `continue` counts them and reads what there is."),
-            option("sink.delivery-guarantee", Choice(GUARANTEES), Some("at-least-once"), "`exactly-once` sends each checkpoint's rows in a transaction, and needs checkpoints. `none` is at least once, too."),
-            option("sink.transactional-id-prefix", Text, Some("tiderace"), "How the transactional id and the group of an exactly-once sink begin."),
-            option("sink.on-too-large", Choice(ON_TOO_LARGE), Some("reject"), "What becomes of a record that is too large: `reject` goes by `on_error`; `skip` counts and drops it. Unlike `on_error` it may change while the job keeps its state."),
-            option("sink.on-unknown-commit", Choice(ON_UNKNOWN_COMMIT), Some("fail"), "What holds when the broker has forgotten whether the last checkpoint's rows were sent (TR-3204)."),
+            option("scan.bounded.mode", Choice(END_MODES), Some("unbounded"), "Where a source stops reading. Resolved at the first start."),
+            option("scan.bounded.specific-offsets", Text, None, "Exclusive end offsets, such as `partition:0,offset:42;partition:1,offset:300`."),
+            option("scan.bounded.timestamp-millis", Integer, None, "Stop before the first record with this timestamp or a later one."),
+            option("scan.topic-partition-discovery.interval", Duration, Some("5 min"), "How often a source looks for new topics that match `topic-pattern`. New partitions are found within seconds. 0 finds both only at startup."),
+            option("scan.on-data-loss", Choice(ON_DATA_LOSS), Some("fail"), "What a source does when unread records were deleted. `continue` counts them and resumes at the next available record."),
+            option("sink.delivery-guarantee", Choice(GUARANTEES), Some("at-least-once"), "`exactly-once` sends each checkpoint's rows in a transaction, and requires checkpoints. `none` behaves like `at-least-once`."),
+            option("sink.transactional-id-prefix", Text, Some("tiderace"), "The prefix of an exactly-once sink's transactional id and consumer group."),
+            option("sink.on-too-large", Choice(REJECT_OR_SKIP), Some("reject"), "How to handle a record that is too large: `reject` applies `on_error`; `skip` drops and counts it, even if it is already part of a checkpoint."),
+            option("sink.on-invalid-timestamp", Choice(REJECT_OR_SKIP), Some("reject"), "How to handle a record whose timestamp is outside the topic's limits: `reject` applies `on_error`; `skip` drops and counts it, even if it is already part of a checkpoint."),
+            option("sink.on-unknown-commit", Choice(ON_UNKNOWN_COMMIT), Some("fail"), "What to do when the broker no longer knows whether the last checkpoint's rows were sent (TR-3204)."),
         ]
     };
 }
@@ -77,30 +79,30 @@ const METADATA_OF_RECORD: usize = 8;
 
 pub static KAFKA: ConnectorSpec = ConnectorSpec {
     name: "kafka",
-    doc: "Kafka topics: each record is a row, or a change in a format of changes.",
+    doc: "Kafka topics: each record is a row, or a change if the format is a changelog.",
     options: with_common![
-        option("format", Text, None, "The same as `value.format`, with options that have no prefix."),
-        option("key.fields", Text, None, "The columns of the key, with `;` between them."),
+        option("format", Text, None, "Same as `value.format`, but its options have no `value.` prefix."),
+        option("key.fields", Text, None, "The key columns, separated by `;`."),
         option(
             "scan.startup.mode",
             Choice(START_MODES),
             Some("group-offsets"),
-            "Where a source begins without a checkpoint. A partition without a group offset goes by `properties.auto.offset.reset`, `earliest` unless set."
+            "Where a source starts when there is no checkpoint. Partitions without a group offset follow `properties.auto.offset.reset`, by default `earliest`."
         ),
         option(
             "scan.startup.specific-offsets",
             Text,
             None,
-            "The first offsets that are read: `partition:0,offset:42;partition:1,offset:300`."
+            "Start offsets, such as `partition:0,offset:42;partition:1,offset:300`."
         ),
-        option("scan.startup.timestamp-millis", Integer, None, "A partition begins with its first record of this time or later."),
+        option("scan.startup.timestamp-millis", Integer, None, "Start at the first record with this timestamp or a later one."),
         option(
             "sink.partitioner",
             Choice(&["default", "fixed", "round-robin"]),
             Some("default"),
-            "`default`: by the key, as Java's client does. `fixed`: one partition for each core."
+            "`default` hashes the key like the Java client. `fixed` uses one partition per core."
         ),
-        option("sink.semantic", Choice(GUARANTEES), None, "An older name of `sink.delivery-guarantee`."),
+        option("sink.semantic", Choice(GUARANTEES), None, "Older name for `sink.delivery-guarantee`."),
     ],
     takes_format: false,
     takes_partitions: false,
@@ -111,15 +113,20 @@ pub static KAFKA: ConnectorSpec = ConnectorSpec {
 
 pub static UPSERT_KAFKA: ConnectorSpec = ConnectorSpec {
     name: "upsert-kafka",
-    doc: "Kafka topics as tables: a record is the new row of its PRIMARY KEY, one without a value deletes it.",
+    doc: "Kafka topics as tables: a record replaces the row with its primary key, and a tombstone deletes it.",
     options: with_common![
         option(
             "sink.buffer-flush.max-rows",
             Integer,
             Some("0"),
-            "How many keys a core holds back to send only the last record of each; 0: none."
+            "How many keys each core buffers, to send only the latest record of each. 0 disables buffering."
         ),
-        option("sink.buffer-flush.interval", Duration, Some("0"), "How long it holds them back. A checkpoint sends them, too."),
+        option(
+            "sink.buffer-flush.interval",
+            Duration,
+            Some("0"),
+            "How long records are buffered. Each checkpoint also flushes the buffer."
+        ),
     ],
     takes_format: false,
     takes_partitions: false,
@@ -138,16 +145,16 @@ pub enum Kind {
 /// Refuses Flink's options that would have no effect, and skips those that begin with `other_side`.
 pub fn check(options: &Options, kind: Kind, other_side: &str) -> Result<()> {
     let mut refused = vec![
-        ("scan.parallelism", "every core of the job reads"),
-        ("sink.parallelism", "every core of the job writes"),
-        ("sink.transaction-naming-strategy", "a sink has one transactional id for good"),
+        ("scan.parallelism", "the source runs on every core of the job"),
+        ("sink.parallelism", "the sink runs on every core of the job"),
+        ("sink.transaction-naming-strategy", "a sink always uses one transactional id"),
     ];
     if kind == Kind::Upsert {
-        refused.push(("scan.startup.mode", "'upsert-kafka' needs every key, so it begins at the first offset"));
+        refused.push(("scan.startup.mode", "'upsert-kafka' always starts at the first offset, as it needs every key"));
         refused.push(("key.fields", "the key of 'upsert-kafka' is the PRIMARY KEY"));
     }
     if let Some((key, because)) = refused.into_iter().find(|(key, _)| options.text(key).is_some()) {
-        return Err(options.invalid(key, format!("would have no effect: {because}")).hint("leave it out"));
+        return Err(options.invalid(key, format!("is not supported: {because}")).hint("remove the option"));
     }
     let own = if kind == Kind::Upsert { UPSERT_KAFKA.options } else { KAFKA.options };
     own.iter().filter(|option| option.key.starts_with(other_side)).for_each(|option| options.pass_over(option.key));
@@ -160,7 +167,7 @@ pub fn topics(options: &Options) -> Result<Vec<String>> {
     let is_legal =
         |name: &String| (1..250).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
     if !names.iter().all(is_legal) {
-        return Err(options.invalid("topic", "must be names of letters, digits, '.', '_' and '-', with ';' between them"));
+        return Err(options.invalid("topic", "must be topic names (letters, digits, '.', '_' and '-') separated by ';'"));
     }
     names.sort();
     names.dedup();

@@ -2,6 +2,8 @@
 //!
 //! Credentials come from the table's options, the environment, or a web identity file. Instance metadata is never queried.
 
+use std::sync::Mutex;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chrono::{DateTime, Utc};
@@ -10,8 +12,12 @@ use ring::{digest, hmac};
 use super::token::{post, read_file};
 use super::{RawProperties, missing};
 use crate::error::Result;
+use crate::lock;
 
 const SERVICE: &str = "kafka-cluster";
+
+/// How long a table's clients share the credentials of one STS call. Those last an hour, which covers this and a token's lifetime.
+const CREDENTIALS_REUSE_S: i64 = 600;
 
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -27,6 +33,8 @@ struct Credentials {
 pub struct Signer {
     region: Option<String>,
     credentials: Option<Credentials>,
+    /// Those from the environment, and when they were fetched.
+    cached: Mutex<Option<(DateTime<Utc>, Credentials)>>,
 }
 
 impl Signer {
@@ -39,17 +47,31 @@ impl Signer {
             .copied()
             .and_then(|servers| servers.split_once(".amazonaws.com")?.0.rsplit('.').next());
         let region = given.take("aws.region").or(of_broker).map(str::to_owned);
-        let Some(id) = given.take("aws.access.key.id") else { return Ok(Self { region, credentials: None }) };
+        let Some(id) = given.take("aws.access.key.id") else { return Ok(Self { region, ..Self::default() }) };
         let secret = given.take("aws.secret.access.key").ok_or_else(|| missing("aws.secret.access.key", "the access key"))?;
         let session = given.take("aws.session.token").map(str::to_owned);
-        Ok(Self { region, credentials: Some(Credentials { id: id.to_owned(), secret: secret.to_owned(), session }) })
+        Ok(Self {
+            region,
+            credentials: Some(Credentials { id: id.to_owned(), secret: secret.to_owned(), session }),
+            ..Self::default()
+        })
+    }
+
+    fn cached_credentials(&self, now: DateTime<Utc>, region: &str, environment: Environment<'_>) -> Result<Credentials, String> {
+        let mut cached = lock(&self.cached);
+        match &*cached {
+            Some((fetched, credentials)) if (0..CREDENTIALS_REUSE_S).contains(&(now - *fetched).num_seconds()) => {
+                Ok(credentials.clone())
+            }
+            _ => Ok(cached.insert((now, credentials(region, environment)?)).1.clone()),
+        }
     }
 
     pub fn token(&self, now: DateTime<Utc>, environment: Environment<'_>) -> Result<String, String> {
         let region = self.region.clone().or_else(|| environment("AWS_REGION")).or_else(|| environment("AWS_DEFAULT_REGION"));
         let region = region.ok_or("the AWS region is unknown: set 'properties.aws.region'")?;
         let Credentials { id, secret, session } =
-            self.credentials.clone().map_or_else(|| credentials(&region, environment), Ok)?;
+            self.credentials.clone().map_or_else(|| self.cached_credentials(now, &region, environment), Ok)?;
         let (host, time) = (format!("kafka.{region}.amazonaws.com"), now.format("%Y%m%dT%H%M%SZ"));
         let scope = format!("{}/{region}/{SERVICE}/aws4_request", now.format("%Y%m%d"));
         // Sorted by name, as signing requires.
@@ -75,7 +97,7 @@ fn credentials(region: &str, environment: Environment<'_>) -> Result<Credentials
     }
     let (Some(file), Some(role)) = (environment("AWS_WEB_IDENTITY_TOKEN_FILE"), environment("AWS_ROLE_ARN")) else {
         return Err(
-            "there are no AWS credentials in 'properties.aws.access.key.id', AWS_ACCESS_KEY_ID or AWS_WEB_IDENTITY_TOKEN_FILE"
+            "no AWS credentials found in 'properties.aws.access.key.id', AWS_ACCESS_KEY_ID or AWS_WEB_IDENTITY_TOKEN_FILE"
                 .to_owned(),
         );
     };
@@ -93,7 +115,7 @@ fn credentials(region: &str, environment: Environment<'_>) -> Result<Credentials
     // The three values are base64, which needs no XML escaping.
     let element = |name: &str| {
         let text = answer.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split_once('<'));
-        text.map(|(text, _)| text.trim().to_owned()).ok_or_else(|| format!("the answer of AWS STS has no {name}"))
+        text.map(|(text, _)| text.trim().to_owned()).ok_or_else(|| format!("the AWS STS response has no {name}"))
     };
     Ok(Credentials { id: element("AccessKeyId")?, secret: element("SecretAccessKey")?, session: Some(element("SessionToken")?) })
 }

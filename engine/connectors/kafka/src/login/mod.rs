@@ -25,7 +25,6 @@ const COMMON_PROPERTIES: &[&str] = &[
     "client.rack",
     "client.dns.lookup",
     "security.protocol",
-    "metadata.max.age.ms",
     "connections.max.idle.ms",
     "reconnect.backoff.ms",
     "reconnect.backoff.max.ms",
@@ -50,6 +49,7 @@ const PRODUCER_PROPERTIES: &[&str] =
 /// Java's name, and librdkafka's.
 const RENAMED: &[(&str, &str)] = &[
     ("request.timeout.ms", "socket.timeout.ms"),
+    ("metadata.max.age.ms", "topic.metadata.refresh.interval.ms"),
     ("send.buffer.bytes", "socket.send.buffer.bytes"),
     ("receive.buffer.bytes", "socket.receive.buffer.bytes"),
     ("ssl.truststore.certificates", "ssl.ca.pem"),
@@ -60,12 +60,23 @@ const RENAMED: &[(&str, &str)] = &[
 const FIXED: &[(&str, &[&str], &str)] = &[
     ("enable.auto.commit", &["false"], "offsets are committed after each checkpoint"),
     ("auto.commit.interval.ms", &[], "offsets are committed after each checkpoint"),
-    ("transactional.id", &[], "it is made of 'sink.transactional-id-prefix' and the job"),
-    ("acks", &["all", "-1"], "a record counts as written when all replicas in sync have it"),
-    ("enable.idempotence", &["true"], "a retry must not repeat or reorder records"),
-    ("retries", &[], "a sink tries until the broker is back"),
-    ("delivery.timeout.ms", &[], "a sink tries until the broker is back"),
+    ("transactional.id", &[], "it is derived from 'sink.transactional-id-prefix' and the job"),
+    ("acks", &["all", "-1"], "a record counts as written only when all in-sync replicas have it"),
+    ("enable.idempotence", &["true"], "retries must not duplicate or reorder records"),
 ];
+/// Common settings of Java's client that can't change a result here. They are accepted with a warning, which gives this reason.
+const WITHOUT_EFFECT: &[(&str, &str)] = &[
+    ("retries", "a sink retries until the broker is back"),
+    ("delivery.timeout.ms", "a sink retries until the broker is back"),
+    ("max.poll.records", "the engine chooses batch sizes"),
+    ("max.poll.interval.ms", "a source does not join its consumer group"),
+    ("session.timeout.ms", "a source does not join its consumer group"),
+    ("heartbeat.interval.ms", "a source does not join its consumer group"),
+];
+/// librdkafka's default of `message.max.bytes`, below which it rejects a consumer's `fetch.max.bytes`; and its minimum.
+const MESSAGE_BYTES: std::ops::RangeInclusive<i64> = 1000..=1_000_000;
+/// The limit of an idempotent producer.
+const IN_FLIGHT_MAX: i64 = 5;
 /// The source reads these itself.
 const SOURCE_PROPERTIES: &[&str] = &["group.id", "auto.offset.reset"];
 
@@ -83,7 +94,9 @@ impl Properties {
     }
 
     pub fn login(&self) -> Result<Arc<Login>> {
-        Login::translate(&lock(&self.0), true).map(Arc::new)
+        let login = Login::translate(&lock(&self.0), true)?;
+        login.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(Arc::new(login))
     }
 }
 
@@ -94,6 +107,7 @@ pub struct Login {
     consumers: Settings,
     producers: Settings,
     pub tokens: Option<Arc<Tokens>>,
+    warnings: Vec<String>,
 }
 
 /// The properties that are not translated yet.
@@ -118,7 +132,7 @@ impl<'a> RawProperties<'a> {
 }
 
 fn missing(name: &str, needed_by: &str) -> Diagnostic {
-    Diagnostic::new(Code::MissingOption, format!("option '{PREFIX}{name}' is missing: {needed_by} needs it"))
+    Diagnostic::new(Code::MissingOption, format!("option '{PREFIX}{name}' is required for {needed_by}"))
 }
 
 impl Login {
@@ -146,14 +160,20 @@ impl Login {
     }
 
     fn config(&self, defaults: &[(&str, &str)], own: &Settings) -> ClientConfig {
+        // MSK throttles IAM logins, and asks for at least a second between them.
+        let is_aws = matches!(self.tokens.as_deref(), Some(Tokens::Aws(_)));
+        let (backoff_ms, backoff_max_ms) = if is_aws { ("1000", "10000") } else { ("100", "1000") };
+        // librdkafka rejects a minimum above the maximum, so a user who sets either gets no default for the other.
+        let has_backoff = self.all.keys().any(|name| name.starts_with("reconnect.backoff."));
+        let backoff = [("reconnect.backoff.ms", backoff_ms), ("reconnect.backoff.max.ms", backoff_max_ms)];
         // Some clouds drop a connection after four idle minutes.
-        let common = [
-            ("client.id", "tiderace"),
-            ("socket.keepalive.enable", "true"),
-            ("topic.metadata.refresh.interval.ms", "180000"),
-            ("reconnect.backoff.max.ms", "1000"),
-        ];
-        let defaults = common.iter().chain(defaults).map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let common =
+            [("client.id", "tiderace"), ("socket.keepalive.enable", "true"), ("topic.metadata.refresh.interval.ms", "180000")];
+        let defaults = common
+            .iter()
+            .chain(backoff.iter().filter(|_| !has_backoff))
+            .chain(defaults)
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let mut config = ClientConfig::new();
         config.extend(defaults.chain(self.all.clone()).chain(own.clone()));
         config
@@ -189,9 +209,31 @@ impl Login {
             return if same.contains(&value) {
                 Ok(())
             } else {
-                Err(given.invalid(name, format!("can't be set: {because}")).hint("leave it out"))
+                Err(given.invalid(name, format!("cannot be changed: {because}")).hint("remove the option"))
             };
         }
+        if let Some((_, because)) = WITHOUT_EFFECT.iter().find(|(ignored, _)| *ignored == name) {
+            self.warnings.push(format!("'{PREFIX}{name}' has no effect: {because}"));
+            return Ok(());
+        }
+        // Values that Java's client accepts, and librdkafka spells differently or rejects only when a client is created.
+        let value = match (name, value.parse::<i64>()) {
+            ("send.buffer.bytes" | "receive.buffer.bytes", Ok(-1)) => "0",
+            ("batch.size", Ok(0)) => "1",
+            ("metadata.max.age.ms", Ok(0..1000)) => "1000",
+            ("metadata.max.age.ms", Ok(3_600_000..)) => "3600000",
+            ("max.in.flight.requests.per.connection", Ok(requests)) if requests > IN_FLIGHT_MAX => {
+                return Err(
+                    given.invalid(name, format!("must be at most {IN_FLIGHT_MAX}, so that retries keep records in order"))
+                );
+            }
+            ("fetch.max.bytes", Ok(bytes)) if (0..*MESSAGE_BYTES.end()).contains(&bytes) => {
+                let bytes = bytes.max(*MESSAGE_BYTES.start()).to_string();
+                self.consumers.extend([name, "message.max.bytes"].map(|name| (name.to_owned(), bytes.clone())));
+                return Ok(());
+            }
+            _ => value,
+        };
         let (settings, own) = match (name, RENAMED.iter().find(|(java, _)| *java == name)) {
             (_, Some((_, own))) => (&mut self.all, *own),
             ("fetch.max.wait.ms", _) => (&mut self.consumers, "fetch.wait.max.ms"),
@@ -201,14 +243,13 @@ impl Login {
             _ if PRODUCER_PROPERTIES.contains(&name) => (&mut self.producers, name),
             _ if SOURCE_PROPERTIES.contains(&name) => return Ok(()),
             _ => {
-                let error = given
-                    .invalid(name, "would have no effect: the client has no such setting, or doesn't use it with the others");
-                return Err(error.hint("leave it out; the guide's page on Kafka lists the settings"));
+                let error = given.invalid(name, "is not a supported client setting, or does not apply with the other options");
+                return Err(error.hint("remove the option; the Kafka guide lists the supported settings"));
             }
         };
         match ClientConfig::new().set(own, value).create_native_config() {
             Err(KafkaError::ClientConfig(_, because, ..)) if given.is_known(name) => {
-                Err(given.invalid(name, format!("is not valid: {because}")))
+                Err(given.invalid(name, format!("is invalid: {because}")))
             }
             _ => {
                 settings.insert(own.to_owned(), value.to_owned());
@@ -227,7 +268,7 @@ impl Login {
             Some(_) => {
                 return Err(given
                     .invalid("ssl.truststore.location", "must be a PEM file")
-                    .hint("keytool -list -rfc -keystore STORE > ca.pem"));
+                    .hint("convert the store with: keytool -list -rfc -keystore STORE > ca.pem"));
             }
         }
         match store(given, "ssl.keystore") {
@@ -243,7 +284,7 @@ impl Login {
             Some((_, Store::Java)) => {
                 let error = given.invalid("ssl.keystore.location", "must be a PEM or PKCS12 file");
                 return Err(
-                    error.hint("keytool -importkeystore -srckeystore STORE -destkeystore client.p12 -deststoretype PKCS12")
+                    error.hint("convert the store with: keytool -importkeystore -srckeystore STORE -destkeystore client.p12 -deststoretype PKCS12")
                 );
             }
         }
@@ -264,7 +305,7 @@ impl Login {
             match given.take(name).and_then(|class| class.rsplit('.').next()) {
                 None | Some("OAuthBearerLoginCallbackHandler") => {}
                 Some("IAMClientCallbackHandler" | "IAMOAuthBearerLoginCallbackHandler") => is_aws = true,
-                Some(_) => return Err(given.invalid(name, "names a Java class, which can't run here")),
+                Some(_) => return Err(given.invalid(name, "names an unsupported Java class")),
             }
         }
         match mechanism.as_str() {
@@ -273,7 +314,7 @@ impl Login {
                     match jaas.take(field) {
                         Some(value) => self.set(name, &value),
                         None if is_known && !given.rest.contains_key(name) => {
-                            return Err(missing(name, &format!("without {field} in '{JAAS}', {mechanism}")));
+                            return Err(missing(name, &format!("{mechanism} unless '{JAAS}' sets {field}")));
                         }
                         None => {}
                     }
@@ -287,9 +328,12 @@ impl Login {
                 );
             }
         }
+        if self.tokens.as_deref().is_some_and(Tokens::is_unencrypted) {
+            self.warnings.push("the OAuth token endpoint uses http, so the client secret is sent unencrypted".to_owned());
+        }
         self.set("sasl.mechanism", if self.tokens.is_some() { "OAUTHBEARER" } else { &mechanism });
         jaas.unused()
-            .map_or(Ok(()), |field| Err(given.invalid(JAAS, format!("has `{field}`, which is not supported with {mechanism}"))))
+            .map_or(Ok(()), |field| Err(given.invalid(JAAS, format!("sets `{field}`, which is not supported with {mechanism}"))))
     }
 }
 

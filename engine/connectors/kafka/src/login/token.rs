@@ -50,6 +50,13 @@ impl Tokens {
         Ok(Self::Endpoint { url: url.to_owned(), id, secret, scope })
     }
 
+    /// Whether the client secret would cross a network in clear text.
+    pub fn is_unencrypted(&self) -> bool {
+        let Self::Endpoint { url, .. } = self else { return false };
+        reqwest::Url::parse(url)
+            .is_ok_and(|url| url.scheme() == "http" && !matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")))
+    }
+
     /// A new token, or why there is none.
     pub fn fetch(&self) -> Result<OAuthToken, String> {
         let now = chrono::Utc::now();
@@ -60,7 +67,7 @@ impl Tokens {
                 let mut form = vec![("grant_type", "client_credentials")];
                 form.extend(scope.as_deref().map(|scope| ("scope", scope)));
                 let answer: Value = serde_json::from_str(&post(url, &form, Some((id, secret)))?).unwrap_or_default();
-                let token = answer["access_token"].as_str().ok_or("the token endpoint's answer has no access_token")?;
+                let token = answer["access_token"].as_str().ok_or("the token endpoint's response has no access_token")?;
                 (token.to_owned(), answer["expires_in"].as_i64())
             }
         };
@@ -76,12 +83,12 @@ impl Tokens {
 pub(super) fn read_file(path: &str) -> Result<String, String> {
     let mut text = String::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(ANSWER_BYTES_MAX as u64).read_to_string(&mut text));
-    read.map(|_| text.trim().to_owned()).map_err(|error| format!("the token file {path} can't be read: {error}"))
+    read.map(|_| text.trim().to_owned()).map_err(|error| format!("cannot read token file {path}: {error}"))
 }
 
 /// Posts a form. Redirects aren't followed, as it holds credentials.
 pub(super) fn post(url: &str, form: &[(&str, &str)], basic: Option<(&str, &str)>) -> Result<String, String> {
-    let failed = |error: reqwest::Error| format!("the request for a token failed: {}", error.without_url());
+    let failed = |error: reqwest::Error| format!("the token request failed: {}", error.without_url());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     runtime.block_on(async {
         let client = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
@@ -93,7 +100,7 @@ pub(super) fn post(url: &str, form: &[(&str, &str)], basic: Option<(&str, &str)>
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if body.len() + chunk.len() > ANSWER_BYTES_MAX {
-                return Err(format!("the answer with a token is longer than {ANSWER_BYTES_MAX} bytes"));
+                return Err(format!("the token response is larger than {ANSWER_BYTES_MAX} bytes"));
             }
             body.extend_from_slice(&chunk);
         }

@@ -31,7 +31,7 @@ use super::intent::{Intent, Spans};
 use super::limits::Limits;
 use super::marker::Marker;
 use super::output_record::OutputRecord;
-use super::sender::{Purpose, REPORT_AFTER, Receipts, Sender, TOO_LARGE_HINT, transaction_timeout};
+use super::sender::{Purpose, REPORT_AFTER, Receipts, Sender, TIMESTAMP_HINT, TOO_LARGE_HINT, transaction_timeout};
 use super::witness::{Blocker, Ends, Fate, Isolation, Witness};
 use crate::client::{ABORT_CHECK_INTERVAL, Context, REQUEST, RETRY, START_TIMEOUT, at_start};
 use crate::connect::outbox::Outbox;
@@ -93,6 +93,7 @@ struct Transaction {
     /// Resends the records of an earlier transaction that some partitions lack.
     is_repair: bool,
     too_large: u64,
+    invalid_timestamps: u64,
 }
 
 pub struct Committer {
@@ -237,23 +238,26 @@ impl Committer {
     fn start(&self, found: Option<Marker>, load: &Load<'_>) -> Result<Marker> {
         let (owner, Address { topic, id }, &Load { sent, files, fresh }) = (self.owner, &self.address, load);
         let fenced = |what: String| {
-            Err(Diagnostic::new(Code::SinkFenced, what).hint("run the job once, from the directory with its newest checkpoint"))
+            Err(Diagnostic::new(Code::SinkFenced, what)
+                .hint("run only one instance of the job, from the directory with its latest checkpoint"))
         };
         self.check_run(found)?;
         match (found, self.on_unknown) {
             (Some(found), _) if self.marked.is_some() && found.owner != owner => {
-                fenced(format!("another process has taken over '{id}' and writes to topic '{topic}'"))
+                fenced(format!("another process has taken over transactional id '{id}' and is writing to topic '{topic}'"))
             }
             (Some(found), _) if found.is_of_same_pieces(&fresh) => Ok(Marker { owner, ..found }),
             (Some(found), _) if found.version > sent => fenced(format!(
-                "topic '{topic}' has rows of checkpoint {} that this directory doesn't know of: it is an old copy",
+                "topic '{topic}' already has rows of checkpoint {}, so this checkpoint directory is an old copy",
                 found.version
             )),
             (Some(found), _) if found.version == sent => Ok(if files.is_empty() { Marker { owner, ..found } } else { fresh }),
             _ if files.is_empty() => Ok(fresh),
             (_, OnUnknown::SendAgain) => Ok(fresh),
             (_, OnUnknown::WasSent) => Ok(Marker { records: Outbox::records(files), ..fresh }),
-            (_, OnUnknown::Fail) => Err(self.unknown(load, &format!("the broker has lost the offset of group '{id}'"))),
+            (_, OnUnknown::Fail) => {
+                Err(self.unknown(load, &format!("the offset of consumer group '{id}' has expired or was deleted")))
+            }
         }
     }
 
@@ -264,16 +268,19 @@ impl Committer {
             return Ok(());
         };
         let Address { topic, id } = &self.address;
-        let message = format!("run {} has taken over '{id}' and writes to topic '{topic}'; this is run {run}", found.run);
-        Err(Diagnostic::new(Code::SinkFenced, message).hint("run each worker once, on the volume with its newest checkpoint"))
+        let message = format!(
+            "run {} has taken over transactional id '{id}' and is writing to topic '{topic}'; this is run {run}",
+            found.run
+        );
+        Err(Diagnostic::new(Code::SinkFenced, message)
+            .hint("run only one instance of each worker, on the volume with its latest checkpoint"))
     }
 
     fn unknown(&self, load: &Load<'_>, because: &str) -> Diagnostic {
         let (rows, version, topic) = (Outbox::records(load.files), load.fresh.version, &self.address.topic);
         let message = format!("{rows} rows of checkpoint {version} may or may not be in topic '{topic}': {because}");
-        Diagnostic::new(Code::UnknownCommit, message).hint(
-            "'sink.on-unknown-commit' = 'send-again' loses nothing, and may repeat them; look at the end of the topic first",
-        )
+        Diagnostic::new(Code::UnknownCommit, message)
+            .hint("check the end of the topic; 'sink.on-unknown-commit' = 'send-again' loses no rows, but may duplicate these")
     }
 
     /// A new producer. The coordinator has then ended the transactions of all earlier ones.
@@ -316,7 +323,10 @@ impl Committer {
             intent.doubted.extend(intent.spans.keys().filter(is_doubted));
             intent.write(&self.folder)?;
         }
-        tracing::warn!(topic = self.address.topic, "transactions are open: the sink aborts its own, and waits for others");
+        tracing::warn!(
+            topic = self.address.topic,
+            "found open transactions; aborting this sink's own and waiting for the others"
+        );
         drop(sender);
         let since = Instant::now();
         loop {
@@ -373,10 +383,10 @@ impl Committer {
     /// Pauses before rechecking partitions with open transactions.
     fn wait_for(&self, open: &Ends, since: Instant) -> Result<()> {
         if let Some((at, offset)) = open.first_key_value().filter(|_| since.elapsed() >= REPORT_AFTER) {
-            let what = format!("a transaction that is open on partition {}/{at} from offset {offset}", self.address.topic);
+            let what = format!("an open transaction on partition {}/{at} from offset {offset}", self.address.topic);
             if since.elapsed() >= OTHER_PRODUCERS_TIMEOUT {
-                return Err(Diagnostic::new(Code::SinkUnavailable, format!("{what} doesn't end"))
-                    .hint("`kafka-transactions.sh describe-producers` names its producer"));
+                return Err(Diagnostic::new(Code::SinkUnavailable, format!("timed out waiting for {what}"))
+                    .hint("find its producer with `kafka-transactions.sh describe-producers`"));
             }
             self.session.note_wait(Some(if self.has_peers() { format!("{what}, perhaps another worker's") } else { what }));
         }
@@ -425,7 +435,7 @@ impl Committer {
         let after = Marker { run: self.run.or(before.map(|before| before.run)).unwrap_or(0), ..start };
         let intent = Intent { before, after, first: start.records, partitions: sender.partitions, spans, doubted };
         let receipts = Arc::new(Receipts::with_spans(sender.partitions));
-        Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0 })
+        Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0, invalid_timestamps: 0 })
     }
 
     /// Sends the next record of the outbox, if its partition is wanted. It gets the same partition each time.
@@ -438,11 +448,13 @@ impl Committer {
         };
         after.records += 1;
         // The limits may have changed since the record was written.
-        match self.limits.excess(bytes) {
-            Some(_) if self.session.skips_too_large => open.too_large += 1,
-            Some(excess) => return Err(Diagnostic::new(Code::RecordTooLong, excess).hint(TOO_LARGE_HINT)),
-            None if is_wanted(at) => sender.send(OutputRecord { slot: Some(at), ..output_record }, &open.receipts)?,
-            None => {}
+        match (self.limits.excess(bytes), self.limits.invalid_timestamp(output_record.time_ms)) {
+            _ if !is_wanted(at) => {}
+            (Some(_), _) if self.session.too_large.is_allowed => open.too_large += 1,
+            (_, Some(_)) if self.session.invalid_timestamps.is_allowed => open.invalid_timestamps += 1,
+            (Some(excess), _) => return Err(Diagnostic::new(Code::RecordTooLong, excess).hint(TOO_LARGE_HINT)),
+            (_, Some(reason)) => return Err(Diagnostic::new(Code::FieldRange, reason).hint(TIMESTAMP_HINT)),
+            (None, None) => sender.send(OutputRecord { slot: Some(at), ..output_record }, &open.receipts)?,
         }
         Ok(())
     }
@@ -462,8 +474,8 @@ impl Committer {
         let intent = &mut open.intent;
         sender.flush(&open.receipts)?;
         // A broker may acknowledge a repeated batch without its offset. The next attempt aborts this one.
-        let untold = || Diagnostic::new(Code::SinkUnavailable, "the broker has not told the offset of a record");
-        intent.spans = open.receipts.spans().ok_or_else(untold)?;
+        let unreported = || Diagnostic::new(Code::SinkUnavailable, "the broker acknowledged a record without its offset");
+        intent.spans = open.receipts.spans().ok_or_else(unreported)?;
         if open.is_repair {
             // The marker may already be committed, so it proves nothing about this transaction.
             intent.doubted.extend(intent.spans.keys());
@@ -474,7 +486,8 @@ impl Committer {
             step(&self.address.id, "sent")?;
         }
         self.call(sender, |producer| producer.commit_transaction(REQUEST))?;
-        self.session.count_too_large(&self.address.topic, open.too_large);
+        self.session.too_large.add(&self.address.topic, open.too_large);
+        self.session.invalid_timestamps.add(&self.address.topic, open.invalid_timestamps);
         if !intent.spans.is_empty() {
             step(&self.address.id, "asked")?;
         }
@@ -497,7 +510,7 @@ impl Committer {
                 let highs = self.witness.ends(Isolation::Uncommitted, open.keys().copied())?;
                 let blockers = self.witness.blockers(&open, spans)?;
                 if let Some((at, _)) = blockers.iter().find(|(at, by)| **by == Blocker::Own || highs.get(*at) < ends.get(*at)) {
-                    let message = format!("the broker has not ended a transaction on partition {}/{at}", self.address.topic);
+                    let message = format!("the broker left a transaction open on partition {}/{at}", self.address.topic);
                     return Err(Diagnostic::new(Code::SinkUnavailable, message));
                 }
                 step(&self.address.id, "blocked")?;

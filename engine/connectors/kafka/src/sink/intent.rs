@@ -2,21 +2,18 @@
 //! the hash of that line.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
 use std::path::Path;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::marker::Marker;
 use crate::error::{Code, Diagnostic, Result};
+use crate::table_files;
 
 /// The name includes the layout version.
 const FILE: &str = "intent-1";
-const UNFINISHED: &str = "intent.new";
-/// Enough for a million partitions.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The first and the last offset of a transaction's records, by partition.
 pub type Spans = BTreeMap<i32, (i64, i64)>;
@@ -37,28 +34,17 @@ pub struct Intent {
 
 impl Intent {
     pub fn read(folder: &Path) -> Result<Option<Self>> {
-        let mut bytes = Vec::new();
-        match File::open(folder.join(FILE)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| failed(folder, &error))?,
-        };
-        let text = String::from_utf8_lossy(&bytes);
+        let Some(text) = table_files::read(folder, FILE)? else { return Ok(None) };
         let line = text.split_once('\n').filter(|(line, stored)| hash(line) == *stored);
         line.and_then(|(line, _)| serde_json::from_str(line).ok()).map(Some).ok_or_else(|| {
-            Diagnostic::new(Code::CheckpointDamaged, format!("the outbox file {} is damaged", folder.join(FILE).display()))
-                .hint("bring the file back from a copy: it says where the last transaction's records are")
+            Diagnostic::new(Code::CheckpointDamaged, format!("outbox file {} is corrupt", folder.join(FILE).display()))
+                .hint("restore the file from a backup; it records the offsets of the last transaction")
         })
     }
 
     pub fn write(&self, folder: &Path) -> Result<()> {
-        let write = || {
-            let (line, mut file) = (serde_json::to_string(self)?, File::create(folder.join(UNFINISHED))?);
-            file.write_all(format!("{line}\n{}", hash(&line)).as_bytes())?;
-            file.sync_all()?;
-            fs::rename(folder.join(UNFINISHED), folder.join(FILE))?;
-            File::open(folder)?.sync_all()
-        };
-        write().map_err(|error| failed(folder, &error))
+        let line = serde_json::to_string(self).map_err(Diagnostic::internal)?;
+        table_files::write(folder, FILE, &format!("{line}\n{}", hash(&line)))
     }
 
     /// Not durable: a file that reappears after a crash is still correct.
@@ -75,5 +61,5 @@ fn hash(line: &str) -> String {
 }
 
 fn failed(folder: &Path, error: &io::Error) -> Diagnostic {
-    Diagnostic::new(Code::CheckpointFailed, format!("the outbox file {}: {error}", folder.join(FILE).display()))
+    Diagnostic::new(Code::CheckpointFailed, format!("cannot remove {}: {error}", folder.join(FILE).display()))
 }

@@ -2,6 +2,7 @@
 
 mod committer;
 mod intent;
+mod key_schema;
 mod limits;
 mod marker;
 mod output_record;
@@ -23,9 +24,10 @@ use crate::connect::{
 use crate::error::{Code, Diagnostic, Result};
 use crate::layout::Layout;
 use crate::login::{Login, Properties};
-use crate::options::{self, GUARANTEES, Kind, ON_TOO_LARGE, ON_UNKNOWN_COMMIT};
+use crate::options::{self, GUARANTEES, Kind, ON_UNKNOWN_COMMIT, REJECT_OR_SKIP};
 use crate::{internal, lock};
 use committer::{Address, Committer, OnUnknown};
+use key_schema::KeySchema;
 use limits::Limits;
 use sender::{Purpose, Receipts, Sender};
 use writer::{Target, WritePlan, Writer};
@@ -34,10 +36,12 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     let options = table.options;
     options::check(options, kind, "scan.")?;
     if options.text("topic-pattern").is_some() {
-        return Err(options.invalid("topic-pattern", "is for sources: a sink writes to one 'topic'"));
+        return Err(options.invalid("topic-pattern", "applies only to sources; a sink requires 'topic'"));
     }
     let Ok([topic]) = <[String; 1]>::try_from(options::topics(options)?) else {
-        return Err(options.invalid("topic", "must be one name for a sink").hint("write a table and an INSERT for each topic"));
+        return Err(options
+            .invalid("topic", "must be a single name for a sink")
+            .hint("create a table and an INSERT for each topic"));
     };
     let (properties, layout) = (Properties::read(options)?, Layout::read(table, kind)?);
     let has_old_name = kind == Kind::Plain && options.text("sink.delivery-guarantee").is_none();
@@ -50,7 +54,8 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     };
     Ok(Arc::new(KafkaSink {
         notes: [vec![delivery.to_owned()], layout.notes()].concat(),
-        skips_too_large: options.choice("sink.on-too-large", ON_TOO_LARGE)? == Some("skip"),
+        skips_invalid_timestamps: options.choice("sink.on-invalid-timestamp", REJECT_OR_SKIP)? == Some("skip"),
+        skips_too_large: options.choice("sink.on-too-large", REJECT_OR_SKIP)? == Some("skip"),
         table: table.name.to_owned(),
         plan: Arc::new(WritePlan::new(table, &layout, kind, &topic)?),
         takes: match kind {
@@ -71,13 +76,37 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     }))
 }
 
+/// Records that the topic would reject for one cause, if the table says to drop them.
+struct Skipped {
+    cause: &'static str,
+    is_allowed: bool,
+    records: AtomicU64,
+}
+
+impl Skipped {
+    fn new(cause: &'static str, is_allowed: bool) -> Self {
+        Self { cause, is_allowed, records: 0.into() }
+    }
+
+    fn add(&self, topic: &str, records: u64) {
+        if records > 0 && self.records.fetch_add(records, Relaxed) == 0 {
+            tracing::warn!(topic, cause = self.cause, "dropping and counting records that the topic would reject");
+        }
+    }
+
+    fn count(&self) -> Option<(&'static str, u64)> {
+        self.is_allowed.then(|| (self.cause, self.records.load(Relaxed)))
+    }
+}
+
 /// State shared by all parts of a sink in one run.
 pub struct Session {
     run: JobRun,
     login: Arc<Login>,
     limits: Limits,
-    skips_too_large: bool,
-    too_large: AtomicU64,
+    key_schema: KeySchema,
+    too_large: Skipped,
+    invalid_timestamps: Skipped,
     /// Records accepted by writers but not yet by the broker.
     unsent: AtomicU64,
     waits_for: Mutex<Option<String>>,
@@ -86,15 +115,9 @@ pub struct Session {
 impl Session {
     fn check_abort(&self) -> Result<()> {
         if self.run.is_aborted() {
-            Err(Diagnostic::new(Code::SinkUnavailable, "the job was aborted while the sink waited"))
+            Err(Diagnostic::new(Code::SinkUnavailable, "the job was aborted while the sink was waiting"))
         } else {
             Ok(())
-        }
-    }
-
-    fn count_too_large(&self, topic: &str, records: u64) {
-        if records > 0 && self.too_large.fetch_add(records, Relaxed) == 0 {
-            tracing::warn!(topic, code = %Code::RecordTooLong, "records that are too large are dropped and counted");
         }
     }
 
@@ -119,6 +142,7 @@ struct KafkaSink {
     prefix: Option<String>,
     on_unknown: OnUnknown,
     skips_too_large: bool,
+    skips_invalid_timestamps: bool,
     notes: Vec<String>,
     /// The session of the latest run.
     session: Mutex<Option<Arc<Session>>>,
@@ -173,8 +197,9 @@ impl Sink for KafkaSink {
 
     fn begin(&self, run: &JobRun) -> Result<()> {
         if self.prefix.is_some() && run.checkpoints.is_none() {
-            let error = Diagnostic::new(Code::InvalidOption, "'exactly-once' needs checkpoints, and the job keeps none");
-            return Err(error.hint("name a directory for them: SET 'checkpoint.directory' = '…'"));
+            let error =
+                Diagnostic::new(Code::InvalidOption, "'exactly-once' requires checkpoints, but the job has none configured");
+            return Err(error.hint("enable checkpoints with SET 'checkpoint.directory' = '…'"));
         }
         let login = self.properties.login()?;
         let limits = at_start(run, || Limits::fetch(&login, run, &self.topic))?;
@@ -182,8 +207,9 @@ impl Sink for KafkaSink {
             run: run.clone(),
             login,
             limits,
-            skips_too_large: self.skips_too_large,
-            too_large: 0.into(),
+            key_schema: KeySchema::load(run, &self.topic)?,
+            too_large: Skipped::new("too_large", self.skips_too_large),
+            invalid_timestamps: Skipped::new("invalid_timestamp", self.skips_invalid_timestamps),
             unsent: 0.into(),
             waits_for: Mutex::default(),
         });
@@ -217,7 +243,7 @@ impl Sink for KafkaSink {
         ConnectorStatus {
             behind: Some(session.unsent.load(Relaxed)),
             waits_for,
-            counts: Vec::from_iter(self.skips_too_large.then(|| ("too_large", session.too_large.load(Relaxed)))),
+            counts: [&session.too_large, &session.invalid_timestamps].into_iter().filter_map(Skipped::count).collect(),
         }
     }
 

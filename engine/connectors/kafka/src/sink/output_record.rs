@@ -29,7 +29,7 @@ impl<'a> OutputRecord<'a> {
 
     pub fn read(bytes: &'a [u8]) -> Result<Self> {
         Self::parse(bytes)
-            .ok_or_else(|| Diagnostic::new(Code::CheckpointMismatch, "the outbox has a layout that this version can't read"))
+            .ok_or_else(|| Diagnostic::new(Code::CheckpointMismatch, "the outbox has a format that this version cannot read"))
     }
 
     fn parse(bytes: &'a [u8]) -> Option<Self> {

@@ -14,15 +14,18 @@ use super::limits::Limits;
 use super::output_record::OutputRecord;
 use crate::client::{Context, RECORD_OVERHEAD_BYTES, REQUEST, not_created, unknown_topic};
 use crate::error::{Code, Diagnostic, Result};
-use crate::frame;
 use crate::login::Login;
+use crate::{ffi, frame};
 
 /// The producer's queue size is the table's share of memory, between these bounds: half for bytes, half for the records'
 /// overhead.
 const QUEUE_BYTES: (usize, usize) = (4 << 20, 64 << 20);
 /// librdkafka's default of `transaction.timeout.ms`.
 const TRANSACTION_TIMEOUT_MS: u64 = 60_000;
-pub const TOO_LARGE_HINT: &str = "raise the topic's max.message.bytes and 'properties.max.request.size', and start the job again; `tiderace error TR-3102` has other ways";
+pub const TOO_LARGE_HINT: &str = "raise the topic's max.message.bytes and 'properties.max.request.size', then restart the job; see `tiderace error TR-3102` for alternatives";
+pub const TIMESTAMP_HINT: &str = "raise the topic's message.timestamp.after.max.ms or message.timestamp.before.max.ms and restart the job, or set 'sink.on-invalid-timestamp' = 'skip' to drop such records";
+/// How long one call flushes. It waits for the records of all cores, so it must return to check those of its own.
+const FLUSH_SLICE: Duration = Duration::from_millis(5);
 /// Longer waits are reported in the status.
 pub const REPORT_AFTER: Duration = Duration::from_secs(2);
 
@@ -130,13 +133,13 @@ impl Sender {
 
     fn failed(&self, error: &KafkaError) -> Diagnostic {
         use RDKafkaErrorCode as E;
-        let refused =
-            |code, hint| Diagnostic::new(code, format!("topic '{}' doesn't take a record: {error}", self.topic)).hint(hint);
+        let refused = |code, hint| Diagnostic::new(code, format!("topic '{}' rejected a record: {error}", self.topic)).hint(hint);
         match error.rdkafka_error_code() {
             Some(E::UnknownTopic | E::UnknownTopicOrPartition) => unknown_topic(&self.topic, &self.session.login),
             Some(E::MessageSizeTooLarge | E::MessageBatchTooLarge) => refused(Code::RecordTooLong, TOO_LARGE_HINT),
-            Some(E::InvalidRecord | E::InvalidTimestamp) => {
-                refused(Code::InvalidOption, "a compacted topic needs a key in each record, and a topic may limit timestamps")
+            Some(E::InvalidTimestamp) => refused(Code::InvalidOption, TIMESTAMP_HINT),
+            Some(E::InvalidRecord) => {
+                refused(Code::InvalidOption, "a compacted topic requires a key in every record: set 'key.fields'")
             }
             _ => self.context().explain(error, &format!("topic '{}'", self.topic), Code::SinkUnavailable),
         }
@@ -154,7 +157,8 @@ impl Sender {
                 partition: output_record.slot.map(|slot| slot % self.partitions),
                 payload: output_record.value,
                 key: output_record.key,
-                timestamp: output_record.time_ms,
+                // librdkafka would replace 0 with the current time.
+                timestamp: output_record.time_ms.map(|time_ms| time_ms.max(1)),
                 headers: (!output_record.headers.is_empty()).then(headers),
                 delivery_opaque: receipts.clone(),
             };
@@ -174,7 +178,13 @@ impl Sender {
 
     /// Waits until the broker has all records of these receipts.
     pub fn flush(&self, receipts: &Receipts) -> Result<()> {
-        self.until(receipts, || Ok(receipts.delivered.load(Ordering::Acquire) >= receipts.sent.load(Ordering::Relaxed)))
+        let is_done = || receipts.delivered.load(Ordering::Acquire) >= receipts.sent.load(Ordering::Relaxed);
+        self.until(receipts, || {
+            if !is_done() {
+                ffi::flush(self.producer.client(), FLUSH_SLICE);
+            }
+            Ok(is_done())
+        })
     }
 
     /// Fails if any record was rejected.
@@ -183,17 +193,17 @@ impl Sender {
     }
 
     fn until(&self, receipts: &Receipts, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
-        let (mut since, mut is_told) = (None, false);
+        let (mut since, mut is_reported) = (None, false);
         while !is_done()? {
             self.check(receipts)?;
             self.session.check_abort()?;
-            is_told = since.get_or_insert_with(Instant::now).elapsed() >= REPORT_AFTER;
-            if is_told {
+            is_reported = since.get_or_insert_with(Instant::now).elapsed() >= REPORT_AFTER;
+            if is_reported {
                 self.session.note_wait(Some(self.context().brokers()));
             }
-            std::thread::sleep(Duration::from_millis(if is_told { 50 } else { 1 }));
+            std::thread::sleep(Duration::from_millis(if is_reported { 50 } else { 1 }));
         }
-        if is_told {
+        if is_reported {
             self.session.note_wait(None);
         }
         Ok(())

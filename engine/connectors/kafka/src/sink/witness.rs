@@ -88,9 +88,8 @@ impl Witness {
         let found = list([(topic.as_str(), 0, Offset::Invalid)])
             .and_then(|asked| client.consumer.committed_offsets(asked, REQUEST))
             .map_err(failed)?;
-        let found = found
-            .find_partition(topic, 0)
-            .ok_or_else(|| internal("the broker's answer lacks the partition that was asked for"))?;
+        let found =
+            found.find_partition(topic, 0).ok_or_else(|| internal("the broker's response lacks the requested partition"))?;
         found.error().map_err(failed)?;
         Ok(Marker::parse(found.offset(), found.metadata()))
     }
@@ -152,10 +151,10 @@ impl Witness {
         starts.keys().try_for_each(|at| queue.attach(topic, *at)).map_err(internal)?;
         let assigned = list(starts.iter().map(|(at, offset)| (topic, *at, Offset::Offset(*offset))));
         assigned.and_then(|all| client.consumer.incremental_assign(&all)).map_err(internal)?;
-        let mut heard = Instant::now();
+        let mut last_received = Instant::now();
         while !left.is_empty() {
             self.session.check_abort()?;
-            if heard.elapsed() >= START_TIMEOUT {
+            if last_received.elapsed() >= START_TIMEOUT {
                 return Err(self.failed(&client, &KafkaError::Global(E::OperationTimedOut)));
             }
             let Some(message) = queue.take(1, RETRY).pop() else { continue };
@@ -171,7 +170,7 @@ impl Witness {
             };
             firsts.extend(first.map(|first| (at, first)));
             left.remove(&at);
-            heard = Instant::now();
+            last_received = Instant::now();
             list([(topic, at, Offset::Invalid)]).and_then(|one| client.consumer.pause(&one)).map_err(internal)?;
         }
         Ok(firsts)

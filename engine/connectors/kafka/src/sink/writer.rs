@@ -11,9 +11,9 @@ use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit, TimestampMicroseco
 use arrow::util::display::array_value_to_string;
 use tiderace_base::ids::Epoch;
 
-use super::Session;
 use super::committer::{Address, step};
-use super::limits::Limits;
+use super::{Session, Skipped};
+
 use super::output_record::OutputRecord;
 use super::sender::{Receipts, Sender};
 use crate::client::RETRY;
@@ -23,7 +23,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::{Encoders, RecordEncoder, RecordTable, Records};
 use crate::layout::{Layout, Part, header_entry, wrong_metadata};
 use crate::options::{self, Kind};
-use crate::{frame, internal};
+use crate::{ffi, frame, internal};
 
 /// The per-core memory limit of `sink.buffer-flush.*`.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
@@ -47,6 +47,8 @@ pub struct WritePlan {
     topic: String,
     kind: Kind,
     key: Option<PartPlan>,
+    /// The primary key of a changelog whose records have no key. It only chooses the partition.
+    partition_key: Option<PartPlan>,
     value: PartPlan,
     time: Option<usize>,
     headers: Option<usize>,
@@ -66,8 +68,9 @@ impl WritePlan {
                 ("timestamp", _) if time.is_none() => return Err(wrong_metadata(field, key)),
                 ("headers" | "header-list", _) if headers.is_none() => return Err(wrong_metadata(field, key)),
                 _ => {
-                    let message = format!("column `{}`: the metadata '{key}' can't be written, or not twice", field.name());
-                    return Err(Diagnostic::new(Code::UnsupportedSchema, message).hint("write VIRTUAL behind it"));
+                    let message =
+                        format!("column `{}`: metadata '{key}' is read-only, or another column already writes it", field.name());
+                    return Err(Diagnostic::new(Code::UnsupportedSchema, message).hint("declare the column as VIRTUAL"));
                 }
             }
         }
@@ -92,15 +95,47 @@ impl WritePlan {
             Kind::Plain => (partitioner(table.options, key.is_some())?, None),
             Kind::Upsert => (Partitioner::ByKey, buffer(table.options)?),
         };
-        Ok(Self { topic: topic.to_owned(), kind, key, value: part(&layout.value, false)?, time, headers, partitioner, buffer })
+        let is_keyless_changelog = key.is_none() && !layout.value.format.spec.is_append_only;
+        let needs_order = is_keyless_changelog && !table.primary_key.is_empty() && matches!(partitioner, Partitioner::ByKey);
+        let partition_key = needs_order.then(|| primary_key(table)).transpose()?;
+        Ok(Self {
+            topic: topic.to_owned(),
+            kind,
+            key,
+            partition_key,
+            value: part(&layout.value, false)?,
+            time,
+            headers,
+            partitioner,
+            buffer,
+        })
     }
+}
+
+/// Encodes the primary key as `'key.format' = 'json'` would.
+fn primary_key(table: &TableSpec<'_>) -> Result<PartPlan> {
+    let json = table.options.connectors().format("json").ok_or_else(|| internal("the json format is not registered"))?;
+    let schema = Arc::new(table.schema.project(&table.primary_key).map_err(internal)?);
+    let options = &Options::new([("format".to_owned(), "json".to_owned(), None)]);
+    let record = RecordTable {
+        schema: schema.clone(),
+        declared: schema.clone(),
+        metadata: Vec::new(),
+        is_key: true,
+        topic: None,
+        options,
+    };
+    Ok(PartPlan { columns: table.primary_key.clone(), encoders: (json.encoders)(&record)?, schema })
 }
 
 fn partitioner(options: &Options, has_key: bool) -> Result<Partitioner> {
     const KEY: &str = "sink.partitioner";
-    match options.choice(KEY, &["default", "fixed", "round-robin"]).map_err(|error| error.hint("a Java class can't run here"))? {
+    match options
+        .choice(KEY, &["default", "fixed", "round-robin"])
+        .map_err(|error| error.hint("Java classes are not supported"))?
+    {
         Some("fixed") => Ok(Partitioner::Fixed),
-        Some("round-robin") if has_key => Err(options.invalid(KEY, "can't be 'round-robin' for records with a key")),
+        Some("round-robin") if has_key => Err(options.invalid(KEY, "cannot be 'round-robin' for records with a key")),
         Some("round-robin") => Ok(Partitioner::RoundRobin),
         _ => Ok(Partitioner::ByKey),
     }
@@ -110,9 +145,10 @@ fn buffer(options: &Options) -> Result<Option<(usize, Duration)>> {
     let rows = options.integer("sink.buffer-flush.max-rows")?.unwrap_or(0) as usize;
     let interval = options::duration(options, "sink.buffer-flush.interval")?.unwrap_or_default();
     if (rows == 0) != interval.is_zero() {
-        return Err(
-            options.invalid("sink.buffer-flush.max-rows", "and 'sink.buffer-flush.interval' must both be above 0, or neither")
-        );
+        return Err(options.invalid(
+            "sink.buffer-flush.max-rows",
+            "and 'sink.buffer-flush.interval' must both be 0, or both be greater than 0",
+        ));
     }
     Ok((rows > 0).then_some((rows, interval)))
 }
@@ -152,8 +188,8 @@ impl PartWriter {
     }
 }
 
-/// The headers of each row, for [`frame::headers`].
-fn encode_headers(column: &ArrayRef, out: &mut Records) -> Result<()> {
+/// The headers of each row, for [`frame::headers`], except those named in `omitted`.
+fn encode_headers(column: &ArrayRef, omitted: &[&str], out: &mut Records) -> Result<()> {
     let (offsets, entries) = match column.as_map_opt() {
         Some(maps) => (maps.value_offsets(), maps.entries()),
         None => (column.as_list::<i32>().value_offsets(), column.as_list::<i32>().values().as_struct()),
@@ -163,6 +199,9 @@ fn encode_headers(column: &ArrayRef, out: &mut Records) -> Result<()> {
     out.clear();
     for (row, ends) in offsets.windows(2).enumerate() {
         for at in (ends[0] as usize..ends[1] as usize).filter(|at| column.is_valid(row) && entries.is_valid(*at)) {
+            if omitted.iter().any(|name| name.as_bytes() == names.value(at)) {
+                continue;
+            }
             frame::push(&mut out.bytes, names.is_valid(at).then(|| names.value(at)));
             frame::push(&mut out.bytes, values.is_valid(at).then(|| values.value(at)));
         }
@@ -225,6 +264,7 @@ pub struct Writer {
     session: Arc<Session>,
     target: Target,
     keys: Option<PartWriter>,
+    partition_keys: Option<PartWriter>,
     values: PartWriter,
     headers: Records,
     buffer: Buffer,
@@ -235,13 +275,17 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(plan: &Arc<WritePlan>, session: Arc<Session>, target: Target, core: u16) -> Result<Self> {
-        let (keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
+        let (mut keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
+        if let Some((keys, id)) = keys.as_mut().zip(session.key_schema.earlier) {
+            keys.encoder.prefer_schema(id);
+        }
         let (headers, buffer, output_record, rejected) = Default::default();
         Ok(Self {
             plan: plan.clone(),
             session,
             target,
             keys,
+            partition_keys: plan.partition_key.as_ref().map(PartWriter::new).transpose()?,
             values,
             headers,
             buffer,
@@ -253,7 +297,8 @@ impl Writer {
 
     fn write_rows(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
         let of_values = kinds.filter(|_| self.plan.kind != Kind::Upsert);
-        let keys = self.keys.iter_mut().try_for_each(|keys| keys.encode(rows, None, &self.session));
+        let keys =
+            self.keys.iter_mut().chain(&mut self.partition_keys).try_for_each(|keys| keys.encode(rows, None, &self.session));
         let error = match keys.and_then(|()| self.values.encode(rows, of_values, &self.session)) {
             Ok(()) => return self.write_records(rows, kinds),
             Err(error) if error.code == Code::NotOfSchema && rows.num_rows() > 0 => error,
@@ -272,15 +317,26 @@ impl Writer {
 
     /// Writes the encoded records of these rows.
     fn write_records(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
-        self.plan.headers.map_or(Ok(()), |at| encode_headers(rows.column(at), &mut self.headers))?;
+        let schema_ids = [self.keys.as_ref().and_then(|keys| keys.encoder.schema_id()), self.values.encoder.schema_id()];
+        schema_ids[0].map_or(Ok(()), |id| self.session.key_schema.store(id))?;
+        if let Some(at) = self.plan.headers {
+            // A header copied from a source would override the schema id in front of our own bytes.
+            let omitted =
+                Vec::from_iter(frame::SCHEMA_HEADERS.into_iter().zip(schema_ids).filter_map(|(name, id)| id.map(|_| name)));
+            encode_headers(rows.column(at), &omitted, &mut self.headers)?;
+        }
         let times = self.plan.time.map(|at| rows.column(at).as_primitive::<TimestampMicrosecondType>());
-        let (is_upsert, mut left_out) = (self.plan.kind == Kind::Upsert, 0);
+        let (is_upsert, mut dropped) = (self.plan.kind == Kind::Upsert, 0);
         self.session.unsent.fetch_add(self.values.records.iter().count() as u64, Relaxed);
         for (row, value) in self.values.records.iter() {
             let deletes = is_upsert && kinds.is_some_and(|kinds| kinds[row] == RowKind::Delete);
             let output_record = OutputRecord {
                 slot: match self.plan.partitioner {
-                    Partitioner::ByKey => None,
+                    Partitioner::ByKey => self
+                        .partition_keys
+                        .as_ref()
+                        .and_then(|keys| keys.records.get(row))
+                        .map(|key| ffi::partition_of_key(key, i32::MAX)),
                     Partitioner::Fixed => Some(self.slot),
                     Partitioner::RoundRobin => {
                         self.slot = self.slot.checked_add(1).unwrap_or(0);
@@ -294,37 +350,41 @@ impl Writer {
             };
             output_record.write(&mut self.output_record);
             // Reject here, before a checkpoint depends on the record.
-            if let Some((code, message)) = rejection(&output_record, &self.output_record, &self.session.limits) {
-                if code == Code::RecordTooLong && self.session.skips_too_large {
-                    self.session.count_too_large(&self.plan.topic, 1);
+            if let Some((code, message, skipped)) = rejection(&output_record, &self.output_record, &self.session) {
+                if let Some(skipped) = skipped.filter(|skipped| skipped.is_allowed) {
+                    skipped.add(&self.plan.topic, 1);
                 } else {
                     self.rejected.push(rejected(&self.plan, rows, row, code, message));
                 }
-                left_out += 1;
+                dropped += 1;
                 continue;
             }
             let Some((keys_max, _)) = self.plan.buffer else {
                 self.target.put(&self.output_record)?;
                 continue;
             };
-            left_out += u64::from(self.buffer.put(output_record.key.unwrap_or_default(), &self.output_record));
+            dropped += u64::from(self.buffer.put(output_record.key.unwrap_or_default(), &self.output_record));
             if self.buffer.output_records.len() >= keys_max || self.buffer.bytes >= BUFFER_BYTES_MAX {
                 self.buffer.flush(&mut self.target)?;
             }
         }
-        self.session.unsent.fetch_sub(left_out, Relaxed);
+        self.session.unsent.fetch_sub(dropped, Relaxed);
         Ok(())
     }
 }
 
-/// Why the topic would reject a record.
-fn rejection(output_record: &OutputRecord<'_>, bytes: &[u8], limits: &Limits) -> Option<(Code, String)> {
-    if output_record.time_ms.is_some_and(|time| time < 0) {
-        Some((Code::FieldRange, "a record's timestamp is before 1970, which Kafka can't store".to_owned()))
-    } else if limits.needs_key && output_record.key.is_none() {
-        Some((Code::MissingField, "a record has no key, which a compacted topic needs".to_owned()))
+/// Why the topic would reject a record, and the counter of the option that can drop it.
+fn rejection<'s>(
+    output_record: &OutputRecord<'_>,
+    bytes: &[u8],
+    session: &'s Session,
+) -> Option<(Code, String, Option<&'s Skipped>)> {
+    if let Some(reason) = session.limits.invalid_timestamp(output_record.time_ms) {
+        Some((Code::FieldRange, reason, Some(&session.invalid_timestamps)))
+    } else if session.limits.needs_key && output_record.key.is_none() {
+        Some((Code::MissingField, "the record has no key, which a compacted topic requires".to_owned(), None))
     } else {
-        limits.excess(bytes).map(|excess| (Code::RecordTooLong, excess))
+        session.limits.excess(bytes).map(|excess| (Code::RecordTooLong, excess, Some(&session.too_large)))
     }
 }
 

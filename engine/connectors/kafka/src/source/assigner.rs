@@ -9,12 +9,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rdkafka::Offset;
-use rdkafka::consumer::{CommitMode, Consumer};
+use rdkafka::consumer::Consumer;
 use rdkafka::error::KafkaError;
 
+use super::group::{Group, Resolved};
 use super::offset::{self, DELETED, LAYOUT, PartitionOffset};
 use super::scan::{Bound, Scan, Topics};
-use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_TIMEOUT, at_start, list, unknown_topic};
+use super::survey::{Surveyor, Surveys};
+use crate::client::{Client, Offsets, RECORD_OVERHEAD_BYTES, REQUEST, TOPIC_TIMEOUT, at_start, unknown_topic};
 use crate::connect::{ConnectorStatus, JobRun};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{self, Topic};
@@ -22,7 +24,7 @@ use crate::login::Login;
 use crate::options::Kind;
 use crate::{internal, lock};
 
-/// How often topic ids and the ends of partitions are looked up.
+/// How often topic ids, new partitions and end offsets are looked up.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of partitions per source.
 const PARTITIONS_MAX: usize = 100_000;
@@ -34,25 +36,36 @@ const PARKED_BYTES: (usize, usize) = (1 << 20, 8 << 20);
 pub struct Split {
     /// Where its reader begins.
     pub start: PartitionOffset,
-    /// The partition was empty when assigned, so it doesn't hold the watermark back.
-    pub was_empty: bool,
+    /// Records precede the start, so the partition holds the watermark even when all of it has been read.
+    pub has_records: bool,
+    /// The partition's end offset when it was assigned.
+    pub first_high: i64,
     /// The reader's next offset.
     pub offset: AtomicI64,
     /// The broker doesn't have that offset.
     pub is_out_of_range: AtomicBool,
+    /// The broker has a different record in place of the last one that was read. Implies `is_out_of_range`.
+    pub is_rewritten: AtomicBool,
     /// The partition's end offset at the last check.
     high: AtomicI64,
 }
 
 impl Split {
-    fn new(start: PartitionOffset, low: i64, high: i64) -> Arc<Self> {
+    pub fn new(start: PartitionOffset, low: i64, high: i64) -> Arc<Self> {
         Arc::new(Self {
-            was_empty: low >= high,
+            has_records: low < high && low < start.offset && !start.is_empty,
+            first_high: high,
+            is_rewritten: false.into(),
             offset: start.offset.into(),
             is_out_of_range: false.into(),
             high: high.into(),
             start,
         })
+    }
+
+    pub fn position(&self) -> PartitionOffset {
+        let offset = self.offset.load(Relaxed);
+        PartitionOffset { offset, last: self.start.last.filter(|_| offset == self.start.offset), ..self.start.clone() }
     }
 
     fn is_finished(&self) -> bool {
@@ -67,6 +80,8 @@ pub struct Assignment {
     pub client: Option<Arc<Client>>,
     /// A partition keeps its index, which is its split id.
     pub splits: Vec<Arc<Split>>,
+    /// All topics of the table, also those that only other workers read.
+    pub topics: Vec<String>,
     pub failure: Option<Diagnostic>,
 }
 
@@ -84,6 +99,8 @@ pub struct SharedState {
     /// What the reader of each core waits for.
     pub waits: Mutex<Vec<Option<String>>>,
     pub tombstones: AtomicU64,
+    pub surveys: Surveys,
+    group: Group,
     gone: AtomicU64,
     is_closed: AtomicBool,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -95,13 +112,16 @@ impl SharedState {
         self.generation.fetch_add(1, Relaxed);
     }
 
-    /// Writes the group's offsets, without waiting: they are for people and lag monitors.
-    pub fn publish(&self, partitions: &[PartitionOffset]) {
+    /// Commits offsets to the group, for lag monitors and later revisions of the job.
+    pub fn publish(&self, partitions: &[PartitionOffset]) -> Result<()> {
         let client = lock(&self.assignment).client.clone();
-        let Some(client) = client.filter(|_| !partitions.is_empty() && lock(&self.outage).is_none()) else { return };
-        let offsets = list(partitions.iter().map(|position| (position.topic.as_str(), position.partition, Offset::Offset(position.offset))));
-        if let Err(error) = offsets.and_then(|offsets| client.consumer.commit(&offsets, CommitMode::Async)) {
-            tracing::warn!(%error, "the group's offsets can't be written; the checkpoint has them");
+        let client = client.filter(|_| !partitions.is_empty() && lock(&self.outage).is_none());
+        client.map_or(Ok(()), |client| self.group.publish(&client, partitions))
+    }
+
+    pub fn wake_assigner(&self) {
+        if let Some(thread) = &*lock(&self.thread) {
+            thread.thread().unpark();
         }
     }
 
@@ -123,6 +143,7 @@ impl SharedState {
 
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
+        self.surveys.close();
         let thread = lock(&self.thread).take();
         if let Some(thread) = thread {
             thread.thread().unpark();
@@ -160,11 +181,12 @@ struct Listing {
     highs: Offsets,
 }
 
-fn group(scan: &Scan, run: &JobRun) -> String {
-    scan.group.clone().unwrap_or_else(|| format!("tiderace-{}-{}", run.name, scan.table))
+/// Whether a core of this worker reads the partition with this number.
+pub fn is_local(run: &JobRun, number: u64) -> bool {
+    run.workers() == 1 || run.local_cores().contains(&((number % run.cores.max(1) as u64) as usize))
 }
 
-fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
+fn connect(group: &Group, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>> {
     // The limits apply to each core's queue, however many partitions feed it: half for bytes, half for the records' overhead.
     let half = (run.buffer_bytes / run.local_cores().len().max(1) / 2).clamp(QUEUE_BYTES.0, QUEUE_BYTES.1) / 2;
     let config = login.consumer(&[
@@ -176,8 +198,9 @@ fn connect(scan: &Scan, login: &Arc<Login>, run: &JobRun) -> Result<Arc<Client>>
         ("enable.partition.eof", "true"),
         ("auto.offset.reset", "error"),
         ("isolation.level", "read_committed"),
+        ("check.crcs", "true"),
     ]);
-    Client::new(login, run, config, &group(scan, run))
+    Client::new(login, run, config, &group.name)
 }
 
 impl Assigner {
@@ -187,20 +210,30 @@ impl Assigner {
         let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| offset::all(&checkpoints.positions))?;
         let cores = run.cores.max(1);
         let parked_bytes_max = (run.buffer_bytes / run.local_cores().len().max(1) / 4).clamp(PARKED_BYTES.0, PARKED_BYTES.1);
-        let shared =
-            Arc::new(SharedState { cores, parked_bytes_max, waits: Mutex::new(vec![None; cores]), ..SharedState::default() });
+        let shared = Arc::new(SharedState {
+            cores,
+            parked_bytes_max,
+            waits: Mutex::new(vec![None; cores]),
+            group: Group::new(scan, run),
+            ..SharedState::default()
+        });
         let mut assigner = Self {
-            client: connect(scan, &login, run)?,
+            client: connect(&shared.group, &login, run)?,
             scan: scan.clone(),
-            login,
+            login: login.clone(),
             run: run.clone(),
             shared: shared.clone(),
             splits: partitions.into_iter().map(|position| Split::new(position, 0, 0)).collect(),
             unlisted: HashMap::new(),
         };
         at_start(run, || assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
-        let thread = std::thread::Builder::new().name("kafka-dealer".to_owned()).spawn(move || assigner.watch());
+        let thread = std::thread::Builder::new().name("kafka-assigner".to_owned()).spawn(move || assigner.watch());
         *lock(&shared.thread) = Some(thread.map_err(internal)?);
+        let surveyor = Surveyor::new(shared.clone(), login, run.clone(), scan.discovery.is_some());
+        if let Err(error) = std::thread::Builder::new().name("kafka-surveyor".to_owned()).spawn(move || surveyor.serve()) {
+            shared.close();
+            return Err(internal(error));
+        }
         Ok(shared)
     }
 
@@ -209,6 +242,7 @@ impl Assigner {
         loop {
             std::thread::park_timeout(self.scan.discovery.map_or(REFRESH_INTERVAL, |interval| interval.min(REFRESH_INTERVAL)));
             if self.shared.is_closed.load(Relaxed) || self.run.is_aborted() {
+                self.shared.surveys.close();
                 return self.shared.change(|assignment| assignment.client = None);
             }
             let discovers = self.scan.discovery.is_some_and(|interval| discovered.elapsed() >= interval);
@@ -230,8 +264,12 @@ impl Assigner {
     }
 
     fn refresh(&mut self, refresh: Refresh) -> Result<()> {
-        let assigns_new = refresh == Refresh::FirstStart || refresh != Refresh::Check && self.scan.end.is_none();
-        let listing = self.list(assigns_new)?;
+        let assigns_new = match refresh {
+            Refresh::FirstStart => true,
+            Refresh::Restore => self.scan.end.is_none(),
+            Refresh::Discovery | Refresh::Check => self.scan.discovery.is_some(),
+        };
+        let listing = self.list(assigns_new && refresh != Refresh::Check)?;
         if let (Refresh::FirstStart, Topics::Named(names)) = (refresh, &self.scan.topics)
             && let Some(name) = names.iter().find(|name| !listing.topics.contains_key(*name))
         {
@@ -243,24 +281,28 @@ impl Assigner {
         }
         if has_jumped {
             // The old client has stopped fetching those partitions, or has fetched from the wrong topic.
-            self.client = connect(&self.scan, &self.login, &self.run)?;
+            self.client = connect(&self.shared.group, &self.login, &self.run)?;
         }
         if assigns_new {
             let new = self.new_splits(&listing, refresh)?;
             self.splits.extend(new);
         }
-        if refresh != Refresh::Check || has_jumped {
-            self.shared
-                .change(|assignment| (assignment.client, assignment.splits) = (Some(self.client.clone()), self.splits.clone()));
+        if refresh != Refresh::Check || has_jumped || self.splits.len() > before {
+            self.shared.change(|assignment| {
+                assignment.client = Some(self.client.clone());
+                assignment.splits.clone_from(&self.splits);
+                assignment.topics = listing.topics.into_keys().collect();
+            });
         }
         Ok(())
     }
 
-    fn list(&self, wants_new: bool) -> Result<Listing> {
+    fn list(&self, wants_new_topics: bool) -> Result<Listing> {
         let mut names: BTreeSet<String> = self.splits.iter().map(|split| split.start.topic.clone()).collect();
+        names.extend(lock(&self.shared.assignment).topics.iter().cloned());
         match &self.scan.topics {
             Topics::Named(named) => names.extend(named.iter().cloned()),
-            Topics::Pattern(pattern) if wants_new => {
+            Topics::Pattern(pattern) if wants_new_topics => {
                 let all =
                     self.client.consumer.fetch_metadata(None, REQUEST).map_err(|e| self.failed(&e, "the list of topics"))?;
                 let matching =
@@ -281,19 +323,14 @@ impl Assigner {
             return Err(Diagnostic::new(Code::InvalidOption, format!("the topics have more than {PARTITIONS_MAX} partitions")));
         }
         let all = topics.iter().flat_map(|topic| (0..topic.partitions).map(|at| (topic.name.clone(), at)));
-        let partitions: Vec<_> = all.filter(|(topic, partition)| self.is_local(topic, *partition)).collect();
+        let partitions: Vec<_> =
+            all.filter(|(topic, partition)| is_local(&self.run, offset::number(topic, *partition))).collect();
         Ok(Listing {
             lows: self.client.offsets(&partitions, Offset::Beginning).map_err(failed)?,
             highs: self.client.offsets(&partitions, Offset::End).map_err(failed)?,
             topics: topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect(),
             partitions,
         })
-    }
-
-    /// Whether a core of this worker reads the partition.
-    fn is_local(&self, topic: &str, partition: i32) -> bool {
-        let core = offset::number(topic, partition) % self.shared.cores as u64;
-        self.run.workers() == 1 || self.run.local_cores().contains(&(core as usize))
     }
 
     /// Whether the split has to resume at another offset.
@@ -303,7 +340,7 @@ impl Assigner {
             return Ok(false);
         }
         let is_out_of_range = split.is_out_of_range.load(std::sync::atomic::Ordering::Acquire);
-        let (position, key) = (PartitionOffset { offset: split.offset.load(Relaxed), ..split.start.clone() }, split.start.key());
+        let (position, key) = (split.position(), split.start.key());
         let (Some(topic), Some(&low), Some(&high)) =
             (listing.topics.get(&position.topic), listing.lows.get(&key), listing.highs.get(&key))
         else {
@@ -311,29 +348,47 @@ impl Assigner {
             if is_noted || self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < TOPIC_TIMEOUT {
                 return Ok(false);
             }
-            self.lose(&position, "the partition is not there any more", split.high.load(Relaxed) - position.offset)?;
-            self.splits[at] =
-                Split::new(PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, ..position }, 0, 0);
+            self.lose(&position, "the partition no longer exists", split.high.load(Relaxed) - position.offset)?;
+            self.splits[at] = Split::new(
+                PartitionOffset { topic_id: DELETED.to_owned(), end: position.end.map(|_| 0), offset: 0, last: None, ..position },
+                0,
+                0,
+            );
             return Ok(true);
         };
         self.unlisted.remove(&at);
-        let is_anew =
-            position.topic_id == DELETED || !position.topic_id.is_empty() && !topic.id.is_empty() && position.topic_id != topic.id;
+        let is_recreated = position.topic_id == DELETED
+            || !position.topic_id.is_empty() && !topic.id.is_empty() && position.topic_id != topic.id;
         // While the job runs, records below the first offset may have been fetched in time.
-        let offset = if is_anew {
-            self.lose(&position, "the topic was created anew, or this is another cluster", split.high.load(Relaxed) - position.offset)?;
+        let offset = if is_recreated {
+            self.lose(
+                &position,
+                "the topic was recreated, or this is a different cluster",
+                split.high.load(Relaxed) - position.offset,
+            )?;
             low
+        } else if is_out_of_range && split.is_rewritten.load(Relaxed) {
+            self.lose(&position, "the last record that was read has changed: the log was truncated or recreated", 0)?;
+            position.offset.min(high).max(low)
+        } else if is_out_of_range
+            && position.last.is_some_and(|last| last.offset < low)
+            && (low..=high).contains(&position.offset)
+        {
+            // Only the record to compare with has expired.
+            position.offset
         } else if is_out_of_range || refresh == Refresh::Restore && position.offset < low {
             self.within(&position, low, high)?
         } else {
             split.high.store(high, Relaxed);
             if refresh == Refresh::Restore {
-                self.splits[at] = Split::new(position, low, high);
+                let last = position.last.filter(|last| last.offset >= low && position.offset <= high);
+                self.splits[at] = Split::new(PartitionOffset { last, ..position }, low, high);
             }
             return Ok(false);
         };
         let end = position.end.map(|end| end.min(high));
-        self.splits[at] = Split::new(PartitionOffset { topic_id: topic.id.clone(), offset, end, ..position }, low, high);
+        self.splits[at] =
+            Split::new(PartitionOffset { topic_id: topic.id.clone(), offset, end, last: None, ..position }, low, high);
         Ok(true)
     }
 
@@ -341,17 +396,17 @@ impl Assigner {
     fn within(&self, position: &PartitionOffset, low: i64, high: i64) -> Result<i64> {
         let gone = low - position.offset;
         let what = if gone > 0 {
-            format!("it begins at {low}: {gone} records are gone")
+            format!("it now starts at offset {low}, so {gone} records are lost")
         } else {
-            format!("its log was cut, or never got there: it ends at {high}")
+            format!("it ends at {high}: the log was truncated, or never reached that offset")
         };
         self.lose(position, &what, gone).map(|()| position.offset.min(high).max(low))
     }
 
     fn lose(&self, position: &PartitionOffset, what: &str, records: i64) -> Result<()> {
-        let message = format!("partition {} is to be read from offset {}, but {what}", position.name(), position.offset);
-        if !self.scan.goes_on_after_loss {
-            let hint = "check the brokers' address and the topic's retention; if the records can't be brought back, 'scan.on-data-loss' = 'continue' counts them and goes on";
+        let message = format!("cannot read partition {} from offset {}: {what}", position.name(), position.offset);
+        if !self.scan.continues_after_loss {
+            let hint = "check the broker address and the topic's retention; to continue without the lost records, set 'scan.on-data-loss' = 'continue'";
             return Err(Diagnostic::new(Code::RecordsGone, message).hint(hint));
         }
         tracing::warn!(table = self.scan.table, code = %Code::RecordsGone, "{message}");
@@ -364,48 +419,95 @@ impl Assigner {
         let start = if refresh == Refresh::FirstStart { &self.scan.start } else { &Bound::Earliest };
         let starts = self.offsets(start, listing)?;
         let ends = self.scan.end.as_ref().map(|end| self.offsets(end, listing)).transpose()?;
-        let mut splits = Vec::new();
+        let group = &self.shared.group;
+        let published = if refresh == Refresh::FirstStart { group.published_earlier()? } else { BTreeSet::new() };
+        let (mut splits, mut without_offset) = (Vec::new(), 0);
         for key in listing.partitions.iter().filter(|key| !known.contains(*key)) {
             let ((topic, partition), low, high) = (key.clone(), listing.lows[key], listing.highs[key]);
+            let no_offset = |bound: &str, detail: &str| {
+                let message = format!(
+                    "consumer group '{}' has no offset at which to {bound} partition {topic}/{partition}{detail}",
+                    group.name
+                );
+                Diagnostic::new(Code::InvalidOption, message)
+            };
             // A group's offset that has expired is no loss if the table says what to do without one.
-            let is_void = |offset: i64| *start == Bound::Group && self.scan.reset.is_some() && offset < low;
-            let offset = match (starts.get(key).filter(|offset| !is_void(**offset)), self.scan.reset) {
+            let has_expired = |offset: i64| *start == Bound::Group && self.scan.reset.is_some() && offset < low;
+            let found = starts.offsets.get(key).filter(|offset| !has_expired(**offset));
+            without_offset += usize::from(found.is_none());
+            let offset = match (found, self.scan.reset) {
                 (Some(offset), _) => *offset,
                 (None, Some("latest")) => high,
-                (None, Some("none")) => {
-                    let message = format!(
-                        "partition {topic}/{partition} has no offset to start at, and 'properties.auto.offset.reset' is 'none'"
-                    );
-                    return Err(Diagnostic::new(Code::InvalidOption, message));
+                (None, Some("none")) => return Err(no_offset("start", ", and 'properties.auto.offset.reset' is 'none'")),
+                (None, None) if low < high && published.contains(&format!("{topic}/{partition}")) => {
+                    return Err(no_offset("start", ": the offset of the job's previous revision has expired or was replaced").hint(
+                        "set 'properties.auto.offset.reset' = 'earliest' to read the whole partition again, which repeats its output",
+                    ));
                 }
                 (None, _) => low,
             };
-            let end = ends.as_ref().map(|ends| ends.get(key).copied().unwrap_or(low));
-            let mut position = PartitionOffset { layout: LAYOUT, topic_id: listing.topics[&topic].id.clone(), topic, partition, offset, end };
+            let end = match ends.as_ref().map(|ends| ends.offsets.get(key)) {
+                Some(None) if offset < high => {
+                    return Err(no_offset("end", "").hint(
+                        "check 'properties.group.id', or give the end of every partition in 'scan.bounded.specific-offsets'",
+                    ));
+                }
+                end => end.map(|end| end.copied().unwrap_or(low)),
+            };
+            let topic_id = listing.topics[&topic].id.clone();
+            let mut position =
+                PartitionOffset { layout: LAYOUT, topic_id, topic, partition, offset, end, is_empty: false, last: None };
             if offset < low {
                 position.offset = self.within(&position, low, high)?;
             }
             splits.push(Split::new(position, low, high));
         }
+        if matches!(start, Bound::Group | Bound::Offsets(_)) && !splits.is_empty() {
+            self.log_start(without_offset, splits.len(), starts.has_foreign);
+        }
         match (refresh, self.scan.kind, splits.len()) {
             (Refresh::FirstStart, ..) | (.., 0) => {}
-            (_, Kind::Plain, partitions) => tracing::info!(table = self.scan.table, partitions, "new partitions are read"),
+            (_, Kind::Plain, partitions) => tracing::info!(table = self.scan.table, partitions, "reading new partitions"),
             (_, Kind::Upsert, partitions) => {
                 tracing::warn!(
                     table = self.scan.table,
                     partitions,
-                    "new partitions are read: a key that has moved has no order between its old and its new records"
+                    "reading new partitions; old and new records of a key that has moved may arrive out of order"
                 );
             }
         }
         Ok(splits)
     }
 
+    /// Says where a job without a checkpoint begins, when that depends on the group.
+    fn log_start(&self, without_offset: usize, partitions: usize, has_foreign: bool) {
+        let (table, group, reset) = (&self.scan.table, &self.shared.group.name, self.scan.reset.unwrap_or("earliest"));
+        let fallback = format!("reading {without_offset} of {partitions} partitions from the {reset} offset");
+        if has_foreign {
+            tracing::warn!(
+                table,
+                "consumer group '{group}' has the offsets of another job with the same name; {fallback}. Set 'properties.group.id' to keep the jobs apart"
+            );
+        } else if without_offset > 0 && self.shared.group.is_named && self.scan.reset.is_none() {
+            tracing::warn!(table, "no offsets found in consumer group '{group}'; {fallback}");
+        } else if without_offset > 0 {
+            tracing::info!(table, "no offsets found in consumer group '{group}'; {fallback}");
+        } else if self.scan.start == Bound::Group {
+            tracing::info!(table, "starting at the offsets of consumer group '{group}'");
+        }
+    }
+
     /// Resolves a start or end bound to current offsets.
-    fn offsets(&self, bound: &Bound, listing: &Listing) -> Result<Offsets> {
+    fn offsets(&self, bound: &Bound, listing: &Listing) -> Result<Resolved> {
         let ask = |which, what: &str| self.client.offsets(&listing.partitions, which).map_err(|error| self.failed(&error, what));
-        let of_group = || ask(Offset::Stored, &format!("group '{}'", group(&self.scan, &self.run)));
-        Ok(match bound {
+        let (group, mut has_foreign) = (&self.shared.group, false);
+        let mut of_group = || -> Result<Offsets> {
+            let committed = group.committed(&self.client, &listing.partitions);
+            let committed = committed.map_err(|error| self.failed(&error, &format!("group '{}'", group.name)))?;
+            has_foreign = committed.has_foreign;
+            Ok(committed.offsets)
+        };
+        let offsets = match bound {
             Bound::Earliest => listing.lows.clone(),
             Bound::Latest => listing.highs.clone(),
             Bound::Group => of_group()?,
@@ -416,7 +518,7 @@ impl Assigner {
                 if let Some(partition) = given.keys().find(|partition| **partition >= count) {
                     return Err(Diagnostic::new(
                         Code::InvalidOption,
-                        format!("the specific offsets name partition {partition}, which '{topic}' has not"),
+                        format!("an offset is given for partition {partition}, but topic '{topic}' has only {count} partitions"),
                     ));
                 }
                 // As in Flink, the other partitions use the group's offsets.
@@ -426,6 +528,7 @@ impl Assigner {
                     .chain(given.iter().map(|(partition, offset)| ((topic.to_owned(), *partition), *offset)))
                     .collect()
             }
-        })
+        };
+        Ok(Resolved { offsets, has_foreign })
     }
 }

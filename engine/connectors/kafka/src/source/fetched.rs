@@ -1,13 +1,13 @@
 //! Records of one partition that wait to be decoded. They are copied out of the client, where one record would keep a whole fetch in memory.
 
+use super::offset::Fingerprint;
 use crate::ffi::Message;
 use crate::frame;
 
 /// The parts of a record to keep besides its key and value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
-    /// Its timestamp and leader epoch.
-    pub stamps: bool,
+    pub leader_epoch: bool,
     pub headers: bool,
 }
 
@@ -48,7 +48,7 @@ impl Fetched {
             });
         }
         let ((time_ms, is_append_time), leader_epoch) =
-            if wanted.stamps { (message.timestamp(), message.leader_epoch()) } else { ((-1, false), -1) };
+            (message.timestamp(), if wanted.leader_epoch { message.leader_epoch() } else { -1 });
         self.heads.push(Head {
             offset: message.offset(),
             time_ms,
@@ -78,9 +78,14 @@ impl Fetched {
         self.bytes.len() + size_of_val(self.heads.as_slice())
     }
 
-    /// Removes the first `count` records.
-    pub fn skip(&mut self, count: usize) {
+    /// Removes the first `count` records, and identifies the last of them.
+    pub fn skip(&mut self, count: usize) -> Option<Fingerprint> {
+        let last = self.heads[count.checked_sub(1)?];
         let bytes: usize = self.heads.drain(..count).map(|head| head.bytes).sum();
+        let mut own = &self.bytes[bytes - last.bytes..bytes];
+        let (_key, value) = (frame::take(&mut own), frame::take(&mut own).flatten());
+        let fingerprint = Fingerprint::new(last.offset, last.time_ms, value);
         self.bytes.drain(..bytes);
+        Some(fingerprint)
     }
 }

@@ -42,7 +42,7 @@ impl Metadata {
             ("headers", Map(..), Some(entry)) | ("header-list", List(_), Some(entry)) => Self::Headers(entry.clone()),
             _ => return Err(wrong_metadata(field, key)),
         };
-        wanted.stamps |= matches!(metadata, Self::LeaderEpoch | Self::Timestamp | Self::TimestampType);
+        wanted.leader_epoch |= matches!(metadata, Self::LeaderEpoch);
         wanted.headers |= matches!(metadata, Self::Headers(_));
         Ok(metadata)
     }
@@ -80,7 +80,9 @@ impl Metadata {
 }
 
 fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a [u8]>) -> Result<ArrayRef, ArrowError> {
-    let DataType::Struct(fields) = entry.data_type() else { return Err(ArrowError::CastError(format!("headers are no {kind}"))) };
+    let DataType::Struct(fields) = entry.data_type() else {
+        return Err(ArrowError::CastError(format!("cannot store headers as {kind}")));
+    };
     let (mut names, mut values, mut offsets, mut own) = (StringBuilder::new(), BinaryBuilder::new(), vec![0], Vec::new());
     for row in rows {
         own.extend(frame::headers(row));

@@ -2,11 +2,13 @@
 
 mod assigner;
 mod fetched;
+mod group;
 mod metadata;
 mod offset;
 mod reader;
 mod rows;
 mod scan;
+mod survey;
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -31,8 +33,8 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
         rows: Arc::new(RowPlan::new(table, &layout, kind, scan.topics.only())?),
         is_append_only: kind == Kind::Plain && layout.value.format.spec.is_append_only,
         scan: Arc::new(scan),
-        properties,
         notes: layout.notes(),
+        properties,
         shared: Mutex::default(),
     }))
 }
@@ -105,8 +107,7 @@ impl Source for KafkaSource {
     }
 
     fn checkpointed(&self, positions: &[Position]) -> Result<()> {
-        self.shared()?.publish(&offset::all(positions)?);
-        Ok(())
+        self.shared()?.publish(&offset::all(positions)?)
     }
 
     fn status(&self) -> ConnectorStatus {
@@ -118,7 +119,7 @@ impl Source for KafkaSource {
     }
 
     fn open(&self, init: CoreInit) -> Result<Box<dyn SourceReader>> {
-        Ok(Box::new(Reader::new(self.shared()?, &self.rows, usize::from(init.core.0), self.is_bounded())?))
+        Ok(Box::new(Reader::new(self.shared()?, &self.rows, usize::from(init.core.0), self.scan.end.as_ref())?))
     }
 
     fn reopen(&self, init: CoreInit, _position: &Position) -> Result<Box<dyn SourceReader>> {

@@ -21,6 +21,26 @@ pub struct PartitionOffset {
     /// The exclusive end offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<i64>,
+    /// No record was seen before `offset`, apart from aborted ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_empty: bool,
+    /// The last record that was read. A job that resumes reads it again, to notice a log that was rewritten meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<Fingerprint>,
+}
+
+/// Identifies a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprint {
+    pub offset: i64,
+    /// Of its timestamp and value.
+    hash: u64,
+}
+
+impl Fingerprint {
+    pub fn new(offset: i64, time_ms: i64, value: Option<&[u8]>) -> Self {
+        Self { offset, hash: XxHash3_64::oneshot(value.unwrap_or_default()) ^ time_ms as u64 }
+    }
 }
 
 /// A partition's number in a position. Modulo the number of cores it is the core that reads it.
@@ -50,6 +70,6 @@ pub fn all(positions: &[Position]) -> Result<Vec<PartitionOffset>> {
     let read = |value| PartitionOffset::deserialize(value).ok().filter(|position| position.layout == LAYOUT);
     let partitions: Option<Vec<PartitionOffset>> = positions.iter().flat_map(Position::values).map(read).collect();
     partitions.ok_or_else(|| {
-        Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has offsets in a layout that this version can't read")
+        Diagnostic::new(Code::CheckpointMismatch, "the checkpoint stores Kafka offsets in a format that this version cannot read")
     })
 }

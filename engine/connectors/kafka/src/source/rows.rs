@@ -18,12 +18,12 @@ use crate::error::record::{value, with_values};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::Decoded;
 use crate::format::records::{Decoders, RecordDecoder, RecordTable};
-use crate::internal;
 use crate::layout::{Layout, Part};
 use crate::options::Kind;
+use crate::{frame, internal};
 
 /// Prefixes of format hints that apply to files but not to topics.
-const ADVICE_ON_FILES: [&str; 2] = [": if it is a title", ": if the whole file is so"];
+const ADVICE_ON_FILES: [&str; 2] = [": if it is a title", ": if the whole file uses"];
 /// How much of a bad record's key its message includes.
 const REPORTED_KEY_BYTES_MAX: usize = 256;
 
@@ -38,7 +38,7 @@ enum Column {
 
 pub struct RowPlan {
     pub schema: SchemaRef,
-    pub wanted: Wanted,
+    wanted: Wanted,
     kind: Kind,
     columns: Vec<Column>,
     /// `None`: no column is read from the key.
@@ -46,6 +46,8 @@ pub struct RowPlan {
     values: Decoders,
     value_columns: usize,
     needs_key: bool,
+    /// The old and the new row of an update are separate records.
+    pub splits_updates: bool,
 }
 
 impl RowPlan {
@@ -58,11 +60,8 @@ impl RowPlan {
             let in_value = layout.value.column(field.name()).filter(|_| kind == Kind::Plain || !table.primary_key.contains(&at));
             columns.push(if let Some(key) = metadata.and_then(|key| key.strip_prefix("value.")) {
                 if !layout.value.format.metadata.contains(&key) {
-                    let message = format!(
-                        "column `{}`: the format '{}' has no metadata '{key}'",
-                        field.name(),
-                        layout.value.format.spec.name
-                    );
+                    let message =
+                        format!("column `{}`: format '{}' has no metadata '{key}'", field.name(), layout.value.format.spec.name);
                     return Err(Diagnostic::new(Code::UnsupportedSchema, message));
                 }
                 of_format.push((field.clone(), key.to_owned()));
@@ -90,6 +89,7 @@ impl RowPlan {
             values: decoders(&layout.value, &of_value, of_format, false)?,
             value_columns: of_value.len(),
             needs_key: of_key.iter().any(|field| !field.is_nullable()),
+            splits_updates: layout.value.format.spec.name == "changelog-json",
             wanted,
             kind,
             columns,
@@ -102,10 +102,12 @@ pub struct Run<'a> {
     pub split: SplitId,
     pub position: &'a PartitionOffset,
     pub records: &'a Fetched,
+    /// Records from this offset on stay where they are.
+    pub end: i64,
 }
 
 #[derive(Default)]
-pub struct Made {
+pub struct Progress {
     /// How many records of each run were consumed.
     pub taken: Vec<usize>,
     pub tombstones: u64,
@@ -125,47 +127,60 @@ pub struct RowMaker {
     plan: Arc<RowPlan>,
     keys: Option<Box<dyn RecordDecoder>>,
     values: Box<dyn RecordDecoder>,
+    reads_schema_headers: bool,
 }
 
 impl RowMaker {
     pub fn new(plan: &Arc<RowPlan>) -> Result<Self> {
-        Ok(Self { keys: plan.keys.as_ref().map(|make| make()).transpose()?, values: (plan.values)()?, plan: plan.clone() })
+        let (keys, values) = (plan.keys.as_ref().map(|make| make()).transpose()?, (plan.values)()?);
+        let reads_schema_headers = keys.iter().chain([&values]).any(|decoder| decoder.reads_schema_header());
+        Ok(Self { keys, values, reads_schema_headers, plan: plan.clone() })
+    }
+
+    pub fn wanted(&self) -> Wanted {
+        Wanted { headers: self.plan.wanted.headers || self.reads_schema_headers, ..self.plan.wanted }
+    }
+
+    /// A batch without rows, which tells the runtime that a split isn't idle.
+    pub fn empty(&self, split: SplitId) -> SourceEvent {
+        let rows = RecordBatch::new_empty(self.plan.schema.clone());
+        SourceEvent::Rows(SourceBatch { split, rows, weights: Weights::Ones(0), rejected: Vec::new() })
     }
 
     /// Appends a batch for each run. All are slices of one, so that many small partitions cost no more than a large one.
-    pub fn make(&mut self, runs: &[Run<'_>], out: &mut Vec<SourceEvent>) -> Result<Made> {
-        let (mut made, mut records, mut ends) = (Made::default(), Vec::new(), Vec::new());
+    pub fn make(&mut self, runs: &[Run<'_>], out: &mut Vec<SourceEvent>) -> Result<Progress> {
+        let (mut progress, mut records, mut ends) = (Progress::default(), Vec::new(), Vec::new());
         for run in runs {
             let mut taken = 0;
-            for record in run.records.iter() {
+            for record in run.records.iter().take_while(|record| record.head.offset < run.end) {
                 if record.value.is_none() && self.plan.kind == Kind::Plain {
-                    made.tombstones += 1;
+                    progress.tombstones += 1;
                 } else if let Some(what) = self.push(records.len() as u64, &record)? {
-                    made.waits_for = Some(what);
+                    progress.waits_for = Some(what);
                     break;
                 } else {
                     records.push((run.position, record));
                 }
                 taken += 1;
             }
-            made.taken.push(taken);
+            progress.taken.push(taken);
             ends.push(records.len());
         }
         if records.is_empty() {
-            return Ok(made);
+            return Ok(progress);
         }
         let Decoded { rows, weights, lines, rejected } = self.finish(&records)?;
         let (mut rejected, mut first) = (rejected.into_iter().peekable(), 0);
         for (run, end) in runs.iter().zip(ends) {
             let count = lines.partition_point(|record| *record < end as i64) - first;
-            let placed = |bad: Rejected| Rejected {
+            let located = |bad: Rejected| Rejected {
                 origin: format!("{}{}", Rejected::PARTITION, run.position.name()),
                 position: bad.position.map(|record| records[record as usize].1.head.offset as u64),
                 message: rejection_message(&bad, bad.position.map(|record| &records[record as usize].1)),
                 ..bad
             };
             let rejected: Vec<_> =
-                std::iter::from_fn(|| rejected.next_if(|bad| bad.position < Some(end as u64))).map(placed).collect();
+                std::iter::from_fn(|| rejected.next_if(|bad| bad.position < Some(end as u64))).map(located).collect();
             if count > 0 || !rejected.is_empty() {
                 out.push(SourceEvent::Rows(SourceBatch {
                     split: run.split,
@@ -176,12 +191,19 @@ impl RowMaker {
             }
             first += count;
         }
-        Ok(made)
+        Ok(progress)
     }
 
     /// Gives a record to the formats, unless one waits for something.
     fn push(&mut self, ordinal: u64, record: &Record<'_>) -> Result<Option<String>> {
         let mut parts = [self.keys.as_mut().zip(record.key), Some(&mut self.values).zip(record.value)];
+        if self.reads_schema_headers {
+            for (part, wanted) in parts.iter_mut().zip(frame::SCHEMA_HEADERS) {
+                let Some((decoder, _)) = part else { continue };
+                let header = frame::headers(record.headers).filter(|(name, _)| name == wanted).last();
+                decoder.set_schema_header(header.and_then(|(_, value)| value));
+            }
+        }
         for (decoder, bytes) in parts.iter_mut().flatten() {
             if let Some(what) = decoder.waits_for(bytes)? {
                 return Ok(Some(what));
@@ -217,6 +239,15 @@ impl RowMaker {
     }
 }
 
+/// Whether a record of `changelog-json` has the old row of an update.
+pub fn is_update_before(record: &Record<'_>) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Envelope<'a> {
+        op: &'a str,
+    }
+    record.value.and_then(|value| serde_json::from_slice::<Envelope<'_>>(value).ok()).is_some_and(|envelope| envelope.op == "-U")
+}
+
 /// Pairs keys and values by their records. A record is bad if either is; it then appears once in `values.rejected`.
 fn join(records: &[(&PartitionOffset, Record<'_>)], keys: &Decoded, values: &mut Decoded, needs_key: bool) -> Joined {
     let mut rejected: BTreeMap<_, _> = values.rejected.drain(..).map(|bad| (bad.position, bad)).collect();
@@ -228,10 +259,10 @@ fn join(records: &[(&PartitionOffset, Record<'_>)], keys: &Decoded, values: &mut
         (key, value) = (next(&keys.lines, key.end), next(&values.lines, value.end));
         let position = Some(ordinal as u64);
         let rejection = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
-            (Some(bad), _) => Some((bad.code, format!("the key: {}", bad.message))),
+            (Some(bad), _) => Some((bad.code, format!("invalid key: {}", bad.message))),
             (None, 0) if needs_key => Some((Code::MissingField, "the record has no key".to_owned())),
             (None, 0 | 1) => None,
-            (None, _) => Some((Code::BadRecord, "the key has several rows".to_owned())),
+            (None, _) => Some((Code::BadRecord, "the key decodes to more than one row".to_owned())),
         };
         if let Some((code, message)) = rejection {
             rejected.insert(position, Rejected { code, message, origin: String::new(), position, raw: excerpt(record) });
@@ -256,7 +287,7 @@ fn rejection_message(bad: &Rejected, record: Option<&Record<'_>>) -> String {
     let mut message = bad.message[..end.unwrap_or(bad.message.len())].to_owned();
     if bad.raw.starts_with("\0\0") {
         message.push_str(
-            "; it begins like a record of a schema registry, which 'avro-confluent', 'json-schema' and 'protobuf' read",
+            "; it seems to start with a schema registry id: use the format 'avro-confluent', 'json-schema' or 'protobuf'",
         );
     }
     if let Some(key) = record.and_then(|record| record.key) {

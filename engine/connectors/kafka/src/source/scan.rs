@@ -45,9 +45,9 @@ pub struct Scan {
     /// `auto.offset.reset`: applies only to the first start.
     pub reset: Option<&'static str>,
     pub end: Option<Bound>,
-    /// The partition discovery interval; `None`: only at startup.
+    /// How often new topics are looked for. `None`: new topics and partitions are found only at startup.
     pub discovery: Option<Duration>,
-    pub goes_on_after_loss: bool,
+    pub continues_after_loss: bool,
     pub kind: Kind,
 }
 
@@ -57,7 +57,7 @@ impl Scan {
         let topics =
             match options.parsed("topic-pattern", "a regular expression", |text| Regex::new(&format!("^(?:{text})$")).ok())? {
                 Some(_) if options.text("topic").is_some() => {
-                    return Err(options.invalid("topic-pattern", "can't stand beside 'topic'"));
+                    return Err(options.invalid("topic-pattern", "cannot be combined with 'topic'"));
                 }
                 Some(pattern) => Topics::Pattern(pattern),
                 None => Topics::Named(options::topics(options)?),
@@ -74,7 +74,7 @@ impl Scan {
             group: options.text("properties.group.id").map(str::to_owned),
             reset: options.choice("properties.auto.offset.reset", &["earliest", "latest", "none"])?,
             discovery: (end.is_none() && !discovery.is_zero()).then_some(discovery),
-            goes_on_after_loss: options.choice("scan.on-data-loss", ON_DATA_LOSS)? == Some("continue"),
+            continues_after_loss: options.choice("scan.on-data-loss", ON_DATA_LOSS)? == Some("continue"),
             topics,
             start,
             end,
@@ -98,9 +98,9 @@ fn bound(options: &Options, family: &str, modes: &[&str], topics: &Topics) -> Re
         Some("specific-offsets") => {
             let key = needed("specific-offsets")?;
             if topics.only().is_none() {
-                return Err(options.invalid(&key, "needs exactly one 'topic'"));
+                return Err(options.invalid(&key, "requires exactly one 'topic'"));
             }
-            options.parsed(&key, "like 'partition:0,offset:42;partition:1,offset:300'", offsets)?.map(Bound::Offsets)
+            options.parsed(&key, "of the form 'partition:0,offset:42;partition:1,offset:300'", offsets)?.map(Bound::Offsets)
         }
         _ => None,
     })

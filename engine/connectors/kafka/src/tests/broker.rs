@@ -153,6 +153,19 @@ impl Broker {
         self.config().set("enable.idempotence", "true").create().unwrap()
     }
 
+    /// Writes `{"n":…}` to a partition, and leaves the transaction open.
+    pub fn begin_transaction(&self, topic: &str, partition: i32, numbers: impl IntoIterator<Item = i64>) -> BaseProducer {
+        let producer: BaseProducer =
+            self.config().set("transactional.id", topic).set("transaction.timeout.ms", "600000").create().unwrap();
+        producer.init_transactions(TEST_TIMEOUT).unwrap();
+        producer.begin_transaction().unwrap();
+        for n in numbers {
+            producer.send(BaseRecord::<(), _>::to(topic).partition(partition).payload(&format!("{{\"n\":{n}}}"))).unwrap();
+        }
+        producer.flush(TEST_TIMEOUT).unwrap();
+        producer
+    }
+
     /// Writes partition, key and value; the text NULL stands for none.
     pub fn send(&self, topic: &str, records: impl IntoIterator<Item = (i32, impl AsRef<str>, impl AsRef<str>)>) {
         let producer = self.producer();

@@ -51,6 +51,12 @@ fn killed_again_and_again(cores: usize) {
             count += 1;
             std::thread::sleep(Duration::from_millis(1));
         }
+        if round == 1 {
+            // However slow the machine, a process is killed after it has written.
+            broker.send_numbers(&name, 5, count..count + 10);
+            count += 10;
+            until(|| producer.client().fetch_watermarks(&sums, 0, ASK).is_ok_and(|(_, end)| end > 0));
+        }
         assert!(process.is_alive());
     }
     producer.flush(TEST_TIMEOUT).unwrap();
@@ -95,7 +101,11 @@ fn of_two_processes_one_is_fenced_and_an_old_copy_is_refused() {
     broker.send_numbers("fenced", 5, 0..10);
     catch_up(&sql, &first, 1);
     assert!(std::process::Command::new("cp").arg("-r").args([&first, &second]).status().unwrap().success());
-    let (old, new) = (revision(&sql, &first, 1), revision(&sql, &second, 1));
+    let [old, new] = [&first, &second].map(|directory| {
+        let pipeline = revision(&sql, directory, 1);
+        until(|| pipeline.job().is_open());
+        pipeline
+    });
     broker.send_numbers("fenced", 5, 10..20);
     assert_eq!(ended(&old).unwrap_err().code, Code::SinkFenced);
     until(|| broker.values("fenced-out", 2).len() >= 20);

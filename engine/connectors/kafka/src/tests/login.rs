@@ -110,6 +110,13 @@ fn msk_tokens_are_signed_as_botocore_signs_them() {
     ];
     assert_eq!(token(&of_role).unwrap(), of_keys);
     assert!(requests.recv().unwrap().ends_with("RoleArn=role&RoleSessionName=tiderace&WebIdentityToken=identity"));
+    let (signer, environment) = (Signer::default(), [&of_role[..], &[("AWS_REGION", "eu-west-1")]].concat());
+    let calls_to_sts = ["00:00", "00:01", "00:20"].map(|time| {
+        let variable = |name: &str| environment.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+        signer.token(format!("2026-01-01T{time}:00Z").parse().unwrap(), &variable).unwrap();
+        requests.try_iter().count()
+    });
+    assert_eq!(calls_to_sts, [1, 0, 1]);
     assert!(token(&[]).unwrap_err().contains("no AWS credentials"));
 }
 

@@ -6,11 +6,13 @@ mod exactly_once;
 #[path = "../../../../tests/it/worker_connectors/group.rs"]
 mod group;
 mod login;
+mod offsets;
 mod process;
 mod reading;
 mod statements;
 pub mod steps;
 mod two_brokers;
+mod watermarks;
 mod workers;
 mod writing;
 
@@ -44,7 +46,7 @@ fn kept(sql: &str, directory: &Path) -> PipelineBuilder {
 fn until(mut is_so: impl FnMut() -> bool) {
     let since = Instant::now();
     while !is_so() {
-        assert!(since.elapsed() < TEST_TIMEOUT, "it never came about");
+        assert!(since.elapsed() < TEST_TIMEOUT, "timed out waiting for a condition");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tiderace_engine::Pipeline;
-use tiderace_engine::plan::{Edition, PlanOptions, definition_with, plan_with};
+use tiderace_engine::plan::Planner;
 use tiderace_engine::runtime::graph::NodeSpec;
 use tiderace_engine::runtime::{CheckpointOptions, JobOptions};
 
@@ -24,10 +24,9 @@ pub fn revision(sql: &str, directory: &Path, cores: usize) -> Pipeline {
 }
 
 pub fn revision_with(sql: &str, directory: &Path, cores: usize, change: fn(&mut Vec<NodeSpec>)) -> Pipeline {
-    let (connectors, options) = (crate::register(Connectors::default()), PlanOptions { cores, ..PlanOptions::default() });
-    let mut plan = plan_with(&connectors, Edition::default(), sql, &options).unwrap();
+    let mut plan = Planner::new().cores(cores).connectors(crate::register(Connectors::default())).plan(sql).unwrap();
     change(&mut plan.graph.nodes);
-    let definition = definition_with(&connectors, Edition::default(), sql, &options.variables, &options.config);
+    let definition = plan.definition().to_owned();
     let checkpoints = CheckpointOptions { directory: directory.to_owned(), interval_ms: 50, definition, reopens_finished: false };
     let options = JobOptions { cores, pin: false, interval_ms: 25, spin_us: 0, ..JobOptions::default() };
     Pipeline::run(

@@ -12,9 +12,9 @@ use super::*;
 use crate::client::list;
 use crate::error::Code;
 
-const TOTALS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c, sum(n) AS s FROM t;";
-const TIMED: &str = "t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)";
-const WINDOWS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;";
+pub const TOTALS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c, sum(n) AS s FROM t;";
+pub const TIMED: &str = "t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)";
+pub const WINDOWS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;";
 
 #[test]
 fn starts_and_ends_are_as_said() {
@@ -106,21 +106,21 @@ fn records_that_are_gone_stop_the_job_or_are_counted() {
     kept(&strict, directory.path()).start().unwrap().stop().unwrap();
     broker.send_numbers("gone", 1, 0..10);
     done(broker.admin.delete_records(&list([("gone", 0, Offset::Offset(7))]).unwrap(), &options)).unwrap();
-    fails(run(kept(&strict, directory.path())).unwrap_err(), "7 records are gone");
-    let goes_on = kept(&lenient, directory.path()).start().unwrap();
-    until(|| view(&goes_on) == ["3 24"]);
-    assert!(status(&goes_on, "t").counts.contains(&("gone", 7)));
+    fails(run(kept(&strict, directory.path())).unwrap_err(), "7 records are lost");
+    let continues = kept(&lenient, directory.path()).start().unwrap();
+    until(|| view(&continues) == ["3 24"]);
+    assert!(status(&continues, "t").counts.contains(&("gone", 7)));
     let stops = job(&strict).name("other").start().unwrap();
     done(broker.admin.delete_topics(&["gone"], &options)).unwrap();
     broker.topic("gone", 1);
     broker.send_numbers("gone", 1, 100..102);
     fails(ended(&stops).unwrap_err(), "gone/0");
-    until(|| view(&goes_on) == ["5 225"]);
-    goes_on.stop().unwrap();
+    until(|| view(&continues) == ["5 225"]);
+    continues.stop().unwrap();
     done(broker.admin.delete_topics(&["gone"], &options)).unwrap();
     broker.topic("gone", 1);
     broker.send_numbers("gone", 1, 0..50);
-    fails(run(kept(&strict, directory.path())).unwrap_err(), "created anew");
+    fails(run(kept(&strict, directory.path())).unwrap_err(), "was recreated");
 }
 
 #[test]
@@ -211,6 +211,7 @@ fn a_silent_partition_holds_the_watermark_and_is_named_and_an_empty_one_does_not
     broker.send("silent", [(1, "NULL", r#"{"n":15}"#)]);
     let sql = broker.table(TIMED, "silent", &[]) + WINDOWS;
     let pipeline = job(&sql).cores(4).start().unwrap();
+    until(|| !view(&pipeline).is_empty());
     until(|| pipeline.job().silent_sources().iter().any(|silent| silent.split.as_deref() == Some("silent/1")));
     assert_eq!(view(&pipeline), ["10"]);
     drop(pipeline);
@@ -266,4 +267,32 @@ fn changes_that_come_twice_count_once_if_the_job_expects_them() {
         ["2 304"]
     );
     assert_eq!(run(job(&(table("t (id INT, n BIGINT)") + TOTALS))).unwrap_err().code, Code::UnsupportedSchema);
+}
+
+#[test]
+fn a_batch_that_is_corrupt_on_the_brokers_disk_stops_the_job() {
+    use std::os::unix::fs::FileExt;
+    let broker = &*SHARED;
+    broker.topic("corrupt", 1);
+    broker.send_numbers("corrupt", 1, 1234..1235);
+    let path = broker.home.join("kafka/data/corrupt-0/00000000000000000000.log");
+    let at = std::fs::read(&path).unwrap().windows(5).position(|bytes| bytes == b"1234}").unwrap();
+    std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"9", at as u64).unwrap();
+    let error = run(job(&(broker.table("t (n BIGINT)", "corrupt", &[BOUNDED]) + TOTALS))).unwrap_err();
+    assert!(error.message.contains("record batch at offset 0 of partition corrupt/0"), "{error}");
+}
+
+#[test]
+fn a_poll_never_ends_inside_an_update() {
+    let broker = &*SHARED;
+    broker.topic("updates", 1);
+    let ops = ["-U", "+U"].repeat(20).into_iter().chain(["-U"]);
+    broker.send("updates", ops.map(|op| (0, "NULL", format!(r#"{{"data":{{"n":1}},"op":"{op}"}}"#))));
+    let mut reading = super::offsets::Reading::with_format("updates", "changelog-json", None);
+    reading.reader.ignore_event_time();
+    let sizes = Vec::from_iter(reading.until_rows(41).unwrap().into_iter().filter_map(|event| match event {
+        crate::connect::SourceEvent::Rows(batch) => Some(batch.rows.num_rows()),
+        _ => None,
+    }));
+    assert!(sizes.len() > 2 && sizes[..sizes.len() - 1].iter().all(|rows| rows % 2 == 0), "{sizes:?}");
 }

@@ -10,7 +10,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseRecord, Producer};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use tiderace_base::ids::{CoreId, Epoch};
-use tiderace_engine::plan::{Edition, PlanOptions, plan_with};
+use tiderace_engine::plan::Planner;
 
 use super::broker::{ASK, SHARED, done};
 use super::exactly_once::{EARLIEST, ONCE};
@@ -153,7 +153,7 @@ fn latest_offset_is_resolved_once_despite_an_early_crash() {
 /// The sink of one of two workers, after the first step of a run's start.
 pub fn begun(table: &str, folder: &Path, worker: usize, run: u64) -> Result<SinkRef> {
     let sql = format!("{table} INSERT INTO o VALUES (1);");
-    let sink = plan_with(&connectors(), Edition::default(), &sql, &PlanOptions::default()).unwrap().graph.sinks()[0].1.clone();
+    let sink = Planner::new().connectors(connectors()).plan(&sql).unwrap().graph.sinks()[0].1.clone();
     let checkpoints = RunCheckpoints { job: "job".to_owned(), folder: folder.to_owned(), ..RunCheckpoints::default() };
     sink.begin(&JobRun::default().on_worker(worker, 2, 0).with_checkpoints(checkpoints))?;
     sink.begin_checkpoints("job", run).map(|_| sink)

@@ -1,11 +1,12 @@
 //! Sink tests: the content of records.
 
 use rdkafka::Message;
+use rdkafka::admin::{AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::message::{Headers, OwnedMessage};
 
-use super::broker::{SHARED, text};
+use super::broker::{SHARED, done, text};
 use super::exactly_once::{EARLIEST, ONCE, catch_up};
-use super::process::revision_with;
+use super::process::{Process, revision, revision_with};
 use super::*;
 use crate::error::Code;
 
@@ -179,4 +180,80 @@ fn behind_a_sink_that_stands_still_no_more_is_read_than_the_queues_hold() {
     });
     pipeline.abort();
     assert!(before > Some(500), "{before:?} of 100 kB each are unread");
+}
+
+#[test]
+fn settings_that_javas_client_accepts_work_and_a_flush_does_not_linger() {
+    let broker = &*SHARED;
+    broker.topic("settings", 1);
+    let settings = [
+        ("retries", 3),
+        ("delivery.timeout.ms", 120_000),
+        ("max.poll.records", 500),
+        ("session.timeout.ms", 45_000),
+        ("fetch.max.bytes", 500_000),
+        ("receive.buffer.bytes", -1),
+        ("metadata.max.age.ms", 0),
+    ];
+    let settings = settings.map(|(name, value)| format!("'properties.{name}' = '{value}'")).join(", ");
+    let table = |own| broker.table("t (n BIGINT)", "settings", &[&settings, BOUNDED, own]);
+    let (lingering, unbatched) = (table("'properties.linger.ms' = '900000'"), table("'properties.batch.size' = '0'"));
+    [&lingering, &unbatched].iter().for_each(|table| run(job(&format!("{table} INSERT INTO t VALUES (1);"))).unwrap());
+    assert_eq!(select(&lingering, "SELECT n FROM t", 1), ["1", "1"]);
+}
+
+#[test]
+fn changes_of_a_primary_key_stay_in_the_partition_of_that_key() {
+    let broker = &*SHARED;
+    ["by-primary-key", "by-key-fields"].iter().for_each(|topic| broker.topic(topic, 8));
+    let partitions = |topic: &str, options: &[&str]| {
+        let table = broker.table(
+            "o (id INT, primary key (id) NOT ENFORCED)",
+            topic,
+            &[&["'format' = 'debezium-json'"], options].concat(),
+        );
+        run(job(&(table + "INSERT INTO o VALUES (1), (2), (3), (4), (5), (6), (7), (8);"))).unwrap();
+        let records = broker.read(topic, 8);
+        assert!(records.iter().all(|record| record.key().is_some() != options.is_empty()));
+        sorted(
+            records
+                .iter()
+                .map(|record| format!("{} {}", record.partition(), text(record.payload()).split("ts_ms").next().unwrap())),
+        )
+    };
+    assert_eq!(partitions("by-primary-key", &[]), partitions("by-key-fields", &["'key.format' = 'json', 'key.fields' = 'id'"]));
+}
+
+#[test]
+fn timestamps_outside_the_topics_limits_never_block_the_outbox() {
+    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let after = "message.timestamp.after.max.ms";
+    broker.topic("clocks", 1);
+    broker.topic_with("clocks-out", 1, &[(after, "864000000")]);
+    let sql = |more: &[&str]| {
+        "SET 'on_error' = 'skip';".to_owned()
+            + &broker.table("t (a ARRAY<BIGINT>)", "clocks", &[EARLIEST])
+            + &broker.table(
+                "o (n BIGINT, ts TIMESTAMP_LTZ(3) METADATA FROM 'timestamp')",
+                "clocks-out",
+                &[&[ONCE], more].concat(),
+            )
+            + "INSERT INTO o SELECT n, TO_TIMESTAMP_LTZ(n, 3) FROM t CROSS JOIN UNNEST(a) AS u (n);"
+    };
+    let in_days = |days: i64| chrono::Utc::now().timestamp_millis() + days * 86_400_000;
+    broker.send("clocks", [(0, "NULL", format!("{{\"a\":[{}, {}, 0]}}", in_days(20), in_days(5)))]);
+    drop(Process::at("manifest", &sql(&[]), directory.path(), 1));
+    let lower = AlterConfig::new(ResourceSpecifier::Topic("clocks-out")).set(after, "3600000").set("retention.ms", "-1");
+    done(broker.admin.alter_configs([&lower], &AdminOptions::new())).unwrap().remove(0).unwrap();
+    until(|| {
+        let described = done(broker.admin.describe_configs([&lower.specifier], &AdminOptions::new())).unwrap().remove(0).unwrap();
+        described.get(after).unwrap().value.as_deref() == Some("3600000")
+    });
+    let error = ended(&revision(&sql(&[]), directory.path(), 1)).unwrap_err();
+    assert!(error.code == Code::FieldRange && error.message.contains("3600000 ms in the future"), "{error}");
+    let pipeline = revision(&sql(&["'sink.on-invalid-timestamp' = 'skip'"]), directory.path(), 1);
+    until(|| pipeline.job().is_open());
+    assert_eq!(status(&pipeline, "o").counts, [("invalid_timestamp", 1)], "`on_error` has taken the other one");
+    let times = Vec::from_iter(broker.read("clocks-out", 1).iter().map(|record| record.timestamp().to_millis()));
+    assert_eq!(times, [Some(1)]);
 }

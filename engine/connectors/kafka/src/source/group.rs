@@ -1,0 +1,110 @@
+//! The consumer group in which a source publishes its offsets, and from which a job without a checkpoint may start.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use rdkafka::consumer::{CommitMode, Consumer};
+use rdkafka::error::KafkaResult;
+use rdkafka::{Offset, TopicPartitionList};
+use twox_hash::XxHash3_64;
+
+use super::offset::PartitionOffset;
+use super::scan::Scan;
+use crate::client::{Client, Offsets, REQUEST, list};
+use crate::connect::JobRun;
+use crate::error::Result;
+use crate::{lock, table_files};
+
+/// Begins the metadata of a published offset; the publisher's identity follows.
+const OWNER_PREFIX: &str = "tiderace-job ";
+/// In the table's folder: the group's name, then a line for each partition with a published offset.
+const PUBLISHED_FILE: &str = "published-1";
+
+#[derive(Default)]
+pub struct Group {
+    pub name: String,
+    /// The user chose the name, so any offset in the group is meant for this job.
+    pub is_named: bool,
+    /// Empty for a job without checkpoints, which publishes nothing.
+    owner: String,
+    folder: Option<PathBuf>,
+    /// The number of partitions in [`PUBLISHED_FILE`].
+    recorded: Mutex<usize>,
+}
+
+/// The offsets of a start or end bound.
+pub struct Resolved {
+    pub offsets: Offsets,
+    /// Offsets of an unrelated job with the same default group were ignored.
+    pub has_foreign: bool,
+}
+
+impl Group {
+    pub fn new(scan: &Scan, run: &JobRun) -> Self {
+        let folder = run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone());
+        // A job is identified by where it keeps its checkpoints, which outlasts changes of its SQL. Pods all use the same path.
+        let owner = folder.as_deref().map(table_files::job_directory).map(|directory| {
+            let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+            let identity = format!("{} {}", std::env::var("POD_NAMESPACE").unwrap_or_default(), directory.display());
+            format!("{OWNER_PREFIX}{:016x}", XxHash3_64::oneshot(identity.as_bytes()))
+        });
+        Self {
+            name: scan.group.clone().unwrap_or_else(|| format!("tiderace-{}-{}", run.name, scan.table)),
+            is_named: scan.group.is_some(),
+            owner: owner.unwrap_or_default(),
+            folder,
+            recorded: Mutex::default(),
+        }
+    }
+
+    pub fn committed(&self, client: &Client, partitions: &[(String, i32)]) -> KafkaResult<Resolved> {
+        let mut committed = Resolved { offsets: Offsets::new(), has_foreign: false };
+        if partitions.is_empty() {
+            return Ok(committed);
+        }
+        let asked = list(partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition, Offset::Stored)))?;
+        for one in client.consumer.committed_offsets(asked, REQUEST)?.elements() {
+            one.error()?;
+            let Offset::Offset(offset) = one.offset() else { continue };
+            // Earlier releases and Kafka's tools write offsets without an owner.
+            if !self.is_named && one.metadata().starts_with(OWNER_PREFIX) && one.metadata() != self.owner {
+                committed.has_foreign = true;
+            } else {
+                committed.offsets.insert((one.topic().to_owned(), one.partition()), offset);
+            }
+        }
+        Ok(committed)
+    }
+
+    /// Commits without waiting: the checkpoint has the offsets that count.
+    pub fn publish(&self, client: &Client, partitions: &[PartitionOffset]) -> Result<()> {
+        let commit = || {
+            let mut offsets = TopicPartitionList::new();
+            for partition in partitions {
+                let mut one = offsets.add_partition(&partition.topic, partition.partition);
+                one.set_offset(Offset::Offset(partition.offset))?;
+                one.set_metadata(&self.owner);
+            }
+            client.consumer.commit(&offsets, CommitMode::Async)
+        };
+        if let Err(error) = commit() {
+            tracing::warn!(%error, "cannot commit offsets to the consumer group; the checkpoint has them");
+        }
+        let mut recorded = lock(&self.recorded);
+        if let Some(folder) = self.folder.as_ref().filter(|_| *recorded != partitions.len()) {
+            let lines = Vec::from_iter([self.name.clone()].into_iter().chain(partitions.iter().map(PartitionOffset::name)));
+            table_files::write(folder, PUBLISHED_FILE, &lines.join("\n"))?;
+            *recorded = partitions.len();
+        }
+        Ok(())
+    }
+
+    /// The names of the partitions for which earlier revisions of the job have published offsets in this group.
+    pub fn published_earlier(&self) -> Result<BTreeSet<String>> {
+        let Some(folder) = &self.folder else { return Ok(BTreeSet::new()) };
+        let files = table_files::read_in_revisions(folder, PUBLISHED_FILE)?;
+        let of_group = files.iter().filter(|text| text.lines().next() == Some(self.name.as_str()));
+        Ok(of_group.flat_map(|text| text.lines().skip(1)).map(str::to_owned).collect())
+    }
+}

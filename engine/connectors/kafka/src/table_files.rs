@@ -1,0 +1,75 @@
+//! Small files in a table's folder beside the checkpoints, which later runs and later revisions of the job read.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use crate::error::{Code, Diagnostic, Result};
+
+/// Enough for a line about each of a million partitions.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// `None` if the file doesn't exist.
+pub fn read(folder: &Path, name: &str) -> Result<Option<String>> {
+    let mut bytes = Vec::new();
+    match File::open(folder.join(name)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(failed("read", &folder.join(name), &error)),
+    }
+}
+
+/// Replaces the file atomically and durably.
+pub fn write(folder: &Path, name: &str, text: &str) -> Result<()> {
+    let write = || {
+        if !folder.exists() {
+            fs::create_dir_all(folder)?;
+            File::open(folder.join(".."))?.sync_all()?;
+        }
+        let unfinished = folder.join(format!("{name}.new"));
+        let mut file = File::create(&unfinished)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(unfinished, folder.join(name))?;
+        File::open(folder)?.sync_all()
+    };
+    write().map_err(|error| failed("write", &folder.join(name), &error))
+}
+
+/// The file as the job's revisions have it for this table, the most recently written first.
+pub fn read_in_revisions(folder: &Path, name: &str) -> Result<Vec<String>> {
+    let (Some(all), Some(table)) = (revisions(folder), folder.file_name()) else { return Ok(Vec::new()) };
+    let mut found = Vec::new();
+    for entry in fs::read_dir(all).map_err(|error| failed("list", all, &error))?.flatten() {
+        let folder = entry.path().join(table);
+        if is_revision(&entry.file_name()) {
+            let written = folder.join(name).metadata().and_then(|file| file.modified()).ok();
+            found.extend(read(&folder, name)?.map(|text| (written, text)));
+        }
+    }
+    found.sort();
+    Ok(found.into_iter().rev().map(|(_, text)| text).collect())
+}
+
+/// The directory that all revisions and workers of the job have in common.
+pub fn job_directory(folder: &Path) -> &Path {
+    let directory = revisions(folder).or(folder.parent()).unwrap_or(folder);
+    let is_worker = |path: &&Path| {
+        path.file_name().and_then(|name| name.to_str()?.strip_prefix("worker-")).is_some_and(|n| n.parse::<u32>().is_ok())
+    };
+    directory.ancestors().take(2).find(is_worker).and_then(Path::parent).unwrap_or(directory)
+}
+
+/// The directory with a folder for each revision, if the job has such.
+fn revisions(folder: &Path) -> Option<&Path> {
+    folder.parent().filter(|revision| revision.file_name().is_some_and(is_revision))?.parent()
+}
+
+fn is_revision(name: &OsStr) -> bool {
+    name.len() == 16 && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
+}
+
+fn failed(verb: &str, path: &Path, error: &io::Error) -> Diagnostic {
+    Diagnostic::new(Code::CheckpointFailed, format!("cannot {verb} {}: {error}", path.display()))
+}
