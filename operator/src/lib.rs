@@ -9,11 +9,10 @@
 mod cli;
 mod cluster;
 mod controller;
+mod legacy;
 mod paths;
 pub mod plugin;
 mod server;
 mod workers;
 
 pub use paths::*;
-#[doc(hidden)]
-pub use tiderace_crds::quantity;

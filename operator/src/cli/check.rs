@@ -20,16 +20,18 @@ const LEASE_SECONDS_MAX: i64 = 30;
 pub async fn check(args: &CheckArgs) -> Result<Vec<String>> {
     // Another library may have installed the same provider already.
     let _already = rustls::crypto::ring::default_provider().install_default();
-    let config = kube::Config::infer().await.context("no cluster: set KUBECONFIG, or run in a pod with a service account")?;
+    let config = kube::Config::infer()
+        .await
+        .context("no cluster configuration found: set KUBECONFIG, or run in a pod with a service account")?;
     let client = Client::try_from(config)?;
-    let mut wrong = definitions(&client, &args.watch_namespaces).await;
-    wrong.extend(rights(&client, args).await?);
-    wrong.extend(lease(&client, args).await?);
-    Ok(wrong)
+    let mut problems = definitions(&client, &args.watch_namespaces).await;
+    problems.extend(rights(&client, args).await?);
+    problems.extend(lease(&client, args).await?);
+    Ok(problems)
 }
 
 async fn definitions(client: &Client, namespaces: &[String]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for kind in ["StreamingJob", "StreamingSnapshot"] {
         let resource = resource(API_VERSION, kind);
         let api: Api<DynamicObject> = match namespaces.first() {
@@ -37,30 +39,27 @@ async fn definitions(client: &Client, namespaces: &[String]) -> Vec<String> {
             None => Api::all_with(client.clone(), &resource),
         };
         if let Err(error) = api.list_metadata(&ListParams::default().limit(1)).await {
-            wrong.push(format!("{kind} can't be listed ({error}): is the chart tiderace-crds installed?"));
-        } else if let Some(lack) = lack_of_definition(client, &resource.plural).await {
-            wrong.push(lack);
+            problems.push(format!("cannot list {kind}s ({error}): is the tiderace-crds chart installed?"));
+        } else if let Some(outdated) = outdated_crd(client, &resource.plural).await {
+            problems.push(outdated);
         }
     }
-    wrong
+    problems
 }
 
 /// Describes the fields that the installed CRD of `plural` silently drops because it is older than this operator. Skipped if the
 /// operator may not read the CRD.
-pub(crate) async fn lack_of_definition(client: &Client, plural: &str) -> Option<String> {
+pub(crate) async fn outdated_crd(client: &Client, plural: &str) -> Option<String> {
     let name = format!("{plural}.tiderace.dev");
     let installed = Api::<CustomResourceDefinition>::all(client.clone()).get_opt(&name).await.ok()??;
     let missing = tiderace_crds::missing_fields(&installed);
     (!missing.is_empty()).then(|| {
-        format!(
-            "the definition {name} is older than this operator and drops {}: upgrade the chart tiderace-crds",
-            missing.join(", ")
-        )
+        format!("CRD {name} is older than this operator and drops {}: upgrade the tiderace-crds chart", missing.join(", "))
     })
 }
 
 /// Where a permission is needed: in the operator's namespace, in each watched one, or (`None`) in the whole cluster.
-fn places(right: &Right, args: &CheckArgs) -> Vec<Option<String>> {
+fn namespaces_for(right: &Right, args: &CheckArgs) -> Vec<Option<String>> {
     match right.scope {
         Scope::Own => vec![Some(args.lease_namespace.clone())],
         Scope::Jobs if args.watch_namespaces.is_empty() => vec![None],
@@ -73,10 +72,12 @@ fn places(right: &Right, args: &CheckArgs) -> Vec<Option<String>> {
 
 async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
     let reviews = Api::<SelfSubjectAccessReview>::all(client.clone());
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for right in RIGHTS {
         let (resource, subresource) = right.resource.split_once('/').map_or((right.resource, None), |(r, s)| (r, Some(s)));
-        for (place, verb) in places(right, args).iter().flat_map(|place| right.verbs.iter().map(move |verb| (place, verb))) {
+        for (place, verb) in
+            namespaces_for(right, args).iter().flat_map(|place| right.verbs.iter().map(move |verb| (place, verb)))
+        {
             let attributes = ResourceAttributes {
                 group: Some(right.group.to_owned()),
                 resource: Some(resource.to_owned()),
@@ -92,31 +93,30 @@ async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
                 },
                 ..SelfSubjectAccessReview::default()
             };
-            let answer = reviews.create(&PostParams::default(), &review).await.context("rights can't be asked for")?;
+            let answer = reviews.create(&PostParams::default(), &review).await.context("cannot check permissions")?;
             if !answer.status.is_some_and(|status| status.allowed) {
                 let place =
                     place.as_deref().map_or_else(|| "the whole cluster".to_owned(), |namespace| format!("namespace {namespace}"));
-                wrong.push(format!("it may not {verb} {} in {place}, which it needs for: {}", right.resource, right.why));
+                problems.push(format!("missing permission to {verb} {} in {place} (needed for: {})", right.resource, right.why));
             }
         }
     }
-    Ok(wrong)
+    Ok(problems)
 }
 
 async fn lease(client: &Client, args: &CheckArgs) -> Result<Option<String>> {
     let leases = Api::<Lease>::namespaced(client.clone(), &args.lease_namespace);
     let name = format!("{}/{}", args.lease_namespace, args.lease_name);
-    let Some(lease) = leases.get_opt(&args.lease_name).await.with_context(|| format!("the Lease {name} can't be read"))? else {
-        return Ok(Some(format!("there is no Lease {name}: no operator has led yet")));
+    let Some(lease) = leases.get_opt(&args.lease_name).await.with_context(|| format!("cannot read Lease {name}"))? else {
+        return Ok(Some(format!("Lease {name} not found: no operator has been elected yet")));
     };
     let spec = lease.spec.unwrap_or_default();
     let holder = spec.holder_identity.unwrap_or_default();
     if holder.is_empty() {
-        return Ok(Some(format!("nobody holds the Lease {name}: no operator leads")));
+        return Ok(Some(format!("Lease {name} has no holder: there is no leader")));
     }
     let age = spec.renew_time.map_or(i64::MAX, |at| Timestamp::now().as_second().saturating_sub(at.0.as_second()));
-    Ok((age > LEASE_SECONDS_MAX)
-        .then(|| format!("{holder} holds the Lease {name} and hasn't renewed it for {age} s: no operator leads")))
+    Ok((age > LEASE_SECONDS_MAX).then(|| format!("{holder} has not renewed Lease {name} for {age} s: there is no leader")))
 }
 
 #[cfg(test)]
@@ -135,7 +135,7 @@ mod tests {
     fn rights_are_asked_for_where_they_are_needed() {
         let count = |scope: Scope, namespaces: &[&str]| {
             let right = RIGHTS.iter().find(|right| right.scope == scope);
-            right.map(|right| places(right, &args(namespaces)))
+            right.map(|right| namespaces_for(right, &args(namespaces)))
         };
         assert_eq!(count(Scope::Own, &["a", "b"]), Some(vec![Some("own".to_owned())]));
         assert_eq!(count(Scope::Jobs, &["a", "b"]), Some(vec![Some("a".to_owned()), Some("b".to_owned())]));

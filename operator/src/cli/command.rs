@@ -14,14 +14,14 @@ Examples:
     env!("CARGO_PKG_VERSION"),
     "
   tiderace-operator run --watch-namespace shop --watch-namespace billing
-  tiderace-operator render job.yaml          what the operator would write for a job; needs no cluster
+  tiderace-operator render job.yaml          print a job's objects; needs no cluster
   tiderace-operator crds | kubectl apply --server-side -f -
-  tiderace-operator rbac                     the rights that `run` needs, as rules of roles
+  tiderace-operator rbac                     print the RBAC rules that `run` needs
 
-`run` finds the cluster as kubectl does: in a pod by its service account, elsewhere by KUBECONFIG."
+`run` connects like kubectl: with the pod's service account, or else with KUBECONFIG."
 );
 
-/// Runs StreamingJobs on Kubernetes: watches the manifests, and keeps workers as they ask.
+/// Kubernetes operator that runs StreamingJobs.
 #[derive(Debug, Parser)]
 #[command(name = "tiderace-operator", version, after_help = EXAMPLES, arg_required_else_help = true, max_term_width = 120)]
 pub struct Cli {
@@ -33,13 +33,13 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Look after the cluster's jobs
+    /// Run the controller
     Run(Box<RunArgs>),
-    /// Check that definitions, rights and a leading operator are there; says what is missing
+    /// Check that the CRDs are installed, permissions are granted and a leader is elected
     Check(CheckArgs),
-    /// Print what the operator would write for a job
+    /// Print the objects that the operator would create for a job
     Render(RenderArgs),
-    /// Print the rules of roles that `run` needs: `own` (its namespace), `jobs` (each namespace with jobs), `cluster`
+    /// Print the RBAC rules that `run` needs: `own` (its namespace), `jobs` (each namespace with jobs), `cluster`
     Rbac,
     /// Print the custom resource definitions
     Crds,
@@ -48,28 +48,28 @@ pub enum Command {
 /// How log lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
 /// Arguments of `run`.
 #[derive(clap::Args, Debug)]
 pub struct RunArgs {
-    /// The image of jobs that name none
+    /// Image for jobs that do not set spec.image
     #[arg(long, value_name = "IMAGE", env = "TIDERACE_DEFAULT_IMAGE", default_value = concat!("ghcr.io/tiderace/tiderace:", env!("CARGO_PKG_VERSION")))]
     pub default_image: String,
 
-    /// When the kubelet pulls images of workers and checks [default: Kubernetes' own rule]
+    /// imagePullPolicy of worker and plan check pods [default: the Kubernetes default]
     #[arg(long, value_name = "POLICY", value_parser = ["Always", "IfNotPresent", "Never"])]
     pub image_pull_policy: Option<String>,
 
-    /// A namespace to look after (may be repeated) [default: all]
+    /// Namespace to watch (may be repeated) [default: all]
     #[arg(long = "watch-namespace", value_name = "NAMESPACE")]
     pub watch_namespaces: Vec<String>,
 
-    /// Name of the Lease that decides which of several operators acts
+    /// Name of the Lease for leader election
     #[arg(long, value_name = "NAME", default_value = "tiderace-operator")]
     pub lease_name: String,
 
@@ -77,7 +77,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "NAMESPACE", env = "POD_NAMESPACE", default_value = "default")]
     pub lease_namespace: String,
 
-    /// A name that no other operator has [default: the host's name and a number]
+    /// Unique identity for leader election [default: the host name and a number]
     #[arg(long, value_name = "NAME", env = "POD_NAME")]
     pub identity: Option<String>,
 
@@ -89,39 +89,39 @@ pub struct RunArgs {
     #[arg(long, value_name = "PORT", default_value_t = 8080)]
     pub health_port: u16,
 
-    /// How log lines are written; RUST_LOG says which
+    /// Log format; RUST_LOG sets the level
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
 
-    /// A collector that gets the operator's spans, OTLP over HTTP: http://HOST:PORT
+    /// OTLP/HTTP collector for the operator's spans: http://HOST:PORT
     #[arg(long, value_name = "URL", env = "OTEL_EXPORTER_OTLP_ENDPOINT")]
     pub otlp_endpoint: Option<Endpoint>,
 
-    /// Let pods of new jobs do more than the Pod Security Standard "restricted" allows: whoever may write jobs may then take over nodes
+    /// Allow new jobs to violate the "restricted" Pod Security Standard. Anyone who can create a job can then take over nodes
     #[arg(long)]
     pub allow_privileged_pods: bool,
 
-    /// A Secret that images are pulled with for jobs that name none, by its name in each job's namespace; may be given several times
+    /// Default image pull Secret, looked up in each job's namespace (may be repeated)
     #[arg(long, value_name = "NAME")]
     pub image_pull_secret: Vec<String>,
 
-    /// A label of every PodMonitor; may be given several times
+    /// Label to add to every PodMonitor (may be repeated)
     #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
     pub pod_monitor_label: Vec<(String, String)>,
 
-    /// A collector for the spans of workers, given to them when they are started
+    /// OTLP/HTTP collector for workers' spans; applies from a worker's next start
     #[arg(long, value_name = "URL")]
     pub worker_otlp_endpoint: Option<Endpoint>,
 
-    /// Jobs that are looked at at the same time
+    /// Number of jobs to reconcile concurrently
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub concurrency: u16,
 
-    /// A planner to ask for plans of the default image: http://HOST:PORT. A Job plans where it doesn't answer
+    /// Planner that checks jobs with the default image: http://HOST:PORT. If it does not respond, a Job checks the plan
     #[arg(long, value_name = "URL", value_parser = plain_url)]
     pub planner_url: Option<Uri>,
 
-    /// Days that a job's certificates live; they are renewed after two thirds of it, and their CA lives four times as long
+    /// Lifetime of a job's certificates. They are renewed after two thirds of it; their CA is valid four times as long
     #[arg(long, value_name = "DAYS", default_value_t = 90, value_parser = clap::value_parser!(u16).range(1..=3650))]
     pub certificate_days: u16,
 
@@ -133,7 +133,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "PORT", default_value_t = 9443)]
     pub webhook_port: u16,
 
-    /// The Service by which the API server reaches the webhook, in the operator's namespace
+    /// Name of the webhook's Service, in the operator's namespace
     #[arg(long, value_name = "NAME", default_value = "tiderace-webhook")]
     pub webhook_service: String,
 
@@ -141,7 +141,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "NAME")]
     pub webhook_configuration: Option<String>,
 
-    /// A folder with tls.crt and tls.key that somebody else looks after (cert-manager), instead of a CA of the operator's own
+    /// Directory with an externally managed tls.crt and tls.key (from cert-manager, for example), instead of the operator's own CA
     #[arg(long, value_name = "FOLDER", conflicts_with = "webhook_configuration")]
     pub webhook_certificate_directory: Option<PathBuf>,
 }
@@ -149,7 +149,7 @@ pub struct RunArgs {
 /// Arguments of `check`.
 #[derive(clap::Args, Debug)]
 pub struct CheckArgs {
-    /// A namespace that the operator looks after (may be repeated) [default: all]
+    /// Namespace that the operator watches (may be repeated) [default: all]
     #[arg(long = "watch-namespace", value_name = "NAMESPACE")]
     pub watch_namespaces: Vec<String>,
 
@@ -168,11 +168,11 @@ pub struct RenderArgs {
     /// The manifest; '-' is stdin
     pub job: PathBuf,
 
-    /// The image of a job that names none
+    /// Image for a job that does not set spec.image
     #[arg(long, value_name = "IMAGE", default_value = concat!("ghcr.io/tiderace/tiderace:", env!("CARGO_PKG_VERSION")))]
     pub default_image: String,
 
-    /// The statements of a job that takes them from a ConfigMap
+    /// SQL file, for a job that reads its statements from a ConfigMap
     #[arg(long, value_name = "FILE")]
     pub sql: Option<PathBuf>,
 
@@ -191,7 +191,7 @@ fn plain_url(text: &str) -> Result<Uri, String> {
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("a label is KEY=VALUE")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -12,14 +12,14 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::check::lack_of_definition;
+use crate::cli::check::outdated_crd;
 use crate::cli::command::{LogFormat, RunArgs};
 use crate::cluster::count_requests;
 use crate::cluster::election::{Candidate, Leadership};
 use crate::cluster::server_time::ServerTime;
 use crate::controller::context::{Clock, Context, Options, resource};
 use crate::controller::render::names::API_VERSION;
-use crate::controller::watches::snapshots;
+use crate::controller::watches::{jobs, snapshots};
 use crate::server::health::Health;
 use crate::server::listener;
 use crate::server::listener::Limits;
@@ -27,9 +27,6 @@ use crate::server::metrics::Metrics;
 use crate::server::webhook;
 use crate::workers::certificates::Lifetimes;
 use crate::workers::client::Network;
-
-#[doc(hidden)]
-pub use crate::controller::watches::jobs;
 
 /// How often to check for the CRDs while they are missing.
 const DEFINITIONS_RETRY: Duration = Duration::from_secs(2);
@@ -39,12 +36,12 @@ const DEFINITIONS_RETRY: Duration = Duration::from_secs(2);
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// How long shutdown waits for its last spans to be sent.
-const SPANS_PATIENCE: Duration = Duration::from_secs(2);
+const SPANS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long shutdown waits for in-flight passes, while still the leader and after losing leadership.
-const PASSES_PATIENCE: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-const LOST_PATIENCE: Duration = Duration::from_secs(5);
+const LOST_LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until SIGTERM, or until another operator leads. `Ok(false)` in the second case: the process must exit.
 pub async fn run(args: RunArgs) -> Result<bool> {
@@ -54,7 +51,7 @@ pub async fn run(args: RunArgs) -> Result<bool> {
     ended.cancel();
     if let Some(spans) = spans {
         // Flush the remaining spans; an unreachable collector must not block shutdown.
-        let _sent = tokio::time::timeout(SPANS_PATIENCE, spans).await;
+        let _sent = tokio::time::timeout(SPANS_TIMEOUT, spans).await;
     }
     result
 }
@@ -69,17 +66,19 @@ async fn serve(args: RunArgs) -> Result<bool> {
     let health = Health::new(metrics.clone());
     let listener = TcpListener::bind(SocketAddr::new(args.listen_address, args.health_port))
         .await
-        .with_context(|| format!("port {} can't be listened on", args.health_port))?;
+        .with_context(|| format!("cannot listen on port {}", args.health_port))?;
     tracing::info!(address = %listener.local_addr()?, version = env!("CARGO_PKG_VERSION"), "serving health and metrics");
-    let (router, figures) = (health.clone().router(), metrics.clone());
+    let (router, counters) = (health.clone().router(), metrics.clone());
     tokio::spawn(async move {
-        if let Err(error) = listener::serve(listener, None, router, ("health", Limits::default()), &figures, Handle::new()).await
+        if let Err(error) = listener::serve(listener, None, router, ("health", Limits::default()), &counters, Handle::new()).await
         {
-            tracing::error!(%error, "health and metrics are served no more");
+            tracing::error!(%error, "the health and metrics server stopped");
         }
     });
 
-    let config = kube::Config::infer().await.context("no cluster: set KUBECONFIG, or run in a pod with a service account")?;
+    let config = kube::Config::infer()
+        .await
+        .context("no cluster configuration found: set KUBECONFIG, or run in a pod with a service account")?;
     let time = ServerTime::default();
     let client = count_requests::client_by(config, metrics.clone(), time.clone())?;
     let identity = args.identity.clone().unwrap_or_else(own_name);
@@ -100,7 +99,7 @@ async fn serve(args: RunArgs) -> Result<bool> {
         worker_otlp_endpoint: args.worker_otlp_endpoint.as_ref().map(ToString::to_string),
         lifetimes,
     };
-    let context = Context::new(client.clone(), options, Arc::new(Network), metrics.clone(), leadership.clone(), &identity)
+    let context = Context::with_api(client.clone(), options, Arc::new(Network), metrics.clone(), leadership.clone(), &identity)
         .with_clock(Clock::Server(time));
     context.set_concurrency(args.concurrency);
     let context = Arc::new(context);
@@ -116,11 +115,11 @@ async fn serve(args: RunArgs) -> Result<bool> {
 
     let leases = Api::namespaced(client.clone(), &args.lease_namespace);
     let mut candidate = Candidate::new(leases, &args.lease_name, &identity, leadership.clone());
-    tracing::info!(%identity, lease = %args.lease_name, namespace = %args.lease_namespace, "waiting to lead");
+    tracing::info!(%identity, lease = %args.lease_name, namespace = %args.lease_namespace, "waiting for leadership");
     if !candidate.wait(&stop).await {
         return Ok(true);
     }
-    tracing::info!(token = leadership.token(), "leading");
+    tracing::info!(token = leadership.token(), "became the leader");
     metrics.set_leader(true);
 
     let controllers = CancellationToken::new();
@@ -132,10 +131,10 @@ async fn serve(args: RunArgs) -> Result<bool> {
         running.spawn(jobs(client.clone(), namespace.clone(), Arc::clone(&context), controllers.clone()));
         running.spawn(snapshots(client.clone(), namespace, Arc::clone(&context), controllers.clone()));
     }
-    let is_asked = lead(&mut candidate, running, &controllers, &stop, PASSES_PATIENCE).await;
+    let is_asked = lead(&mut candidate, running, &controllers, &stop, SHUTDOWN_TIMEOUT).await;
     metrics.set_leader(false);
     if !is_asked {
-        tracing::error!("another operator leads, or the API server is out of reach: ending, to begin anew");
+        tracing::error!("lost leadership, or the API server is unreachable; exiting");
     }
     Ok(is_asked)
 }
@@ -148,31 +147,31 @@ pub async fn lead(
     mut running: JoinSet<()>,
     controllers: &CancellationToken,
     stop: &CancellationToken,
-    patience: Duration,
+    time_limit: Duration,
 ) -> bool {
     let release = CancellationToken::new();
     let mut keeping = std::pin::pin!(candidate.keep(&release));
     let (is_asked, is_lost) = tokio::select! {
         () = &mut keeping => (false, true),
         () = stop.cancelled() => (true, false),
-        _ = running.join_next() => { tracing::error!("a controller ended"); (false, false) }
+        _ = running.join_next() => { tracing::error!("a controller stopped unexpectedly"); (false, false) }
     };
     controllers.cancel();
     let all = async { while running.join_next().await.is_some() {} };
     if is_lost {
         // In-flight passes notice the lost leadership before their next write.
-        let _ended = tokio::time::timeout(LOST_PATIENCE, all).await;
+        let _ended = tokio::time::timeout(LOST_LEASE_TIMEOUT, all).await;
         return false;
     }
     let have_ended = tokio::select! {
-        ended = tokio::time::timeout(patience, all) => ended.is_ok(),
+        ended = tokio::time::timeout(time_limit, all) => ended.is_ok(),
         () = &mut keeping => false,
     };
     if have_ended {
         release.cancel();
         keeping.await;
     } else {
-        tracing::warn!("passes are still under way: the Lease isn't given away, it runs out");
+        tracing::warn!("reconciliations are still running; letting the lease expire instead of releasing it");
     }
     is_asked
 }
@@ -185,7 +184,7 @@ fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
     let given = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|filter| !filter.trim().is_empty());
     let filter = given.as_deref().unwrap_or("info,kube=warn,kube_client=error");
     let filter =
-        EnvFilter::try_new(filter).with_context(|| format!("{}: '{filter}' is no log filter", EnvFilter::DEFAULT_ENV))?;
+        EnvFilter::try_new(filter).with_context(|| format!("{}: invalid log filter '{filter}'", EnvFilter::DEFAULT_ENV))?;
     let lines = match args.log_format {
         LogFormat::Text => fmt::layer().with_writer(std::io::stderr).boxed(),
         LogFormat::Json => fmt::layer().json().with_writer(std::io::stderr).boxed(),
@@ -208,7 +207,7 @@ fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
 async fn stop_on_signal(stop: CancellationToken) {
     use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
-        tracing::error!("signals can't be listened to: SIGTERM ends the process at once");
+        tracing::error!("cannot install signal handlers: SIGTERM will end the process immediately");
         return;
     };
     tokio::select! {
@@ -226,7 +225,7 @@ fn own_name() -> String {
 
 /// Waits until the API server serves the custom resources; `false` if shutdown comes first.
 async fn wait_for_definitions(client: &Client, namespaces: &[String], metrics: &Metrics, stop: &CancellationToken) -> bool {
-    let mut told = false;
+    let mut has_warned = false;
     loop {
         let mut missing = false;
         for kind in ["StreamingJob", "StreamingSnapshot"] {
@@ -237,14 +236,14 @@ async fn wait_for_definitions(client: &Client, namespaces: &[String], metrics: &
             };
             let found = api.list_metadata(&kube::api::ListParams::default().limit(1)).await;
             if let Err(error) = &found
-                && !told
+                && !has_warned
             {
-                tracing::warn!(%error, kind, "waiting for the definition: install the chart tiderace-crds, or `tiderace-operator crds | kubectl apply --server-side -f -`");
+                tracing::warn!(%error, kind, "waiting for the CRD: install the tiderace-crds chart, or run `tiderace-operator crds | kubectl apply --server-side -f -`");
             }
             if found.is_ok()
-                && let Some(lack) = lack_of_definition(client, &resource.plural).await
+                && let Some(outdated) = outdated_crd(client, &resource.plural).await
             {
-                tracing::warn!("{lack}");
+                tracing::warn!("{outdated}");
             }
             metrics.set_crd_missing(&format!("{}.tiderace.dev", resource.plural), found.is_err());
             missing |= found.is_err();
@@ -252,7 +251,7 @@ async fn wait_for_definitions(client: &Client, namespaces: &[String], metrics: &
         if !missing {
             return true;
         }
-        told = true;
+        has_warned = true;
         tokio::select! {
             () = stop.cancelled() => return false,
             () = tokio::time::sleep(DEFINITIONS_RETRY) => {}

@@ -210,8 +210,8 @@ impl Candidate {
             match tokio::time::timeout(RENEW_DEADLINE, self.attempt()).await {
                 Ok(Ok(true)) => return true,
                 Ok(Ok(false)) => {}
-                Ok(Err(error)) => tracing::warn!(%error, lease = %self.name, "the lease can't be had"),
-                Err(_) => tracing::warn!(lease = %self.name, "the API server doesn't answer"),
+                Ok(Err(error)) => tracing::warn!(%error, lease = %self.name, "cannot acquire the lease"),
+                Err(_) => tracing::warn!(lease = %self.name, "the API server did not respond"),
             }
             tokio::select! {
                 () = stop.cancelled() => return false,
@@ -234,8 +234,8 @@ impl Candidate {
             match tokio::time::timeout(RENEW_DEADLINE, self.attempt()).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return,
-                Ok(Err(error)) => tracing::warn!(%error, lease = %self.name, "the lease can't be renewed"),
-                Err(_) => tracing::warn!(lease = %self.name, "the API server doesn't answer"),
+                Ok(Err(error)) => tracing::warn!(%error, lease = %self.name, "cannot renew the lease"),
+                Err(_) => tracing::warn!(lease = %self.name, "the API server did not respond"),
             }
             if !self.leadership.is_held() {
                 return;
@@ -256,7 +256,7 @@ impl Candidate {
         };
         spec.holder_identity = Some(String::new());
         if let Err(error) = self.leases.replace(&self.name, &PostParams::default(), &lease).await {
-            tracing::info!(%error, lease = %self.name, "the lease wasn't given away; it runs out");
+            tracing::info!(%error, lease = %self.name, "cannot release the lease; it will expire");
         }
     }
 }

@@ -16,14 +16,11 @@ const BURST: f64 = 20.0;
 /// The sustained rate of events per job and second.
 const RATE: f64 = 1.0 / 15.0;
 /// How long a job's duplicate events are suppressed.
-const SAME_AGAIN: Duration = Duration::from_secs(60);
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(60);
 /// The maximum number of jobs whose rate is tracked.
 const JOBS_MAX: usize = 10_000;
 /// The longest note of an Event.
 const NOTE_BYTES_MAX: usize = 1000;
-
-#[doc(hidden)]
-pub use self::EventRecorder as Teller;
 
 /// Publishes Events.
 pub struct EventRecorder {
@@ -50,7 +47,7 @@ impl EventRecorder {
     }
 
     /// Publishes an event unless it is rate-limited or a duplicate. Failures are only logged.
-    pub async fn record(&self, job: &Job, event: &Event) {
+    pub(crate) async fn publish(&self, job: &Job, event: &Event) {
         tracing::info!(job = %job.name, namespace = %job.namespace, reason = event.reason, message = %event.message, "event");
         let Some(recorder) = self.recorder(&job.uid, event) else { return };
         let mut note = event.message.clone();
@@ -71,13 +68,8 @@ impl EventRecorder {
             ..ObjectReference::default()
         };
         if let Err(error) = recorder.publish(&published, &job_reference).await {
-            tracing::debug!(%error, job = %job.name, namespace = %job.namespace, "an event couldn't be written");
+            tracing::debug!(%error, job = %job.name, namespace = %job.namespace, "cannot write an event");
         }
-    }
-
-    #[doc(hidden)]
-    pub async fn tell(&self, job: &Job, event: &Event) {
-        self.record(job, event).await;
     }
 
     /// Forgets a job that is gone.
@@ -96,7 +88,7 @@ impl EventRecorder {
         bucket.tokens = (bucket.tokens + now.duration_since(bucket.at).as_secs_f64() * RATE).min(BURST);
         bucket.at = now;
         let same = bucket.last.get(event.reason).filter(|(text, ..)| *text == event.message);
-        if same.is_some_and(|(_, at, _)| at.elapsed() < SAME_AGAIN) || bucket.tokens < 1.0 {
+        if same.is_some_and(|(_, at, _)| at.elapsed() < DUPLICATE_WINDOW) || bucket.tokens < 1.0 {
             return None;
         }
         let recorder =

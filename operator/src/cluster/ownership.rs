@@ -6,9 +6,6 @@ use kube::core::ObjectMeta;
 use crate::controller::decide::Reason;
 use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATION};
 
-#[doc(hidden)]
-pub use crate::cluster::managed_fields::{as_applied, hash, is_taken};
-
 /// Reports a conflict if `object` has another owner.
 pub fn foreign(object: &DynamicObject, uid: &str) -> Option<Reason> {
     let kind = object.types.as_ref().map_or("object", |t| t.kind.as_str());
@@ -23,10 +20,10 @@ pub(crate) fn foreign_metadata(metadata: &ObjectMeta, kind: &str, uid: &str) -> 
     let name = metadata.name.as_deref().unwrap_or_default();
     let text = match owners.iter().find(|o| o.controller == Some(true)) {
         Some(owner) if owner.kind == "StreamingJob" => {
-            format!("the {kind} {name} still belongs to a deleted job of the same name; the job starts when it is gone")
+            format!("{kind} {name} still belongs to a deleted job of the same name; waiting for it to be removed")
         }
-        Some(owner) => format!("the {kind} {name} is there and belongs to the {} {}: rename the job", owner.kind, owner.name),
-        None => format!("the {kind} {name} is there and belongs to nobody the operator knows: delete it, or rename the job"),
+        Some(owner) => format!("{kind} {name} already exists and belongs to {} {}: rename the job", owner.kind, owner.name),
+        None => format!("{kind} {name} already exists and does not belong to this job: delete it, or rename the job"),
     };
     Some(Reason::new("NameConflict", text))
 }

@@ -1,4 +1,4 @@
-//! Permits ("places") that limit how many passes use the API server concurrently.
+//! Permits that limit how many passes use the API server concurrently.
 //!
 //! A pass releases its permit while it waits for something else, such as a worker on a lost node, so that it delays no other
 //! pass. Urgent passes, which follow a manifest change, have reserved permits.
@@ -14,23 +14,23 @@ const URGENT: usize = 4;
 
 tokio::task_local! {
     /// The permit of this task's pass.
-    static PLACE: RefCell<Option<Place>>;
+    static PERMIT: RefCell<Option<Permit>>;
 }
 
-struct Place {
-    of: Arc<Semaphore>,
+struct Permit {
+    pool: Arc<Semaphore>,
     _permit: OwnedSemaphorePermit,
 }
 
 /// A cheaply cloneable handle to the permits.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct Permits {
     ordinary: Arc<Semaphore>,
     urgent: Arc<Semaphore>,
     count: Arc<AtomicUsize>,
 }
 
-impl Places {
+impl Permits {
     /// Creates `count` permits for non-urgent passes.
     #[must_use]
     pub fn new(count: u16) -> Self {
@@ -52,25 +52,25 @@ impl Places {
 
     /// Waits for a permit, then runs `work`.
     pub async fn work<T>(&self, is_urgent: bool, work: impl Future<Output = T>) -> T {
-        let place = take(if is_urgent { &self.urgent } else { &self.ordinary }).await;
-        PLACE.scope(RefCell::new(place), work).await
+        let permit = take(if is_urgent { &self.urgent } else { &self.ordinary }).await;
+        PERMIT.scope(RefCell::new(permit), work).await
     }
 
     /// Releases the current pass's permit while waiting for something other than the API server.
     pub async fn leave<T>(wait: impl Future<Output = T>) -> T {
-        let left = PLACE.try_with(RefCell::take).ok().flatten();
-        let Some(of) = left.map(|place| Arc::clone(&place.of)) else { return wait.await };
+        let left = PERMIT.try_with(RefCell::take).ok().flatten();
+        let Some(pool) = left.map(|permit| Arc::clone(&permit.pool)) else { return wait.await };
         let result = wait.await;
-        let place = take(&of).await;
-        PLACE.with(|kept| *kept.borrow_mut() = place);
+        let permit = take(&pool).await;
+        PERMIT.with(|kept| *kept.borrow_mut() = permit);
         result
     }
 }
 
-async fn take(of: &Arc<Semaphore>) -> Option<Place> {
+async fn take(pool: &Arc<Semaphore>) -> Option<Permit> {
     // The semaphore is never closed; if it were, the pass would run without a permit.
-    let permit = Arc::clone(of).acquire_owned().await.ok()?;
-    Some(Place { of: Arc::clone(of), _permit: permit })
+    let permit = Arc::clone(pool).acquire_owned().await.ok()?;
+    Some(Permit { pool: Arc::clone(pool), _permit: permit })
 }
 
 #[cfg(test)]
@@ -81,25 +81,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_for_something_else_holds_nobody_up() {
-        let places = Places::new(2);
-        places.set(1);
+    async fn a_waiting_pass_blocks_no_other() {
+        let permits = Permits::new(2);
+        permits.set(1);
         let (done, quick_is_done) = oneshot::channel();
-        let slow = places.work(false, async {
-            Places::leave(quick_is_done).await.unwrap();
-            assert_eq!(places.ordinary.available_permits(), 0, "it has its place again");
+        let slow = permits.work(false, async {
+            Permits::leave(quick_is_done).await.unwrap();
+            assert_eq!(permits.ordinary.available_permits(), 0, "it has its permit again");
         });
-        let quick = places.work(false, async { done.send(()).unwrap() });
+        let quick = permits.work(false, async { done.send(()).unwrap() });
         futures::join!(slow, quick);
-        assert_eq!(places.ordinary.available_permits(), 1);
+        assert_eq!(permits.ordinary.available_permits(), 1);
     }
 
     #[tokio::test]
     async fn an_urgent_pass_waits_for_no_other() {
-        let places = Places::new(1);
+        let permits = Permits::new(1);
         let (done, urgent_is_done) = oneshot::channel();
-        let ordinary = places.work(false, async { urgent_is_done.await.unwrap() });
-        let urgent = places.work(true, async { done.send(()).unwrap() });
+        let ordinary = permits.work(false, async { urgent_is_done.await.unwrap() });
+        let urgent = permits.work(true, async { done.send(()).unwrap() });
         futures::join!(ordinary, urgent);
     }
 }

@@ -26,7 +26,7 @@ impl ServerTime {
     }
 
     /// Updates the offset from response headers received at the local time `now`.
-    pub fn hear(&self, headers: &HeaderMap, now: Timestamp) {
+    pub fn update(&self, headers: &HeaderMap, now: Timestamp) {
         let date = headers.get(DATE).and_then(|date| date.to_str().ok()).and_then(|date| jiff::fmt::rfc2822::parse(date).ok());
         let Some(date) = date else { return };
         // Assume the middle of the header's second.
@@ -34,10 +34,7 @@ impl ServerTime {
         let before = self.0.load(Ordering::Relaxed);
         if (ahead - before).abs() >= DIFFERENCE_MIN_MS {
             let ahead = if ahead.abs() < DIFFERENCE_MIN_MS { 0 } else { ahead };
-            tracing::warn!(
-                seconds = ahead / 1000,
-                "the API server's clock differs from this machine's by so much: its time counts"
-            );
+            tracing::warn!(seconds = ahead / 1000, "clock skew detected; using the API server's time");
             self.0.store(ahead, Ordering::Relaxed);
         }
     }
@@ -52,17 +49,19 @@ mod tests {
     fn a_clock_that_is_wrong_by_minutes_is_put_right() {
         let time = ServerTime::default();
         let now = Timestamp::now();
-        let hear = |ahead: i64| {
+        let update = |ahead: i64| {
             let date = (now + SignedDuration::from_secs(ahead)).strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
-            time.hear(&HeaderMap::from_iter([(DATE, date.parse().unwrap())]), now);
-            (time.now().duration_since(now).as_millis() + 500) / 1000
+            time.update(&HeaderMap::from_iter([(DATE, date.parse().unwrap())]), now);
+            time.0.load(Ordering::Relaxed) / 1000
         };
-        assert_eq!(hear(1), 0, "a second is none");
-        assert!((178..=181).contains(&hear(180)));
-        assert!((178..=181).contains(&hear(181)), "it doesn't tremble");
-        assert!((-181..=-178).contains(&hear(-180)));
-        assert_eq!(hear(0), 0);
-        time.hear(&HeaderMap::from_iter([(DATE, "yesterday".parse().unwrap())]), now);
-        assert_eq!((time.now().duration_since(now).as_millis() + 500) / 1000, 0);
+        assert_eq!(update(1), 0, "one second is ignored");
+        assert!((178..=181).contains(&update(180)));
+        assert!((178..=181).contains(&update(181)), "small differences are ignored");
+        assert!((-181..=-178).contains(&update(-180)));
+        assert_eq!(update(0), 0);
+        time.update(&HeaderMap::from_iter([(DATE, "yesterday".parse().unwrap())]), now);
+        assert_eq!(time.0.load(Ordering::Relaxed), 0);
+        update(180);
+        assert!(time.now().duration_since(now).as_secs() >= 178);
     }
 }

@@ -48,8 +48,8 @@ pub struct Limited<S> {
 
 /// The error for a call that timed out.
 #[derive(Debug, thiserror::Error)]
-#[error("the API server didn't answer within {} s", .0.as_secs())]
-struct TooLate(Duration);
+#[error("the API server did not respond within {} s", .0.as_secs())]
+struct TimedOut(Duration);
 
 impl<S, A, B> Service<Request<A>> for Limited<S>
 where
@@ -73,12 +73,12 @@ where
         let answer = self.inner.call(request);
         let whole = async move {
             let (parts, body) = answer.await.map_err(Into::into)?.into_parts();
-            time.hear(&parts.headers, Timestamp::now());
+            time.update(&parts.headers, Timestamp::now());
             let body = Body::new(body);
             let body = if is_watch { body } else { Body::from(axum::body::to_bytes(body, usize::MAX).await?) };
             Ok(Response::from_parts(parts, body))
         };
-        Box::pin(async move { tokio::time::timeout(limit, whole).await.unwrap_or_else(|_| Err(TooLate(limit).into())) })
+        Box::pin(async move { tokio::time::timeout(limit, whole).await.unwrap_or_else(|_| Err(TimedOut(limit).into())) })
     }
 }
 

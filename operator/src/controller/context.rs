@@ -1,8 +1,8 @@
 //! State shared by all reconciliations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::Uri;
@@ -12,16 +12,13 @@ use kube::api::{Api, ApiResource, DynamicObject};
 
 use crate::cluster::election::{Leadership, Monotonic};
 use crate::cluster::events::EventRecorder;
-use crate::cluster::permits::Places;
+use crate::cluster::permits::Permits;
 use crate::cluster::server_time::ServerTime;
-#[doc(hidden)]
-pub use crate::controller::cache::HealthPoll as Glance;
-use crate::controller::cache::Jobs;
-pub use crate::controller::cache::{HealthPoll, JobKey, JobMemory, Shown, StatementsVersion};
+use crate::controller::cache::{JobCache, JobKey};
 use crate::server::metrics::Metrics;
-use crate::workers::backoff::PatientWorkers;
-use crate::workers::certificates::Lifetimes;
-use crate::workers::client::Workers;
+use crate::workers::backoff::WorkerBackoff;
+use crate::workers::certificates::{self, CertificateError, Contents, Issued, Lifetimes};
+use crate::workers::client::WorkerApi;
 
 /// The default number of passes that may read from the API server concurrently.
 const CONCURRENCY: u16 = 16;
@@ -29,7 +26,7 @@ const CONCURRENCY: u16 = 16;
 /// Settings of the operator, from its command line.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The image of jobs that name none.
+    /// Image for jobs that do not set spec.image.
     pub default_image: String,
     /// `imagePullPolicy` of workers and checks; Kubernetes' default when none.
     pub image_pull_policy: Option<String>,
@@ -58,8 +55,9 @@ pub struct Context {
     pub client: Client,
     /// Settings.
     pub options: Options,
-    /// The client for workers and planners.
-    pub workers: Arc<dyn Workers>,
+    /// The client for workers and planners, in its released form. See [`Self::worker_api`].
+    #[allow(deprecated, reason = "a released field")]
+    pub workers: Arc<dyn crate::legacy::Workers>,
     /// Publishes Events.
     pub teller: EventRecorder,
     /// Prometheus metrics.
@@ -67,10 +65,9 @@ pub struct Context {
     /// Whether, and by which token, this process leads.
     pub leadership: Leadership,
     /// Limits concurrent reads from the API server.
-    pub(crate) places: Places,
-    pub(crate) jobs: Mutex<Jobs>,
+    pub(crate) permits: Permits,
+    pub(crate) cache: JobCache,
     clock: Clock,
-    uptime: Monotonic,
 }
 
 /// Where the time comes from.
@@ -87,10 +84,10 @@ pub enum Clock {
 
 impl Context {
     /// Creates a context.
-    pub fn new(
+    pub fn with_api(
         client: Client,
         options: Options,
-        workers: Arc<dyn Workers>,
+        workers: Arc<dyn WorkerApi>,
         metrics: Metrics,
         leadership: Leadership,
         identity: &str,
@@ -100,35 +97,90 @@ impl Context {
         Self {
             client,
             options,
-            workers: Arc::new(PatientWorkers::new(workers, uptime.clone())),
+            workers: Arc::new(WorkerBackoff::wrap(workers, uptime.clone())),
             teller,
             metrics,
             leadership,
-            places: Places::new(CONCURRENCY),
-            jobs: Mutex::default(),
+            permits: Permits::new(CONCURRENCY),
+            cache: JobCache::new(&uptime),
             clock: Clock::System,
-            uptime,
         }
     }
 
     /// Sets how many passes may use the API server concurrently. Call it before the first pass.
     pub fn set_concurrency(&self, passes: u16) {
-        self.places.set(passes);
+        self.permits.set(passes);
     }
 
-    /// Replaces the clock.
+    /// Replaces the clock. Call it before the first pass.
     #[must_use]
     pub fn with_clock(mut self, clock: Clock) -> Self {
         if let Clock::Test(ms) = &clock {
-            self.uptime = Monotonic::test(Arc::clone(ms));
+            self.cache = JobCache::new(&Monotonic::test(Arc::clone(ms)));
         }
         self.clock = clock;
         self
     }
 
-    /// Monotonic time since an arbitrary origin.
-    pub(crate) fn uptime(&self) -> Duration {
-        self.uptime.now()
+    /// The client for workers and planners.
+    #[must_use]
+    #[allow(deprecated, reason = "a released field")]
+    pub fn worker_api(&self) -> &dyn WorkerApi {
+        crate::legacy::as_api(&self.workers)
+    }
+
+    pub(crate) fn events(&self) -> &EventRecorder {
+        &self.teller
+    }
+
+    /// Reports a change to a job or its workload, so that its next pass is a full one.
+    pub fn mark_changed(&self, key: JobKey) {
+        self.cache.watches.mark_changed(key);
+    }
+
+    /// Reports a change to one of a job's settings, such as a Service or a Secret.
+    pub fn mark_setting_changed(&self, key: JobKey) {
+        self.cache.watches.mark_setting_changed(key);
+    }
+
+    /// Whether a job is running and unchanged, so that only its health is polled.
+    #[must_use]
+    pub fn is_idle(&self, key: &JobKey) -> bool {
+        self.cache.watches.idle(key).is_some()
+    }
+
+    /// The number of jobs in the cache.
+    #[must_use]
+    pub fn known_jobs(&self) -> usize {
+        self.cache.watches.entries().max(self.cache.passes.entries())
+    }
+
+    /// Drops the cached state, metrics and event limits of a deleted job.
+    pub fn forget_job(&self, key: &JobKey, uid: &str) {
+        self.cache.remove(key, uid);
+        self.metrics.forget(uid);
+        self.events().forget(uid);
+    }
+
+    /// Forgets the jobs of a namespace, or of all, that are not in `listed`.
+    pub fn forget_others(&self, namespace: Option<&str>, listed: &HashSet<JobKey>) {
+        for (key, uid) in self.cache.watches.unlisted(namespace, listed) {
+            self.forget_job(&key, &uid);
+        }
+    }
+
+    /// Issues a job's due certificates, at most once per pass: afterwards the Secrets that were read are stale.
+    pub fn issue_certificates(
+        &self,
+        (job, namespace, uid): (&str, &str, &str),
+        ca: Option<&Contents>,
+        worker: Option<&Contents>,
+    ) -> Result<Option<Issued>, CertificateError> {
+        let now = self.now();
+        if !certificates::is_due(ca, worker, now) || self.cache.passes.set_issued(uid, true) {
+            return Ok(None);
+        }
+        certificates::issue(job, namespace, ca, worker, self.options.lifetimes, now).map(Some)
     }
 
     /// The current time.

@@ -5,9 +5,10 @@ use kube::api::{DynamicObject, Patch, PatchParams};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tiderace_crds::admin::Notice;
-use tiderace_crds::{OperationKind, OutcomeKind, Phase, Step, StreamingJobStatus, WorkersStatus};
+use tiderace_crds::v1alpha1::{OperationKind, OutcomeKind, Phase, Step, StreamingJobStatus, WorkersStatus};
 
-use crate::controller::context::{Context, JobKey, Shown};
+use crate::controller::cache::{JobKey, StoredStatus};
+use crate::controller::context::Context;
 use crate::controller::decide::{Job, Reason, WORKER_MISSING};
 use crate::controller::execute::{ExecuteError, at};
 use crate::controller::render::RENDERER_VERSION;
@@ -34,7 +35,6 @@ impl Context {
         job: &Job,
         object: &DynamicObject,
         status: &StreamingJobStatus,
-        workers: &WorkersStatus,
     ) -> Result<(), ExecuteError> {
         if !self.leadership.is_held() {
             return Err(ExecuteError::NotLeading);
@@ -43,40 +43,40 @@ impl Context {
         let patch = json!({
             "apiVersion": names::API_VERSION, "kind": "StreamingJob",
             "metadata": {"name": job.name, "namespace": job.namespace, "uid": job.uid, "resourceVersion": object.metadata.resource_version},
-            "status": whole(status, workers),
+            "status": status,
         });
         let params = PatchParams::apply(STATUS_MANAGER).force();
         let api = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         let what = "writing the status";
         let version = match api.patch_status(&job.name, &params, &Patch::Apply(&patch)).await {
-            // Compare as JSON: the value sent may be more precise than the one that the API server returns.
-            Ok(written) if json!(read_status(&written)) == json!(status) && self.has_workers(job, &written, workers) => {
-                return Ok(());
+            Ok(written) => {
+                self.warn_if_workers_dropped(job, &written, &status.workers);
+                if is_stored(&written, status) {
+                    return Ok(());
+                }
+                written.metadata.resource_version
             }
-            Ok(written) => written.metadata.resource_version,
             Err(kube::Error::Api(refused)) if refused.code == 422 => object.metadata.resource_version.clone(),
             Err(error) => return at(what)(error),
         };
         // A manual edit owns parts of the status that an apply can't remove, so replace the whole status.
-        tracing::warn!(job = %job.name, namespace = %job.namespace, "the status was edited by somebody else: it is replaced");
+        tracing::warn!(job = %job.name, namespace = %job.namespace, "replacing a status that another client edited");
         let path = format!("{}/{}/status", api.resource_url(), job.name);
         let replacement = json!([
-            {"op": "add", "path": "/status", "value": whole(status, workers)},
+            {"op": "add", "path": "/status", "value": status},
             {"op": "replace", "path": "/metadata/resourceVersion", "value": version},
         ]);
         self.json_patch(&path, &replacement, what).await.map(drop)
     }
 
-    /// Whether `workers` was stored as well as it can be. An outdated definition drops the field, which is reported.
-    fn has_workers(&self, job: &Job, written: &DynamicObject, workers: &WorkersStatus) -> bool {
+    fn warn_if_workers_dropped(&self, job: &Job, written: &DynamicObject, workers: &WorkersStatus) {
         let is_dropped = written.data["status"]["workers"].is_null();
         let warning = (is_dropped && (workers.checkpointed.is_some() || !workers.members.is_empty())).then(|| {
-            let message = "the installed StreamingJob definition drops status.workers, so lost volumes and failed workers may \
-                           go unnoticed: upgrade the chart tiderace-crds";
+            let message = "the installed StreamingJob CRD drops status.workers, so lost volumes and failed workers may \
+                           go unnoticed: upgrade the tiderace-crds chart";
             Reason::new("DefinitionOutdated", message)
         });
-        self.remember_warning(&job.uid, "definition", warning);
-        is_dropped || json!(read_workers(written)) == json!(workers)
+        self.cache.passes.set_warning(&job.uid, "definition", warning);
     }
 
     pub(crate) async fn json_patch(&self, path: &str, operations: &Value, what: &str) -> Result<DynamicObject, ExecuteError> {
@@ -93,20 +93,23 @@ impl Context {
 /// Reads the status, keeping only the operator's conditions (others may add their own). An unreadable status wasn't written by an
 /// operator, so start from an empty one.
 pub fn read_status(object: &DynamicObject) -> StreamingJobStatus {
-    let mut status: StreamingJobStatus = serde_json::from_value(object.data["status"].clone()).unwrap_or_default();
+    // `workers` is read apart from the rest, so that damage to one does not lose the other.
+    let mut rest = object.data["status"].clone();
+    let workers = rest.as_object_mut().and_then(|status| status.remove("workers")).unwrap_or_default();
+    let mut status: StreamingJobStatus = serde_json::from_value(rest).unwrap_or_default();
+    status.workers = serde_json::from_value(workers).unwrap_or_default();
     status.conditions.retain(|condition| CONDITIONS.contains(&condition.type_.as_str()));
     status
 }
 
-/// Reads `status.workers`.
-pub(crate) fn read_workers(object: &DynamicObject) -> WorkersStatus {
-    serde_json::from_value(object.data["status"]["workers"].clone()).unwrap_or_default()
-}
-
-fn whole(status: &StreamingJobStatus, workers: &WorkersStatus) -> Value {
-    let mut whole = json!(status);
-    whole["workers"] = json!(workers);
-    whole
+/// Whether the object holds `status`, apart from what an outdated CRD drops.
+fn is_stored(object: &DynamicObject, status: &StreamingJobStatus) -> bool {
+    let mut stored = read_status(object);
+    if object.data["status"]["workers"].is_null() {
+        stored.workers = status.workers.clone();
+    }
+    // Compare as JSON: the value sent may be more precise than the one that the API server returns.
+    json!(stored) == json!(status)
 }
 
 /// The part of a status that only a newer operator can have written, if there is one. Acting on such a job could restart it with
@@ -136,15 +139,14 @@ pub(crate) fn unknown_part(object: &DynamicObject) -> Option<String> {
 pub(crate) async fn apply_status(
     key: &JobKey,
     context: &Context,
-    shown: &Shown,
+    stored: &StoredStatus,
     status: &StreamingJobStatus,
-    workers: &WorkersStatus,
 ) -> Result<Option<String>, kube::Error> {
     let api = context.api(names::API_VERSION, "StreamingJob", &key.0);
-    let version = match &shown.version {
+    let version = match &stored.version {
         Some(version) => version.clone(),
         None => match api.get_opt(&key.1).await? {
-            Some(job) if job.uid().as_ref() == Some(&shown.uid) && json!(read_status(&job)) == json!(shown.status) => {
+            Some(job) if job.uid().as_ref() == Some(&stored.uid) && is_stored(&job, &stored.status) => {
                 job.resource_version().unwrap_or_default()
             }
             _ => return Ok(None),
@@ -152,8 +154,8 @@ pub(crate) async fn apply_status(
     };
     let patch = json!({
         "apiVersion": names::API_VERSION, "kind": "StreamingJob",
-        "metadata": {"name": key.1, "namespace": key.0, "uid": shown.uid, "resourceVersion": version},
-        "status": whole(status, workers),
+        "metadata": {"name": key.1, "namespace": key.0, "uid": stored.uid, "resourceVersion": version},
+        "status": status,
     });
     match api.patch_status(&key.1, &PatchParams::apply(STATUS_MANAGER).force(), &Patch::Apply(&patch)).await {
         Ok(written) => Ok(written.resource_version()),
@@ -163,7 +165,7 @@ pub(crate) async fn apply_status(
 }
 
 /// Writes conditions with one reason and keeps the rest of the status, so that a running job is unaffected.
-pub(crate) async fn say(
+pub(crate) async fn write_conditions(
     context: &Context,
     object: &DynamicObject,
     conditions: &[(&str, &str)],

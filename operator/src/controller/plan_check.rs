@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams, PropagationPolicy};
 use serde_json::{Value, json};
-use tiderace_crds::StreamingJobStatus;
-use tiderace_crds::admin::{PlanCheckReply, PlanCheckRequest};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest};
+use tiderace_crds::v1alpha1::StreamingJobStatus;
 
 use crate::cluster::node_affinity;
 use crate::cluster::ownership::{foreign, is_owned_by};
@@ -14,7 +14,7 @@ use crate::controller::context::Context;
 use crate::controller::decide::{Check, Job, Reason};
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
 use crate::controller::observe::pod_facts;
-use crate::controller::observe::{QUIET_SECONDS, Scene};
+use crate::controller::observe::{EVENTS_AFTER_SECONDS, Observation};
 use crate::controller::preflight::Room;
 use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL};
@@ -24,7 +24,7 @@ impl Context {
     /// The state of the check of `revision` with `image`.
     pub(crate) async fn check(&self, job: &Job, revision: &str, image: &str, now: Timestamp) -> Result<Check, kube::Error> {
         let key = names::check_job(revision, image);
-        if let Some(check) = self.remembered_check(&job.uid, &key) {
+        if let Some(check) = self.cache.passes.cached_check(&job.uid, &key) {
             return Ok(check);
         }
         let Some(found) = self.api("batch/v1", "Job", &job.namespace).get_opt(&key).await? else { return Ok(Check::None) };
@@ -44,62 +44,72 @@ impl Context {
         let check = match end {
             Some((code @ (0 | 1), message)) => match serde_json::from_str::<PlanCheckReply>(message.trim()) {
                 Ok(reply) => Check::Done(reply),
-                Err(_) => {
-                    Check::Broken(format!("the check of the plan by {image} ended with exit {code} and said: {}", message.trim()))
-                }
+                Err(_) => Check::Broken(format!(
+                    "the plan check with {image} exited with code {code} and unexpected output: {}",
+                    message.trim()
+                )),
             },
             Some((code, message)) => {
-                Check::Broken(format!("the check of the plan by {image} ended with exit {code}: {}", message.trim()))
+                Check::Broken(format!("the plan check with {image} exited with code {code}: {}", message.trim()))
             }
             None if has_ended => {
-                let why = found.data.pointer("/status/conditions/0/message").and_then(Value::as_str).unwrap_or("its pod is gone");
-                Check::Broken(format!("the check of the plan by {image} failed: {why}"))
+                let why = found
+                    .data
+                    .pointer("/status/conditions/0/message")
+                    .and_then(Value::as_str)
+                    .unwrap_or("its pod no longer exists");
+                Check::Broken(format!("the plan check with {image} failed: {why}"))
             }
-            None => return Ok(Check::Running(self.check_trouble(job, &found, &pods.items, now).await?)),
+            None => return Ok(Check::Running(self.check_problem(job, &found, &pods.items, now).await?)),
         };
-        self.remember_check(&job.uid, &key, check.clone());
+        self.cache.passes.set_check(&job.uid, &key, check.clone());
         Ok(check)
     }
 
-    async fn check_trouble(
+    async fn check_problem(
         &self,
         job: &Job,
         check: &DynamicObject,
         pods: &[Pod],
         now: Timestamp,
     ) -> Result<Option<Reason>, kube::Error> {
-        if let Some(trouble) = pods.iter().find_map(|pod| pod_facts::trouble(pod, now)) {
-            return Ok(Some(trouble));
+        if let Some(problem) = pods.iter().find_map(|pod| pod_facts::problem(pod, now)) {
+            return Ok(Some(problem));
         }
         let age = check.metadata.creation_timestamp.as_ref().map(|at| now.duration_since(at.0)).unwrap_or_default();
         let is_running = pods.iter().any(|p| p.status.as_ref().is_some_and(|s| s.phase.as_deref() == Some("Running")));
-        if age < SignedDuration::from_secs(QUIET_SECONDS) || is_running {
+        if age < SignedDuration::from_secs(EVENTS_AFTER_SECONDS) || is_running {
             return Ok(None);
         }
         let of = pods.first().and_then(ResourceExt::uid).or_else(|| check.uid()).unwrap_or_default();
         let events = Api::<Event>::namespaced(self.client.clone(), &job.namespace);
         let events = events.list(&ListParams::default().fields(&format!("involvedObject.uid={of}")).limit(50)).await?;
-        Ok(pod_facts::trouble_of_events("the check of the plan", &events.items))
+        Ok(pod_facts::problem_from_events("the plan check", &events.items))
     }
 
     /// Starts checking the target's plan with a planner, or else a Job, or else the running worker.
-    pub(crate) async fn start_check(&self, job: &Job, scene: &Scene, status: &StreamingJobStatus) -> Result<(), ExecuteError> {
-        let (Some(statements), Some(revision)) = (&scene.statements, &scene.revision) else { return Ok(()) };
-        let image = scene.observed.image.clone();
-        let input = self.template_input(job, &job.spec, statements, revision, &image);
+    pub(crate) async fn start_check(
+        &self,
+        job: &Job,
+        observation: &Observation,
+        status: &StreamingJobStatus,
+    ) -> Result<(), ExecuteError> {
+        let (Some(statements), Some(revision)) = (&observation.statements, &observation.revision) else { return Ok(()) };
+        let image = observation.observed.image.clone();
+        let input = self.render_input(job, &job.spec, statements, revision, &image);
         let key = names::check_job(revision, &image);
-        if !self.may_check_again(&job.uid) {
+        if !self.cache.passes.may_check_again(&job.uid) {
             return Ok(());
         }
         let settings = input.settings(&job.spec);
         if let Some(account) = settings.iter().find(|object| object["kind"] == "ServiceAccount") {
             self.apply(job, account).await?;
         }
-        if let Some(trouble) = self.refusal(&input, None).await? {
-            self.remember_check(&job.uid, &key, Check::Forbidden(trouble.message));
+        if let Some(problem) = self.refusal(&input, None).await? {
+            self.cache.passes.set_check(&job.uid, &key, Check::Forbidden(problem.message));
             return Ok(());
         }
-        let is_up = scene.observed.pods.iter().any(|pod| pod.is_running);
+        let is_up = observation.observed.pods.iter().any(|pod| pod.is_running);
         let is_same_image = status.deployed.as_ref().is_some_and(|deployed| deployed.image == image);
         let room = if is_up { self.room(&input).await? } else { Room::InPlace };
         let has_room = matches!(room, Room::InPlace);
@@ -108,12 +118,12 @@ impl Context {
         if (!is_up || (is_same_image && has_room))
             && let Some(reply) = self.ask_planner(job, &image, statements).await
         {
-            self.remember_check(&job.uid, &key, Check::Done(reply));
+            self.cache.passes.set_check(&job.uid, &key, Check::Done(reply));
             return Ok(());
         }
         let jobs = self.api("batch/v1", "Job", &job.namespace);
-        if matches!(scene.observed.check, Check::Broken(_)) {
-            self.forget_checks(&job.uid);
+        if matches!(observation.observed.check, Check::Broken(_)) {
+            self.cache.passes.clear_check(&job.uid);
             gone(jobs.delete(&key, &DeleteParams::background()).await.map(drop))
                 .or_else(at(format!("deleting the Job {key}")))?;
         }
@@ -129,9 +139,9 @@ impl Context {
             let no_node = if has_room { None } else { self.no_node_for(&input).await };
             let check = match no_node {
                 Some(message) => Check::Forbidden(message),
-                None => self.check_without_pod(job, scene, statements).await,
+                None => self.check_without_pod(job, observation, statements).await,
             };
-            self.remember_check(&job.uid, &key, check);
+            self.cache.passes.set_check(&job.uid, &key, check);
             return Ok(());
         };
         self.store_revision(job, &input).await?;
@@ -150,10 +160,10 @@ impl Context {
     /// Calls the planner, if its image is the one that would run.
     async fn ask_planner(&self, job: &Job, image: &str, statements: &str) -> Option<PlanCheckReply> {
         let planner = self.options.planner_url.as_ref().filter(|_| image == self.options.default_image)?;
-        match self.workers.check_plan_by(planner, &plan_request(job, statements)?).await {
+        match self.worker_api().check_plan_by(planner, &plan_request(job, statements)).await {
             Ok(reply) => Some(reply),
             Err(error) => {
-                tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the planner didn't plan; a Job will");
+                tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the planner request failed; checking the plan with a Job");
                 None
             }
         }
@@ -161,20 +171,14 @@ impl Context {
 
     /// The fallback when the namespace admits no more pods: the running worker plans, at the cost of some of the job's memory.
     /// Without one, the new worker reports any errors.
-    async fn check_without_pod(&self, job: &Job, scene: &Scene, statements: &str) -> Check {
-        let (Some(worker), Some(request)) = (&scene.worker, plan_request(job, statements)) else {
-            return Check::Done(PlanCheckReply {
-                valid: true,
-                plan_hash: None,
-                engine_version: String::new(),
-                errors: Vec::new(),
-                warnings: Vec::new(),
-            });
+    async fn check_without_pod(&self, job: &Job, observation: &Observation, statements: &str) -> Check {
+        let Some(worker) = &observation.worker else {
+            return Check::Done(PlanCheckReply::new(true, ""));
         };
-        match self.workers.check_plan(worker, &request).await {
+        match self.worker_api().check_plan(worker, &plan_request(job, statements)).await {
             Ok(reply) => Check::Done(reply),
             Err(error) => Check::Broken(format!(
-                "the namespace takes no pod for the check of the plan, and the worker that runs didn't plan: {error}"
+                "the namespace does not admit a pod for the plan check, and the running worker could not check the plan: {error}"
             )),
         }
     }
@@ -184,7 +188,7 @@ impl Context {
         let found = jobs
             .list_metadata(&ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name)))
             .await
-            .or_else(at("listing checks"))?;
+            .or_else(at("listing plan check Jobs"))?;
         for check in found.items.into_iter().filter(|check| is_owned_by(&check.metadata, &job.uid)) {
             let name = check.metadata.name.clone().unwrap_or_default();
             let params =
@@ -197,7 +201,7 @@ impl Context {
 
 /// The request for a worker or planner: the manifest with its statements inline.
 #[must_use]
-pub fn plan_request(job: &Job, statements: &str) -> Option<PlanCheckRequest> {
+pub fn plan_request(job: &Job, statements: &str) -> PlanCheckRequest {
     let mut spec = names::worker_spec(&job.spec);
     spec.sql.inline = Some(statements.to_owned());
     spec.sql.config_map_key_ref = None;
@@ -205,7 +209,7 @@ pub fn plan_request(job: &Job, statements: &str) -> Option<PlanCheckRequest> {
         "apiVersion": names::API_VERSION, "kind": "StreamingJob",
         "metadata": {"name": job.name, "namespace": job.namespace}, "spec": spec,
     });
-    serde_json::from_value(json!({"job": manifest})).ok()
+    PlanCheckRequest::new(manifest)
 }
 
 pub(crate) fn needs_check(status: &StreamingJobStatus, revision: &str, image: &str) -> bool {

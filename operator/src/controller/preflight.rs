@@ -30,7 +30,7 @@ pub(crate) enum Room {
 }
 
 /// The API server's response to a dry run.
-enum Said {
+enum DryRun {
     Yes,
     /// The quota is exhausted; contains the server's message.
     NoQuota(String),
@@ -46,30 +46,30 @@ impl Context {
     ) -> Result<Option<Reason>, ExecuteError> {
         let pod = input.pod();
         if let Err(error) = serde_json::from_value::<Pod>(pod.clone()) {
-            return Ok(Some(Reason::new("ForbiddenTemplate", format!("spec.template makes no pod: {error}"))));
+            return Ok(Some(Reason::new("ForbiddenTemplate", format!("spec.template is not a valid pod template: {error}"))));
         }
         let path = Pod::url_path(&(), Some(input.namespace));
-        match self.dry_run(&path, &pod, "asking whether the namespace takes the worker's pod").await? {
-            Said::No(message) => return Ok(Some(Reason::new("ForbiddenTemplate", message))),
+        match self.dry_run(&path, &pod, "creating the worker's pod (dry run)").await? {
+            DryRun::No(message) => return Ok(Some(Reason::new("ForbiddenTemplate", message))),
             // For a new job, a lack of quota may be temporary and is left to the real pod.
-            Said::NoQuota(message) if freed.is_some_and(|freed| !has_room(&message, freed)) => {
-                let text = format!("the changed worker would not fit, and the running one stays: {message}");
+            DryRun::NoQuota(message) if freed.is_some_and(|freed| !has_room(&message, freed)) => {
+                let text = format!("the updated worker would exceed the quota, so the current one keeps running: {message}");
                 return Ok(Some(Reason::new("QuotaExceeded", text)));
             }
-            Said::Yes | Said::NoQuota(_) => {}
+            DryRun::Yes | DryRun::NoQuota(_) => {}
         }
         // A StatefulSet is validated differently from its pod, and is only written after the running worker is gone.
         let path = StatefulSet::url_path(&(), Some(input.namespace));
-        match self.dry_run(&path, &input.set_for_dry_run(), "asking whether the namespace takes the StatefulSet").await? {
-            Said::No(message) => Ok(Some(Reason::new("ForbiddenTemplate", message))),
-            Said::Yes | Said::NoQuota(_) => Ok(None),
+        match self.dry_run(&path, &input.set_for_dry_run(), "creating the StatefulSet (dry run)").await? {
+            DryRun::No(message) => Ok(Some(Reason::new("ForbiddenTemplate", message))),
+            DryRun::Yes | DryRun::NoQuota(_) => Ok(None),
         }
     }
 
     /// Whether the namespace admits a pod now, in addition to the running ones.
     pub(crate) async fn takes_pod(&self, namespace: &str, pod: &Value) -> Result<bool, ExecuteError> {
         let path = Pod::url_path(&(), Some(namespace));
-        Ok(matches!(self.dry_run(&path, pod, "asking whether the namespace takes the pod of a check").await?, Said::Yes))
+        Ok(matches!(self.dry_run(&path, pod, "creating the plan check's pod (dry run)").await?, DryRun::Yes))
     }
 
     /// Whether a worker fits on the node of the one that it replaces.
@@ -129,7 +129,7 @@ impl Context {
         })
     }
 
-    async fn dry_run(&self, path: &str, object: &Value, asking: &str) -> Result<Said, ExecuteError> {
+    async fn dry_run(&self, path: &str, object: &Value, asking: &str) -> Result<DryRun, ExecuteError> {
         // Send the object as rendered, with strict validation; otherwise unknown fields would be dropped silently.
         let params = PostParams { dry_run: true, field_manager: Some(FIELD_MANAGER.to_owned()) };
         let mut request = match Request::new(path).create(&params, object.to_string().into_bytes()) {
@@ -140,21 +140,21 @@ impl Context {
             *request.uri_mut() = uri;
         }
         let status = match self.client.request::<Value>(request).await {
-            Ok(_) => return Ok(Said::Yes),
+            Ok(_) => return Ok(DryRun::Yes),
             Err(kube::Error::Api(status)) => status,
             Err(error) => return at(asking)(error),
         };
         match status.code {
-            409 => Ok(Said::Yes),
+            409 => Ok(DryRun::Yes),
             // A webhook that doesn't support dry runs gives no verdict on the pod.
-            400 if status.message.contains("does not support dry run") => Ok(Said::Yes),
-            403 if status.message.contains("exceeded quota") => Ok(Said::NoQuota(status.message.clone())),
+            400 if status.message.contains("does not support dry run") => Ok(DryRun::Yes),
+            403 if status.message.contains("exceeded quota") => Ok(DryRun::NoQuota(status.message.clone())),
             // The operator lacks a permission; the job is not at fault.
             403 if status.message.contains("cannot create resource") => at(asking)(kube::Error::Api(status)),
             400 | 403 | 422 => {
                 let message = status.message.clone();
                 let error = ExecuteError::Kube { what: String::new(), error: Box::new(kube::Error::Api(status)) };
-                if error.is_namespace_terminating() { Err(error) } else { Ok(Said::No(message)) }
+                if error.is_namespace_terminating() { Err(error) } else { Ok(DryRun::No(message)) }
             }
             _ => at(asking)(kube::Error::Api(status)),
         }
@@ -169,7 +169,7 @@ fn no_node_for(nodes: &[Node], new: &Pod) -> Option<String> {
     }
     if admitting.is_empty() {
         return Some(format!(
-            "no node could take the changed worker, and the running one stays: none of {} is one that it may run on",
+            "the updated worker cannot be scheduled, so the current one keeps running: none of {} nodes matches its selector, affinity and tolerations",
             nodes.len()
         ));
     }
@@ -188,7 +188,7 @@ fn no_node_for(nodes: &[Node], new: &Pod) -> Option<String> {
     });
     let parts = parts.join(", ");
     Some(format!(
-        "no node could take the changed worker, even an empty one, and the running one stays: it asks for {parts} at most"
+        "the updated worker does not fit on any node, so the current one keeps running: it requests {parts} allocatable"
     ))
 }
 

@@ -11,21 +11,19 @@ use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::runtime::controller::Action as Requeue;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
+use tiderace_crds::FRESH_START_ANNOTATION;
 use tiderace_crds::admin::WorkerState;
-use tiderace_crds::{FRESH_START_ANNOTATION, JobSpec, Rows, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{Rows, StreamingJobSpec, StreamingJobStatus};
 use tracing::Instrument;
 use tracing::field::Empty;
 
-use crate::controller::cache::PolledWorkers;
-use crate::controller::context::{Context, HealthPoll, JobKey, Shown};
-use crate::controller::decide::{Action, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide_with, is_true};
+use crate::controller::cache::{HealthPoll, JobKey, StoredStatus};
+use crate::controller::context::Context;
+use crate::controller::decide::{Action, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide, is_true};
 use crate::controller::execute::ExecuteError;
-use crate::controller::job_status::{apply_status, read_workers, say, unknown_part};
+use crate::controller::job_status::{apply_status, read_status, unknown_part, write_conditions};
 use crate::controller::render::names;
 use crate::controller::render::names::{FINALIZER, STATUS_MANAGER};
-
-#[doc(hidden)]
-pub use crate::controller::job_status::read_status;
 
 /// The longest wait after a pass that failed.
 const ERROR_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -34,7 +32,7 @@ const ERROR_WAIT_MAX: Duration = Duration::from_secs(60);
 const REFUSED_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// How many consecutive passes must fail before a possibly transient error is reported on the job.
-const ERRORS_BEFORE_SAID: u32 = 4;
+const ERRORS_BEFORE_REPORT: u32 = 4;
 
 /// The requeue delay while this process is not the leader.
 const NOT_LEADING_WAIT: Duration = crate::cluster::election::RETRY;
@@ -49,7 +47,7 @@ const POLL_MAX: Duration = Duration::from_secs(30);
 const POLL_GRID_MS: i64 = 1_000;
 
 /// The longest wait between checks of something that no watch reports, and between polls of a long-running job.
-const LOOK_AGAIN_MAX: Duration = Duration::from_secs(60);
+const REQUEUE_MAX: Duration = Duration::from_secs(60);
 
 /// The requeue delay for a job that this version cannot read.
 const UNREADABLE_WAIT: Duration = Duration::from_secs(300);
@@ -58,16 +56,16 @@ const UNREADABLE_WAIT: Duration = Duration::from_secs(300);
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
     /// Reading the cluster's state failed.
-    #[error("reading: {0}")]
+    #[error("cannot read the job's objects: {0}")]
     Observe(#[from] Box<kube::Error>),
     /// Executing the decision failed.
     #[error(transparent)]
     Execute(#[from] ExecuteError),
     /// The pass panicked; other jobs are unaffected.
-    #[error("a mistake in the operator, please report it: {0}")]
+    #[error("internal error in the operator, please report it: {0}")]
     Panicked(String),
     /// The pass timed out and was abandoned, so that it doesn't block others.
-    #[error("the pass took longer than {} s", PASS_TIME_MAX.as_secs())]
+    #[error("reconciliation timed out after {} s", PASS_TIME_MAX.as_secs())]
     TooLong,
 }
 
@@ -88,13 +86,13 @@ impl ReconcileError {
     }
 
     /// The reason and message for a condition, unless the error is reported elsewhere.
-    fn untold(&self, failures: u32) -> Option<(&'static str, String)> {
+    fn unreported(&self, failures: u32) -> Option<(&'static str, String)> {
         match self {
             Self::Panicked(_) => Some(("OperatorFailed", self.to_string())),
-            Self::Observe(error) if self.is_forbidden() || failures >= ERRORS_BEFORE_SAID => {
-                Some(("ReadFailed", format!("the operator can't read what belongs to the job: {error}")))
+            Self::Observe(error) if self.is_forbidden() || failures >= ERRORS_BEFORE_REPORT => {
+                Some(("ReadFailed", format!("the operator cannot read the job's objects: {error}")))
             }
-            Self::TooLong if failures >= ERRORS_BEFORE_SAID => Some(("ReadFailed", self.to_string())),
+            Self::TooLong if failures >= ERRORS_BEFORE_REPORT => Some(("ReadFailed", self.to_string())),
             Self::Observe(_) | Self::Execute(_) | Self::TooLong => None,
         }
     }
@@ -102,7 +100,7 @@ impl ReconcileError {
 
 /// Parses a custom resource into a job and its status.
 fn job_of(object: &DynamicObject) -> Result<(Job, StreamingJobStatus), String> {
-    let spec: JobSpec = serde_json::from_value(object.data["spec"].clone()).map_err(|error| error.to_string())?;
+    let spec = StreamingJobSpec::from_json(&object.data["spec"]).map_err(|error| error.to_string())?;
     let job = Job {
         name: object.name_any(),
         namespace: object.namespace().unwrap_or_default(),
@@ -145,7 +143,7 @@ pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Op
             );
             // Allocate the future only once a permit is held, since thousands may be waiting.
             let pass = async { Box::pin(guarded_pass(trigger, context)).await };
-            let result = context.places.work(context.is_urgent(&key), pass).instrument(span.clone()).await;
+            let result = context.permits.work(context.cache.watches.is_urgent(&key), pass).instrument(span.clone()).await;
             if let Err(error) = &result {
                 span.record("error", tracing::field::display(error));
             }
@@ -163,12 +161,12 @@ async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Opti
         Ok(Err(cause)) => Err(ReconcileError::Panicked(panic_text(cause.as_ref()))),
         Err(_) => Err(ReconcileError::TooLong),
     };
-    let failures = context.errors(&trigger.uid().unwrap_or_default()) + 1;
+    let failures = context.cache.passes.errors(&trigger.uid().unwrap_or_default()) + 1;
     if let Err(error) = &result
-        && let Some((reason, message)) = error.untold(failures)
-        && let Err(unsaid) = say_failure(trigger, context, reason, &message).await
+        && let Some((reason, message)) = error.unreported(failures)
+        && let Err(write_error) = report_failure(trigger, context, reason, &message).await
     {
-        tracing::warn!(error = %unsaid, job = %trigger.name_any(), "the job's conditions can't tell of the failure");
+        tracing::warn!(error = %write_error, job = %trigger.name_any(), "cannot report the failure in the job's conditions");
     }
     result
 }
@@ -176,7 +174,7 @@ async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Opti
 /// The message of a panic. Panics leave shared state consistent, since locks are held only for a statement or two.
 fn panic_text(cause: &(dyn std::any::Any + Send)) -> String {
     let text = cause.downcast_ref::<&str>().copied().map(ToOwned::to_owned).or_else(|| cause.downcast_ref::<String>().cloned());
-    text.unwrap_or_else(|| "a panic without a text".to_owned())
+    text.unwrap_or_else(|| "panic without a message".to_owned())
 }
 
 /// Checks that an idle job's worker is still running, without reading from the API server. Returns `None` if a full pass is
@@ -185,16 +183,15 @@ async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
     if !context.leadership.is_held() {
         return None;
     }
-    let poll = context.idle(key)?;
-    let polled = context.polled(key)?;
-    let calls: Vec<_> = polled.others.iter().chain([&poll.worker]).map(|at| context.workers.notices_version(*at)).collect();
+    let poll = context.cache.watches.idle(key)?;
+    let calls: Vec<_> = poll.workers.iter().map(|at| context.worker_api().notices_version(*at)).collect();
     let version =
         try_join_all(calls).await.ok()?.into_iter().try_fold(0, |sum: u64, version| Some(sum.wrapping_add(version?)))?;
-    if version != polled.notices_version || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
+    if version != poll.notices_version || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
         return None;
     }
-    if let Some(shown) = context.due_progress(key) {
-        write_progress(key, context, &poll, &polled, shown).await;
+    if let Some(stored) = context.cache.watches.due_progress(key) {
+        write_progress(key, context, &poll, stored).await;
     }
     Some(until_next_poll(&poll, context.now()))
 }
@@ -202,7 +199,7 @@ async fn poll_health(key: &JobKey, context: &Context) -> Option<Duration> {
 /// The longer a job has run, the less it matters how soon its end is seen.
 fn until_next_poll(poll: &HealthPoll, now: Timestamp) -> Duration {
     let age = Duration::try_from(now.duration_since(poll.early_until).saturating_add(EARLY)).unwrap_or_default();
-    let wait = (age / 4).clamp(Duration::from_millis(POLL_EARLY_MS), POLL_MAX).max((age / 20).min(LOOK_AGAIN_MAX));
+    let wait = (age / 4).clamp(Duration::from_millis(POLL_EARLY_MS), POLL_MAX).max((age / 20).min(REQUEUE_MAX));
     let due_ms = now.as_millisecond().saturating_add(i64::try_from(wait.as_millis()).unwrap_or(0));
     let past_grid = Duration::from_millis(due_ms.rem_euclid(POLL_GRID_MS).unsigned_abs());
     let wait = if wait >= POLL_MAX / 3 { wait - past_grid } else { wait };
@@ -214,32 +211,36 @@ fn until(at: Timestamp, now: Timestamp) -> Duration {
 }
 
 /// Updates the progress in the job's stored status.
-async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, polled: &PolledWorkers, shown: Shown) {
-    let calls: Vec<_> = polled.others.iter().chain([&poll.worker]).map(|at| context.workers.progress(*at)).collect();
+async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, stored: StoredStatus) {
+    let calls: Vec<_> = poll.workers.iter().map(|at| context.worker_api().progress(*at)).collect();
     let Ok(progress) = try_join_all(calls).await else { return };
     let sum = |count: fn(&Rows) -> u64| progress.iter().map(|one| count(&one.rows)).fold(0, u64::saturating_add);
     let rows = Rows { read: sum(|rows| rows.read), written: sum(|rows| rows.written), dropped: sum(|rows| rows.dropped) };
     let lag = progress.iter().filter_map(|one| one.lag).max_by_key(|lag| lag.seconds);
     context.metrics.set_lag([&key.0, &key.1], lag);
-    let mut status = shown.status.clone();
+    let mut status = stored.status.clone();
     (status.rows, status.lag) = (Some(rows), lag);
-    if status == shown.status || !context.leadership.is_held() {
+    if status == stored.status || !context.leadership.is_held() {
         return;
     }
-    match apply_status(key, context, &shown, &status, &polled.status).await {
-        Ok(Some(version)) => context.set_shown(key, Some(Shown { version: Some(version), status, ..shown })),
+    match apply_status(key, context, &stored, &status).await {
+        Ok(Some(version)) => {
+            context.cache.watches.set_stored_status(key, Some(StoredStatus { version: Some(version), status, ..stored }))
+        }
         // The job has been modified since, so a full pass is needed.
-        Ok(None) => context.mark_changed(key.clone()),
+        Ok(None) => context.cache.watches.mark_changed(key.clone()),
         Err(error) => {
-            tracing::debug!(%error, job = %key.1, namespace = %key.0, "the rows in the status can't be written");
-            context.mark_changed(key.clone());
+            tracing::debug!(%error, job = %key.1, namespace = %key.0, "cannot update the row counts in the status");
+            context.cache.watches.mark_changed(key.clone());
         }
     }
 }
 
 /// Whether two statuses differ only in progress.
-fn tells_progress_alone(before: &StreamingJobStatus, now: &StreamingJobStatus) -> bool {
-    before.rows.is_some() && before != now && *before == StreamingJobStatus { rows: before.rows, lag: before.lag, ..now.clone() }
+fn differs_only_in_progress(before: &StreamingJobStatus, now: &StreamingJobStatus) -> bool {
+    let mut rest = now.clone();
+    (rest.rows, rest.lag) = (before.rows, before.lag);
+    before.rows.is_some() && before != now && *before == rest
 }
 
 async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Duration>, ReconcileError> {
@@ -249,7 +250,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     }
     let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
     let known = trigger.uid().unwrap_or_default();
-    let changes = context.begin_pass(&key, &known);
+    let changes = context.cache.begin_pass(&key, &known);
     // The trigger comes from a cache that may be behind our own last write.
     let api = context.api(names::API_VERSION, "StreamingJob", &key.0);
     let Some(object) = api.get_opt(&key.1).await.map_err(Box::new)? else {
@@ -259,16 +260,16 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     let uid = object.uid().unwrap_or_default();
     if uid != known {
         // The job was recreated under the same name.
-        context.forget(&known);
+        context.cache.passes.remove(&known);
         context.metrics.forget(&known);
     }
     // A deletion goes ahead regardless: the finalizer would otherwise hold the job forever.
     if let Some(part) = unknown_part(&object).filter(|_| object.metadata.deletion_timestamp.is_none()) {
-        return Ok(Some(leave_alone(context, &object, &part).await));
+        return Ok(Some(report_too_new(context, &object, &part).await));
     }
     let (job, before) = match job_of(&object) {
         Ok(read) => read,
-        Err(error) => return say_unreadable(context, &object, &error).await,
+        Err(error) => return report_unreadable(context, &object, &error).await,
     };
     if job.deleted_at.is_some() && !job.has_finalizer {
         context.forget_job(&key, &uid);
@@ -276,26 +277,26 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     }
     // Register the ConfigMap before reading it, so that no later change is missed.
     let config_map = job.spec.sql.config_map_key_ref.as_ref().filter(|_| job.spec.sql.inline.is_none());
-    context.follow_config_map(&key, config_map.map(|at| at.name.as_str()));
-    let (workers_before, fresh_start) = (read_workers(&object), object.annotations().get(FRESH_START_ANNOTATION).cloned());
-    let observing = context.observe_with(&job, &before, workers_before.clone(), fresh_start);
-    let scene = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
-    let (mut decision, workers) = decide_with(&job, &before, &scene.observed, &scene.workers, context.now());
-    context.metrics.show(&job, &decision.status);
-    tell_span(&job, &before, &decision.status);
-    if tells_progress_alone(&before, &decision.status) && !context.may_write_progress(&key) {
+    context.cache.watches.follow_config_map(&key, config_map.map(|at| at.name.as_str()));
+    let fresh_start = object.annotations().get(FRESH_START_ANNOTATION).cloned();
+    let observing = context.observe_job(&job, &before, fresh_start);
+    let observation = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
+    let mut decision = decide(&job, &before, &observation.observed, context.now());
+    context.metrics.update_job(&job, &decision.status);
+    record_span(&job, &before, &decision.status);
+    if differs_only_in_progress(&before, &decision.status) && !context.cache.watches.may_write_progress(&key) {
         (decision.status.rows, decision.status.lag) = (before.rows, before.lag);
     }
-    let is_written = decision.status != before || workers.status != workers_before;
+    let is_written = decision.status != before;
     if is_written {
-        context.mark_progress_written(&key);
+        context.cache.watches.mark_progress_written(&key);
     }
     if is_written || !decision.actions.is_empty() {
-        context.mark_moved(&key);
+        context.cache.watches.mark_active(&key);
     }
     let span = tracing::info_span!("execute", actions = decision.actions.len());
-    let result = context.execute_with(&job, &object, &before, &scene, &decision, &workers).instrument(span).await;
-    let mut mended = false;
+    let result = context.execute_decision(&job, &object, &before, &observation, &decision).instrument(span).await;
+    let mut is_resolved = false;
     match &result {
         Ok(()) if decision.actions.contains(&Action::RemoveFinalizer) => {
             context.forget_job(&key, &uid);
@@ -303,23 +304,23 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         }
         Ok(()) => {
             // Every pass retries a rejected action, so success clears the failure. The status was written before that, though.
-            if scene.observed.failure.is_some() {
-                context.remember_failure(&uid, None);
-                mended = true;
+            if observation.observed.failure.is_some() {
+                context.cache.passes.set_failure(&uid, None);
+                is_resolved = true;
             }
-            context.clear_errors(&uid);
+            context.cache.passes.clear_errors(&uid);
         }
         Err(ExecuteError::NotLeading) => return Ok(Some(NOT_LEADING_WAIT)),
         Err(error) if error.is_conflict() => {
-            tracing::debug!(%error, "somebody else was faster");
+            tracing::debug!(%error, "write conflict; retrying");
             return Ok(Some(Duration::from_millis(100)));
         }
         Err(error) => {
             if error.is_namespace_terminating() {
-                context.remember_terminating(&uid);
+                context.cache.passes.set_terminating(&uid);
             }
-            if let Some(trouble) = error.trouble() {
-                context.remember_failure(&uid, Some(trouble));
+            if let Some(problem) = error.rejection() {
+                context.cache.passes.set_failure(&uid, Some(problem));
             }
         }
     }
@@ -330,35 +331,37 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         && decision.status.operation.is_none()
         && decision.only_polls
         && is_true(&decision.status.conditions, "Ready")
-        && let (Some(worker), Worker::Status(said)) = (&scene.worker, &scene.observed.worker)
-        && said.state == WorkerState::Running
+        && let Worker::Status(reported) = &observation.observed.worker
+        && reported.state == WorkerState::Running
     {
         let early_until = deployed.map_or(Timestamp::MIN, |deployed| after(deployed.at.0, EARLY.as_secs()));
-        let statements = scene.statements_version.clone();
-        let others = scene.targets.iter().map(|target| target.address).filter(|address| *address != worker.address).collect();
-        let notices_version = scene.workers.combined.as_ref().map_or(0, |said| said.notices_version);
-        context.set_polled(&key, PolledWorkers { others, notices_version, status: workers.status });
-        context.set_idle(&key, changes, HealthPoll { worker: worker.address, early_until, statements, deadline });
+        let statements = observation.statements_version.clone();
+        let workers = observation.targets.iter().map(|target| target.address).collect();
+        let poll = HealthPoll { workers, notices_version: reported.notices_version, early_until, statements, deadline };
+        context.cache.watches.set_idle(&key, changes, poll, context.options.whole_pass_interval);
         let version = object.resource_version().filter(|_| !is_written);
-        context.set_shown(&key, Some(Shown { uid: uid.clone(), version, status: decision.status.clone() }));
+        context
+            .cache
+            .watches
+            .set_stored_status(&key, Some(StoredStatus { uid: uid.clone(), version, status: decision.status.clone() }));
     }
-    if mended || decision.actions.contains(&Action::StartCheck) && context.has_remembered_check(&uid) {
+    if is_resolved || decision.actions.contains(&Action::StartCheck) && context.cache.passes.has_check(&uid) {
         // Requeue at once: the status still shows a resolved failure, or a plan check finished synchronously. No watch reports
         // either.
         return Ok(Some(Duration::from_millis(50)));
     }
     let mut wait = Duration::from_millis(decision.requeue_ms.max(50));
-    let waits_for_others = decision.only_polls || matches!(scene.observed.target, Target::Missing(_));
+    let waits_for_others = decision.only_polls || matches!(observation.observed.target, Target::Missing(_));
     if waits_for_others && decision.status.operation.is_none() {
         // Back off while nothing happens: a thousand jobs on lost nodes must not poll every second.
-        wait = wait.max((context.rested_for(&key) / 2).min(LOOK_AGAIN_MAX));
+        wait = wait.max((context.cache.watches.inactive_for(&key) / 2).min(REQUEUE_MAX));
         wait = deadline.map_or(wait, |deadline| wait.min(until(deadline, context.now()).max(Duration::from_millis(50))));
     }
     Ok(Some(wait))
 }
 
 /// Records in the pass's span the operation that it begins, continues or ends.
-fn tell_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
+fn record_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
     let span = tracing::Span::current();
     span.record("generation", job.generation);
     if let Some(phase) = now.phase {
@@ -372,11 +375,12 @@ fn tell_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus) {
 }
 
 /// Reports a job whose status a newer operator wrote, without changing it; returns when to look again.
-async fn leave_alone(context: &Context, object: &DynamicObject, part: &str) -> Duration {
-    let message =
-        format!("{part}, which this version of the operator does not know, so it leaves the job alone: upgrade the operator");
+async fn report_too_new(context: &Context, object: &DynamicObject, part: &str) -> Duration {
+    let message = format!(
+        "{part}, which this version of the operator does not support, so it does not manage the job: upgrade the operator"
+    );
     match job_of(object) {
-        Ok((job, _)) => context.teller.record(&job, &Event { is_warning: true, reason: "StatusTooNew", message }).await,
+        Ok((job, _)) => context.events().publish(&job, &Event { is_warning: true, reason: "StatusTooNew", message }).await,
         Err(_) => tracing::warn!("{message}"),
     }
     UNREADABLE_WAIT
@@ -384,7 +388,7 @@ async fn leave_alone(context: &Context, object: &DynamicObject, part: &str) -> D
 
 /// Reports a custom resource that the API server accepted but this operator can't parse: it is from a newer version, or has a
 /// value that no rule rejects.
-async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) -> Result<Option<Duration>, ReconcileError> {
+async fn report_unreadable(context: &Context, object: &DynamicObject, error: &str) -> Result<Option<Duration>, ReconcileError> {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     if object.metadata.deletion_timestamp.is_some() {
         // Anything that ran is owned by the job and is deleted with it.
@@ -394,14 +398,14 @@ async fn say_unreadable(context: &Context, object: &DynamicObject, error: &str) 
         api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(&patch)).await.map_err(Box::new)?;
         return Ok(None);
     }
-    let message = format!("the spec can't be read by this version of the operator: {error}");
+    let message = format!("this version of the operator cannot parse the spec: {error}");
     let conditions = [("Ready", "False"), ("Stalled", "True"), ("PlanValid", "False")];
-    say(context, object, &conditions, "InvalidSpec", &message).await.map_err(Box::new)?;
+    write_conditions(context, object, &conditions, "InvalidSpec", &message).await.map_err(Box::new)?;
     Ok(Some(UNREADABLE_WAIT))
 }
 
 /// Reports a pass that failed before deciding anything: the status is kept, but readiness becomes unknown.
-async fn say_failure(trigger: &DynamicObject, context: &Context, reason: &str, message: &str) -> Result<(), kube::Error> {
+async fn report_failure(trigger: &DynamicObject, context: &Context, reason: &str, message: &str) -> Result<(), kube::Error> {
     if !context.leadership.is_held() {
         return Ok(());
     }
@@ -410,9 +414,9 @@ async fn say_failure(trigger: &DynamicObject, context: &Context, reason: &str, m
     if object.metadata.deletion_timestamp.is_some() && !object.finalizers().iter().any(|f| f == FINALIZER) {
         return Ok(());
     }
-    let written = say(context, &object, &[("Ready", "Unknown"), ("Stalled", "True")], reason, message).await?;
+    let written = write_conditions(context, &object, &[("Ready", "Unknown"), ("Stalled", "True")], reason, message).await?;
     if let Ok((job, status)) = job_of(&written) {
-        context.metrics.show(&job, &status);
+        context.metrics.update_job(&job, &status);
     }
     Ok(())
 }
@@ -420,10 +424,10 @@ async fn say_failure(trigger: &DynamicObject, context: &Context, reason: &str, m
 /// When to try again after a pass that failed: 1 s, doubled with each failure in a row.
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
 pub fn after_error(object: Arc<DynamicObject>, error: &ReconcileError, context: Arc<Context>) -> Requeue {
-    let failures = context.count_error(&object.meta().uid.clone().unwrap_or_default());
+    let failures = context.cache.passes.count_error(&object.meta().uid.clone().unwrap_or_default());
     let wait = Duration::from_secs(1) * (1 << failures.saturating_sub(1).min(9));
-    tracing::warn!(job = %object.name_any(), namespace = %object.namespace().unwrap_or_default(), %error, failures, "the pass failed");
-    let is_refused = error.is_forbidden() || matches!(error, ReconcileError::Execute(error) if error.trouble().is_some());
+    tracing::warn!(job = %object.name_any(), namespace = %object.namespace().unwrap_or_default(), %error, failures, "reconciliation failed");
+    let is_refused = error.is_forbidden() || matches!(error, ReconcileError::Execute(error) if error.rejection().is_some());
     Requeue::requeue(wait.min(if is_refused { REFUSED_WAIT_MAX } else { ERROR_WAIT_MAX }))
 }
 
@@ -438,7 +442,7 @@ pub async fn reconcile_snapshot(trigger: Arc<DynamicObject>, context: Arc<Contex
     }
     let condition = |kind: &str, status: &str| {
         json!({"type": kind, "status": status, "reason": "NotYetAvailable", "observedGeneration": generation,
-               "message": "snapshots are not yet available: this version of the operator takes none",
+               "message": "snapshots are not supported by this version of the operator",
                "lastTransitionTime": format!("{:.0}", context.now())})
     };
     let (name, namespace) = (trigger.name_any(), trigger.namespace().unwrap_or_default());

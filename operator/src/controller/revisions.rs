@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams};
-use tiderace_crds::{Manifest, StreamingJobSpec, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{Manifest, StreamingJobSpec, StreamingJobStatus};
 
 use crate::cluster::ownership::{foreign_metadata, is_owned_by};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
-use crate::controller::observe::Scene;
+use crate::controller::observe::Observation;
 use crate::controller::render::TemplateInput;
 use crate::controller::render::names::{self, JOB_LABEL};
 
@@ -23,11 +23,11 @@ impl Context {
     pub(crate) async fn stored(
         &self,
         job: &Job,
-        scene: &Scene,
+        observation: &Observation,
         revision: &str,
     ) -> Result<(StreamingJobSpec, String), ExecuteError> {
-        if let Some(statements) = &scene.statements
-            && scene.revision.as_deref() == Some(revision)
+        if let Some(statements) = &observation.statements
+            && observation.revision.as_deref() == Some(revision)
         {
             return Ok((StreamingJobSpec::clone(&job.spec), statements.clone()));
         }
@@ -41,11 +41,11 @@ impl Context {
         let data = map.and_then(|map| map.data).unwrap_or_default();
         let lost = |why: String| {
             ExecuteError::Refused(format!(
-                "the ConfigMap {revision}, from which the job was started, {why}: change or restart the job"
+                "ConfigMap {revision}, from which the job was started, {why}: change or restart the job"
             ))
         };
-        let text = data.get("job.yaml").ok_or_else(|| lost("is gone".to_owned()))?;
-        let manifest = Manifest::parse(text).map_err(|error| lost(format!("can't be read ({error})")))?;
+        let text = data.get("job.yaml").ok_or_else(|| lost("no longer exists".to_owned()))?;
+        let manifest = Manifest::parse(text).map_err(|error| lost(format!("is invalid ({error})")))?;
         let statements = data.get("job.sql").cloned().or_else(|| manifest.job.spec.sql.inline.clone()).unwrap_or_default();
         let mut spec = manifest.job.spec;
         if let (Some(stored), Some(wanted)) = (&mut spec.storage, &job.spec.storage) {
@@ -61,7 +61,7 @@ impl Context {
         let name = input.revision;
         if let Some(found) = maps.get_metadata_opt(name).await.or_else(at(format!("reading the ConfigMap {name}")))? {
             return match foreign_metadata(&found.metadata, "ConfigMap", &job.uid) {
-                Some(trouble) => Err(ExecuteError::Refused(trouble.message)),
+                Some(problem) => Err(ExecuteError::Refused(problem.message)),
                 None => Ok(()),
             };
         }

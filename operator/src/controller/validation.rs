@@ -1,7 +1,7 @@
 //! Rejects manifests that pass the schema but that no worker can run, before anything is started.
 
 use tiderace_crds::admin::{CORES_MAX, WORKERS_MAX};
-use tiderace_crds::{StreamingJobSpec, UpgradeMode};
+use tiderace_crds::v1alpha1::{StreamingJobSpec, UpgradeMode};
 
 /// The minimum memory of a worker's container. The process itself takes about half of it before the first row.
 const MEMORY_BYTES_MIN: u64 = 128 << 20;
@@ -13,12 +13,12 @@ pub(crate) fn invalid(spec: &StreamingJobSpec) -> Option<String> {
     }
     let mode = spec.upgrade.as_ref().map_or(UpgradeMode::Stateless, |upgrade| upgrade.mode);
     if mode != UpgradeMode::Stateless {
-        return Some(format!("spec.upgrade.mode {mode:?} is not yet available: set it to Stateless"));
+        return Some(format!("spec.upgrade.mode {mode:?} is not supported yet: set it to Stateless"));
     }
     let memory = spec.resources.as_ref().and_then(|resources| resources.memory.as_ref());
     memory.filter(|memory| memory.bytes() < MEMORY_BYTES_MIN).map(|memory| {
         format!(
-            "spec.resources.memory is {memory}: a worker needs at least {}Mi; without a unit the number is bytes",
+            "spec.resources.memory is {memory}: a worker needs at least {}Mi; a number without a unit means bytes",
             MEMORY_BYTES_MIN >> 20
         )
     })
@@ -32,7 +32,7 @@ fn invalid_replicas(spec: &StreamingJobSpec) -> Option<String> {
     } else if replicas > WORKERS_MAX {
         format!("a job can have at most {WORKERS_MAX} workers")
     } else if spec.storage.is_none() {
-        "several workers need spec.storage, a volume each for their checkpoints".to_owned()
+        "several workers need spec.storage for their checkpoints".to_owned()
     } else if cores > CORES_MAX as usize {
         format!("with resources.cpu {cpu} that is {cores} cores, and a job can have at most {CORES_MAX}")
     } else if cores > spec.max_parallelism as usize {

@@ -26,7 +26,8 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::controller::context::{Context, JobKey, resource};
+use crate::controller::cache::JobKey;
+use crate::controller::context::{Context, resource};
 use crate::controller::reconcile::{ReconcileError, after_error, reconcile_job, reconcile_snapshot};
 use crate::controller::render::job_labels::is_inherited;
 use crate::controller::render::names::{API_VERSION, CHECK_LABEL, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
@@ -92,12 +93,15 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
     let changed =
         predicates::generation.combine(predicates::finalizers).combine(predicates::annotations).combine(predicates::labels);
     let marking = Arc::clone(&context);
-    let roots = heard(reflector(writer, watched).touched_objects().predicate_filter(changed, Default::default())).inspect_ok(
-        move |job| {
+    let roots = without_errors(reflector(writer, watched).touched_objects().predicate_filter(changed, Default::default()))
+        .inspect_ok(move |job| {
             let key = job_key(job);
-            if is_listed.load(Ordering::Relaxed) { marking.mark_urgent(key) } else { marking.mark_changed(key) }
-        },
-    );
+            if is_listed.load(Ordering::Relaxed) {
+                marking.cache.watches.mark_urgent(key)
+            } else {
+                marking.cache.watches.mark_changed(key)
+            }
+        });
     let mut controller = Controller::for_stream_with(roots, reader, resource.clone())
         .with_config(Config::default().debounce(DEBOUNCE).concurrency(PASSES_MAX))
         .graceful_shutdown_on(stop.cancelled_owned());
@@ -110,7 +114,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
     controller =
         controller.watches_stream(changes::<Service>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
     controller = controller.watches_stream(
-        heard(watch_all::<ConfigMap>(&client, namespace.as_deref(), watcher::Config::default())),
+        without_errors(watch_all::<ConfigMap>(&client, namespace.as_deref(), watcher::Config::default())),
         jobs_of_config_map(&resource, &context),
     );
     controller = controller.watches_stream(
@@ -148,21 +152,21 @@ fn forget_deleted(
     namespace: Option<String>,
     is_listed: Arc<AtomicBool>,
 ) -> impl FnMut(&watcher::Event<DynamicObject>) + Send {
-    let mut there = HashSet::new();
+    let mut present = HashSet::new();
     move |event| match event {
         watcher::Event::Init => {
             is_listed.store(false, Ordering::Relaxed);
-            there.clear();
+            present.clear();
         }
         watcher::Event::InitApply(job) => {
-            there.insert(job_key(job));
+            present.insert(job_key(job));
         }
         watcher::Event::InitDone => {
-            context.forget_others(namespace.as_deref(), &std::mem::take(&mut there));
+            context.forget_others(namespace.as_deref(), &std::mem::take(&mut present));
             is_listed.store(true, Ordering::Relaxed);
         }
         watcher::Event::Delete(job) => context.forget_job(&job_key(job), &job.uid().unwrap_or_default()),
-        watcher::Event::Apply(job) => context.expect_pass(&job_key(job), &job.uid().unwrap_or_default()),
+        watcher::Event::Apply(job) => context.cache.watches.expect_pass(&job_key(job), &job.uid().unwrap_or_default()),
     }
 }
 
@@ -211,7 +215,11 @@ where
         + DeserializeOwned
         + 'static,
 {
-    heard(watch_all(client, namespace, watcher::Config::default().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}"))))
+    without_errors(watch_all(
+        client,
+        namespace,
+        watcher::Config::default().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}")),
+    ))
 }
 
 /// Metadata of objects of a kind that changed; none of it is kept.
@@ -249,7 +257,7 @@ fn pod_monitors(
     futures::stream::once(async move {
         let asked = dynamic_api(&client, namespace.as_deref(), &kind);
         while let Err(error) = asked.list_metadata(&kube::api::ListParams::default().limit(1)).await {
-            tracing::debug!(%error, "PodMonitors can't be watched");
+            tracing::debug!(%error, "cannot watch PodMonitors");
             tokio::time::sleep(MISSING_KIND_RETRY).await;
         }
         let api: Api<PartialObjectMeta<DynamicObject>> = match namespace.as_deref() {
@@ -257,7 +265,7 @@ fn pod_monitors(
             None => Api::all_with(client, &kind),
         };
         let config = watcher::Config::default().labels(&format!("{MANAGED_BY_LABEL}={FIELD_MANAGER}"));
-        heard(watcher(api, config).backoff(watch_backoff()).touched_objects())
+        without_errors(watcher(api, config).backoff(watch_backoff()).touched_objects())
     })
     .flatten()
 }
@@ -269,13 +277,13 @@ fn watch_backoff() -> WatchBackoff {
 
 /// Logs and swallows a watch's errors, since each watch has its own backoff. The controller would delay all watches for every
 /// error in turn, stretching an outage of seconds into minutes.
-fn heard<T: Send + 'static>(
+fn without_errors<T: Send + 'static>(
     watch: impl Stream<Item = Result<T, watcher::Error>> + Send + 'static,
 ) -> impl Stream<Item = Result<T, watcher::Error>> + Send + 'static {
     watch.filter_map(async |item| match item {
         Ok(object) => Some(Ok(object)),
         Err(error) => {
-            tracing::info!(%error, "a watch is made again");
+            tracing::info!(%error, "restarting a watch");
             None
         }
     })
@@ -307,7 +315,7 @@ fn jobs_of_config_map(
             return owner(metadata, &resource, &context, Part::Setting).into_iter().collect();
         }
         let (namespace, name) = (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
-        let jobs = context.mark_config_map_changed(namespace, name, metadata.resource_version.as_deref());
+        let jobs = context.cache.watches.mark_config_map_changed(namespace, name, metadata.resource_version.as_deref());
         jobs.iter().map(|(namespace, job)| ObjectRef::new_with(job, resource.clone()).within(namespace)).collect()
     }
 }
@@ -326,8 +334,8 @@ fn owner(metadata: &ObjectMeta, resource: &ApiResource, context: &Context, part:
     let namespace = metadata.namespace.as_deref()?;
     let key = (namespace.to_owned(), name.clone());
     match part {
-        Part::Workload => context.mark_changed(key),
-        Part::Setting => context.mark_setting_changed(key),
+        Part::Workload => context.cache.watches.mark_changed(key),
+        Part::Setting => context.cache.watches.mark_setting_changed(key),
     }
     Some(ObjectRef::new_with(&name, resource.clone()).within(namespace))
 }

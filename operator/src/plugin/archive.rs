@@ -26,7 +26,7 @@ impl Archive {
         if name.len() > NAME_BYTES_MAX || name.is_empty() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("a file's name may have {NAME_BYTES_MAX} bytes: {name}"),
+                format!("file name is longer than {NAME_BYTES_MAX} bytes: {name}"),
             ));
         }
         let mut header = [0u8; BLOCK];

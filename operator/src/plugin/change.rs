@@ -6,13 +6,14 @@ use std::time::Duration;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
-use tiderace_crds::{DesiredState, FRESH_START_ANNOTATION, RESTART_ANNOTATION, StreamingJob};
+use tiderace_crds::v1alpha1::{DesiredState, StreamingJob};
+use tiderace_crds::{FRESH_START_ANNOTATION, RESTART_ANNOTATION};
 
 use super::cli::{ChangeArgs, RestartArgs};
 use super::{Outcome, Session, explain_error};
 
 /// How often the job is polled.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Field managers of GitOps tools, which revert manual changes to a job.
 const GIT_MANAGERS: [&str; 4] = ["argocd", "kustomize-controller", "helm-controller", "flux"];
 
@@ -36,7 +37,7 @@ pub(crate) async fn restart(session: &Session, restart: &RestartArgs, out: &mut 
         api.get(&arguments.job).await.map_err(|error| explain_error(error, &format!("the StreamingJob {}", arguments.job)))?;
     anyhow::ensure!(
         job.spec.state == DesiredState::Running,
-        "{} is suspended: there is nothing to restart (kubectl tiderace resume {})",
+        "{} is suspended and cannot be restarted: run `kubectl tiderace resume {}`",
         arguments.job,
         arguments.job
     );
@@ -72,15 +73,15 @@ async fn change(
     let parameters = PatchParams { field_manager: Some("kubectl-tiderace".to_owned()), ..PatchParams::default() };
     let job = api.patch(name, &parameters, &Patch::Merge(patch)).await.map_err(|error| explain_error(error, &what))?;
     if let Some(manager) = git_manager(&job) {
-        writeln!(out, "note: {manager} applies this job, and may set it back: change it in Git too")?;
+        writeln!(out, "note: {manager} manages this job and may revert the change: make it in Git too")?;
     }
     if arguments.no_wait {
-        writeln!(out, "{namespace}/{name}: asked; kubectl tiderace status {name} shows what becomes of it")?;
+        writeln!(out, "{namespace}/{name}: requested; run `kubectl tiderace status {name}` to see the progress")?;
         return Ok(Outcome::Done);
     }
     let generation = job.metadata.generation;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(arguments.timeout);
-    let mut told = String::new();
+    let mut printed = String::new();
     loop {
         let job = api.get(name).await.map_err(|error| explain_error(error, &what))?;
         let status = job.status.clone().unwrap_or_default();
@@ -92,30 +93,30 @@ async fn change(
         {
             // A finished job is Ready, but neither running nor suspended.
             match ready.reason.as_str() {
-                "Finished" => writeln!(out, "{namespace}/{name}: has finished: {}", ready.message)?,
+                "Finished" => writeln!(out, "{namespace}/{name}: finished: {}", ready.message)?,
                 _ => writeln!(out, "{namespace}/{name}: {word}")?,
             }
             return Ok(Outcome::Done);
         }
         if let Some(stalled) = find("Stalled").filter(|_| is_seen) {
             writeln!(out, "{namespace}/{name}: {}: {}", stalled.reason, stalled.message)?;
-            return Ok(Outcome::NotWell);
+            return Ok(Outcome::Unhealthy);
         }
         let now =
             find("Reconciling").map_or_else(|| "waiting for the operator".to_owned(), |c| format!("{}: {}", c.reason, c.message));
-        if now != told {
+        if now != printed {
             writeln!(out, "{namespace}/{name}: {now}")?;
-            told = now;
+            printed = now;
         }
         if tokio::time::Instant::now() >= deadline {
             writeln!(
                 out,
-                "{namespace}/{name}: not {word} after {} s; kubectl tiderace status {name} says more",
+                "{namespace}/{name}: not {word} after {} s; run `kubectl tiderace status {name}` for details",
                 arguments.timeout
             )?;
-            return Ok(Outcome::NotWell);
+            return Ok(Outcome::Unhealthy);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

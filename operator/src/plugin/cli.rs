@@ -6,17 +6,17 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 const EXAMPLES: &str = "\
 Examples:
-  kubectl tiderace status                       all jobs of the namespace, a line each
+  kubectl tiderace status                       list the jobs in the namespace
   kubectl tiderace status orders                one job: conditions, rates, lag, restarts, pods, events
-  kubectl tiderace status orders --watch        the same, again and again
-  kubectl tiderace check -f job.yaml            would it run? errors with line and column, nothing is changed
-  kubectl tiderace logs orders -f               what its worker says
-  kubectl tiderace restart orders               start it anew, as it is
+  kubectl tiderace status orders --watch        the same, refreshed continuously
+  kubectl tiderace check -f job.yaml            validate a manifest without applying it
+  kubectl tiderace logs orders -f               follow the workers' logs
+  kubectl tiderace restart orders               restart the job unchanged
   kubectl tiderace report orders                a tarball for a bug report, without secrets
 
-A job is made, changed and deleted with kubectl apply and kubectl delete. Exit codes: 0 done, 1 the job is not well, 2 an error.";
+Use kubectl apply and kubectl delete to create, update and delete jobs. Exit codes: 0 success, 1 unhealthy job, 2 error.";
 
-/// Looks after StreamingJobs: where they are, what they do, what is wrong with them.
+/// Inspect and control StreamingJobs.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-tiderace", bin_name = "kubectl tiderace", version, after_help = EXAMPLES, arg_required_else_help = true, max_term_width = 120)]
 pub struct Cli {
@@ -32,11 +32,11 @@ pub struct Cli {
 /// How the cluster is reached.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Connection {
-    /// The kubeconfig [default: $KUBECONFIG, else ~/.kube/config]
+    /// Path to the kubeconfig file [default: $KUBECONFIG, else ~/.kube/config]
     #[arg(long, value_name = "FILE", global = true)]
     pub kubeconfig: Option<PathBuf>,
 
-    /// The context in it [default: the current one]
+    /// The kubeconfig context to use [default: the current one]
     #[arg(long, value_name = "NAME", global = true)]
     pub context: Option<String>,
 
@@ -48,29 +48,29 @@ pub(crate) struct Connection {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show jobs: what was asked, what is, and why they differ
+    /// List jobs, or show the status of one in detail
     #[command(after_help = STATUS_HELP)]
     Status(StatusArgs),
 
-    /// Show what jobs use and do right now: rows a second, cores, state, lag, Raft role, vnodes, partitions
+    /// Show live usage per worker: rows per second, cores, state, lag, Raft role, vnodes, partitions
     #[command(
         after_help = "Examples:\n  kubectl tiderace top\n  kubectl tiderace top orders --watch\n  kubectl tiderace top --all-namespaces"
     )]
     Top(TopArgs),
 
-    /// Plan a manifest with the image that would run it, in the cluster, and say all that is wrong; nothing is changed
+    /// Validate a manifest in the cluster, with the image that would run it, without applying it
     #[command(after_help = CHECK_HELP)]
     Check(CheckArgs),
 
-    /// Show what a job runs: nodes, keys, time, state and whether it is bounded
+    /// Show a job's plan: nodes, keys, time, state and whether it is bounded
     #[command(
         after_help = "Examples:\n  kubectl tiderace explain orders\n  kubectl tiderace explain -f job.yaml --format dot | dot -Tsvg > plan.svg"
     )]
     Explain(ExplainArgs),
 
-    /// Stop a job after it drained; its objects and volumes stay
+    /// Drain and stop a job, keeping its objects and volumes
     #[command(
-        after_help = "The same as setting spec.state: Suspended. A job that Argo CD or Flux applies is set back by them: change it in Git."
+        after_help = "The same as setting spec.state: Suspended. Argo CD and Flux revert this for jobs that they manage: change it in Git instead."
     )]
     Suspend(ChangeArgs),
 
@@ -78,19 +78,19 @@ pub(crate) enum Command {
     #[command(after_help = "The same as setting spec.state: Running.")]
     Resume(ChangeArgs),
 
-    /// Stop a job after it drained, and start it anew as it is
+    /// Drain a job and start it again
     #[command(
         after_help = "Writes the annotation tiderace.dev/restart, which the operator acts on. A job with checkpoints on a volume resumes from them; any other starts with empty state."
     )]
     Restart(RestartArgs),
 
-    /// Show what a job's workers say
+    /// Print the logs of a job's workers
     #[command(
         after_help = "Examples:\n  kubectl tiderace logs orders -f\n  kubectl tiderace logs orders --previous      the process before the last restart\n  kubectl tiderace logs orders --raw | jq ."
     )]
     Logs(LogsArgs),
 
-    /// Gather what a bug report needs into a tarball; values of secrets are left out
+    /// Collect diagnostics for a bug report in a tarball, without secrets
     #[command(after_help = REPORT_HELP)]
     Report(ReportArgs),
 }
@@ -101,7 +101,7 @@ Examples:
   kubectl tiderace status orders
   kubectl tiderace status orders --watch
 
-Ready is True when the job is as asked: running, or suspended as asked, or finished. Stalled means that it waits for a person.";
+Ready is True when the job is in its desired state: running, suspended or finished. Stalled means that it needs intervention.";
 
 const CHECK_HELP: &str = "\
 Examples:
@@ -110,27 +110,27 @@ Examples:
   cat job.yaml | kubectl tiderace check -f -
 
 The manifest's schema and rules are checked at once. Its SQL is planned by a pod of the job's image, which is deleted afterwards.
-Exit code 1 when the job can't be run.";
+The exit code is 1 if the job is invalid.";
 
 const REPORT_HELP: &str = "\
 Examples:
   kubectl tiderace report orders
   kubectl tiderace report orders -o /tmp/orders.tar.gz
 
-In it: the job, the objects that belong to it, events, logs of its workers (this and the last process) and of the operator, metrics.
-Secrets are not read. Texts that look like credentials are replaced; look through it before you send it: SQL and rows in logs are yours.";
+The report contains the job, its objects, events, metrics, the current and previous logs of its workers, and the operator's logs.
+Secrets are not read. Text that looks like a credential is redacted. Review the report before sharing it: it may contain SQL and rows.";
 
 /// Arguments of `status`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct StatusArgs {
-    /// The job; all of the namespace when left out
+    /// Name of the job [default: all jobs in the namespace]
     pub job: Option<String>,
 
-    /// Jobs of all namespaces
+    /// List jobs in all namespaces
     #[arg(short = 'A', long, conflicts_with = "job")]
     pub all_namespaces: bool,
 
-    /// Show it again every two seconds, until Ctrl-C
+    /// Refresh every two seconds, until Ctrl-C
     #[arg(short, long)]
     pub watch: bool,
 }
@@ -138,18 +138,18 @@ pub(crate) struct StatusArgs {
 /// Arguments of `top`.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TopArgs {
-    /// The job; all of the namespace when left out
+    /// Name of the job [default: all jobs in the namespace]
     pub job: Option<String>,
 
-    /// Jobs of all namespaces
+    /// List jobs in all namespaces
     #[arg(short = 'A', long, conflicts_with = "job")]
     pub all_namespaces: bool,
 
-    /// Show it again and again, until Ctrl-C
+    /// Refresh continuously, until Ctrl-C
     #[arg(short, long)]
     pub watch: bool,
 
-    /// Over how many seconds rates are measured
+    /// Interval over which rates are measured
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=60))]
     pub interval: u64,
 }
@@ -157,11 +157,11 @@ pub(crate) struct TopArgs {
 /// How a plan is made.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PlanningArgs {
-    /// The image that plans [default: the manifest's, else the one that the job or another of the namespace runs with]
+    /// Image to plan with [default: the manifest's, else that of the deployed job or of another job in the namespace]
     #[arg(long)]
     pub image: Option<String>,
 
-    /// How long to wait for the plan, seconds
+    /// How long to wait for the plan
     #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub timeout: u64,
 }
@@ -181,15 +181,15 @@ pub(crate) struct CheckArgs {
 /// Arguments of `explain`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ExplainArgs {
-    /// The job in the cluster
+    /// Name of a job in the cluster
     #[arg(required_unless_present = "filename", conflicts_with = "filename")]
     pub job: Option<String>,
 
-    /// A manifest instead; '-' is stdin
+    /// Read the job from a manifest instead; '-' is stdin
     #[arg(short, long, value_name = "FILE")]
     pub filename: Option<PathBuf>,
 
-    /// The form of the plan
+    /// Output format
     #[arg(long, value_enum, default_value_t = PlanFormat::Text)]
     pub format: PlanFormat,
 
@@ -201,11 +201,11 @@ pub(crate) struct ExplainArgs {
 /// The form of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PlanFormat {
-    /// A tree for people
+    /// A human-readable tree
     Text,
-    /// For machines
+    /// JSON
     Json,
-    /// For Graphviz
+    /// Graphviz DOT
     Dot,
 }
 
@@ -226,11 +226,11 @@ pub(crate) struct ChangeArgs {
     /// The job
     pub job: String,
 
-    /// Don't wait until it is done
+    /// Return without waiting for the result
     #[arg(long)]
     pub no_wait: bool,
 
-    /// How long to wait, seconds
+    /// How long to wait for the result
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86400))]
     pub timeout: u64,
 }
@@ -253,19 +253,19 @@ pub(crate) struct LogsArgs {
     /// The job
     pub job: String,
 
-    /// Go on as more comes
+    /// Stream new lines as they are written
     #[arg(short, long)]
     pub follow: bool,
 
-    /// Of the process before the last restart
+    /// Print the logs of the previous container instance
     #[arg(short, long)]
     pub previous: bool,
 
-    /// The last so many lines alone
+    /// Number of recent lines to print
     #[arg(long, value_name = "LINES", default_value_t = 200, value_parser = clap::value_parser!(i64).range(1..=1_000_000))]
     pub tail: i64,
 
-    /// JSON as the worker writes it
+    /// Print the worker's JSON unchanged
     #[arg(long)]
     pub raw: bool,
 }
@@ -276,7 +276,7 @@ pub(crate) struct ReportArgs {
     /// The job
     pub job: String,
 
-    /// Where it is written [default: tiderace-report-NAMESPACE-JOB.tar.gz here]
+    /// Output file [default: ./tiderace-report-NAMESPACE-JOB.tar.gz]
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
 

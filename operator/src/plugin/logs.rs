@@ -16,7 +16,7 @@ use crate::controller::render::names::WORKER_CONTAINER;
 
 /// How long `--follow` waits for a worker to start, and how often it polls.
 const WORKER_WAIT: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The job's workers. Right after `kubectl apply` none has started yet, so `--follow` waits for them.
 async fn workers(session: &Session, arguments: &LogsArgs) -> anyhow::Result<Vec<Pod>> {
@@ -26,7 +26,7 @@ async fn workers(session: &Session, arguments: &LogsArgs) -> anyhow::Result<Vec<
         if !arguments.follow || (!pods.is_empty() && pods.iter().all(has_begun)) || tokio::time::Instant::now() >= deadline {
             return Ok(pods);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
     let pods = workers(session, arguments).await?;
     anyhow::ensure!(
         !pods.is_empty(),
-        "{} has no worker just now: kubectl tiderace status {} says why",
+        "{} has no worker pods: run `kubectl tiderace status {}` for details",
         arguments.job,
         arguments.job
     );

@@ -100,7 +100,7 @@ pub(crate) fn job() -> Value {
             "lag": {"seconds": 2},
             "conditions": [
                 condition("Ready", "True", "Running", "the worker is ready"),
-                condition("Running", "True", "ProcessingData", "rows flow"),
+                condition("Running", "True", "ProcessingData", "the job is running"),
                 condition("PlanValid", "True", "Planned", "planned by example/tiderace:1"),
             ],
         },

@@ -51,7 +51,7 @@ pub(crate) enum Outcome {
     /// The command succeeded.
     Done,
     /// The job is unhealthy: it can't be planned, or didn't become ready in time.
-    NotWell,
+    Unhealthy,
 }
 
 /// Runs the command line. Exit codes: 0 for success, 1 for an unhealthy job, 2 for a usage or cluster error.
@@ -60,7 +60,7 @@ pub fn main_with_arguments() -> ExitCode {
     let cli = Cli::parse();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return told(&error.into()),
+        Err(error) => return report_error(&error.into()),
     };
     let done = runtime.block_on(async {
         let session = connect(&cli.connection).await?;
@@ -68,9 +68,9 @@ pub fn main_with_arguments() -> ExitCode {
     });
     match done {
         Ok(Outcome::Done) => ExitCode::SUCCESS,
-        Ok(Outcome::NotWell) => ExitCode::from(1),
+        Ok(Outcome::Unhealthy) => ExitCode::from(1),
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => told(&error),
+        Err(error) => report_error(&error),
     }
 }
 
@@ -78,7 +78,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-fn told(error: &anyhow::Error) -> ExitCode {
+fn report_error(error: &anyhow::Error) -> ExitCode {
     // If stderr can't be written there is nowhere left to report it.
     let _nobody_left: io::Result<()> = writeln!(io::stderr(), "error: {error:#}");
     ExitCode::from(2)
@@ -88,12 +88,12 @@ async fn connect(connection: &Connection) -> anyhow::Result<Session> {
     let options = KubeConfigOptions { context: connection.context.clone(), ..KubeConfigOptions::default() };
     let config = match &connection.kubeconfig {
         Some(path) => {
-            let file = Kubeconfig::read_from(path).with_context(|| format!("{} can't be read", path.display()))?;
+            let file = Kubeconfig::read_from(path).with_context(|| format!("cannot read {}", path.display()))?;
             Config::from_custom_kubeconfig(file, &options).await
         }
         None => Config::from_kubeconfig(&options).await,
     };
-    let config = config.context("there is no usable kubeconfig: set KUBECONFIG or give --kubeconfig")?;
+    let config = config.context("no usable kubeconfig found: set KUBECONFIG or pass --kubeconfig")?;
     let namespace = connection.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
     // Several crates bring a crypto provider, so one must be chosen explicitly.
     let _already_set = rustls::crypto::ring::default_provider().install_default();
@@ -117,9 +117,9 @@ async fn run(session: &Session, command: Command, out: &mut dyn Write) -> anyhow
 /// Turns an API server error into a message for the user.
 pub(crate) fn explain_error(error: kube::Error, what: &str) -> anyhow::Error {
     let text = match &error {
-        kube::Error::Api(status) if status.code == 404 => format!("{what} is not there"),
-        kube::Error::Api(status) if status.code == 403 => format!("you may not see or change {what}: {}", status.message),
-        _ => format!("{what}: the API server didn't answer as it should"),
+        kube::Error::Api(status) if status.code == 404 => format!("{what} was not found"),
+        kube::Error::Api(status) if status.code == 403 => format!("permission denied for {what}: {}", status.message),
+        _ => format!("{what}: the request to the API server failed"),
     };
     match error {
         kube::Error::Api(status) if matches!(status.code, 403 | 404) => anyhow::anyhow!(text),

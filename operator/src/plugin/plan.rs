@@ -9,28 +9,31 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{DeleteParams, LogParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use tiderace_crds::admin::{JOB_DIRECTORY, PlanCheckReply};
-use tiderace_crds::{MANIFEST_BYTES_MAX, Manifest, StreamingJob};
+use tiderace_crds::MANIFEST_BYTES_MAX;
+use tiderace_crds::admin::JOB_DIRECTORY;
+use tiderace_crds::admin::v1::PlanCheckReply;
+use tiderace_crds::v1alpha1::{Manifest, StreamingJob};
 
 use super::cli::{CheckArgs, ExplainArgs, PlanningArgs};
 use super::status::jobs;
 use super::{Outcome, Session, explain_error};
+use crate::controller::render::names;
 
 /// How often the pod is polled.
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Container waiting reasons that don't resolve by themselves.
-const HOPELESS: [&str; 5] =
+const PERMANENT: [&str; 5] =
     ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CreateContainerConfigError"];
 const CONTAINER: &str = "plan";
 
 /// Reports all errors in a manifest.
 pub(crate) async fn check(session: &Session, arguments: &CheckArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let Some(job) = read_manifest(&arguments.filename, out)? else { return Ok(Outcome::NotWell) };
+    let Some(job) = read_manifest(&arguments.filename, out)? else { return Ok(Outcome::Unhealthy) };
     let log = plan(session, &job, &arguments.planning, &["check", "--format", "json", JOB_DIRECTORY]).await?;
     let reply = log.lines().rev().find_map(|line| serde_json::from_str::<PlanCheckReply>(line).ok());
-    let reply = reply.with_context(|| format!("the image didn't answer as it should: {}", last_lines(&log)))?;
+    let reply = reply.with_context(|| format!("unexpected output from the image: {}", last_lines(&log)))?;
     write_reply(&job.name_any(), &reply, out)?;
-    Ok(if reply.valid { Outcome::Done } else { Outcome::NotWell })
+    Ok(if reply.valid { Outcome::Done } else { Outcome::Unhealthy })
 }
 
 fn write_reply(job: &str, reply: &PlanCheckReply, out: &mut dyn Write) -> anyhow::Result<()> {
@@ -47,8 +50,8 @@ fn write_reply(job: &str, reply: &PlanCheckReply, out: &mut dyn Write) -> anyhow
         }
     }
     match &reply.plan_hash {
-        Some(hash) if reply.valid => writeln!(out, "{job}: can be run; engine {}, plan {hash}", reply.engine_version)?,
-        _ => writeln!(out, "{job}: can't be run; {} errors, engine {}", reply.errors.len(), reply.engine_version)?,
+        Some(hash) if reply.valid => writeln!(out, "{job}: valid; engine {}, plan {hash}", reply.engine_version)?,
+        _ => writeln!(out, "{job}: invalid; {} error(s), engine {}", reply.errors.len(), reply.engine_version)?,
     }
     Ok(())
 }
@@ -58,13 +61,13 @@ pub(crate) async fn explain(session: &Session, arguments: &ExplainArgs, out: &mu
     let job = match (&arguments.filename, &arguments.job) {
         (Some(path), _) => match read_manifest(path, out)? {
             Some(job) => job,
-            None => return Ok(Outcome::NotWell),
+            None => return Ok(Outcome::Unhealthy),
         },
         (None, Some(name)) => Api::<StreamingJob>::namespaced(session.client.clone(), &session.namespace)
             .get(name)
             .await
             .map_err(|error| explain_error(error, &format!("the StreamingJob {name}")))?,
-        (None, None) => anyhow::bail!("name a job, or a manifest with -f"),
+        (None, None) => anyhow::bail!("specify a job, or a manifest with -f"),
     };
     let log = plan(session, &job, &arguments.planning, &["explain", "--format", arguments.format.word(), JOB_DIRECTORY]).await?;
     out.write_all(log.as_bytes())?;
@@ -80,18 +83,18 @@ fn read_manifest(path: &Path, out: &mut dyn Write) -> anyhow::Result<Option<Stre
     } else {
         std::fs::File::open(path).and_then(|file| file.take(limit).read_to_string(&mut text))
     };
-    read.with_context(|| format!("{} can't be read", path.display()))?;
+    read.with_context(|| format!("cannot read {}", path.display()))?;
     match Manifest::parse(&text) {
         Ok(manifest) => Ok(Some(manifest.job)),
-        Err(wrong) => {
-            for problem in &wrong.problems {
+        Err(invalid) => {
+            for problem in &invalid.problems {
                 let place = problem.place.map(|p| format!(" at line {}, column {}", p.line, p.column)).unwrap_or_default();
                 writeln!(out, "error{place}: {}", problem.message)?;
                 if let Some(hint) = &problem.hint {
                     writeln!(out, "  hint: {hint}")?;
                 }
             }
-            writeln!(out, "{}: no manifest that can be applied; {} errors", path.display(), wrong.problems.len())?;
+            writeln!(out, "{}: invalid manifest; {} error(s)", path.display(), invalid.problems.len())?;
             Ok(None)
         }
     }
@@ -102,7 +105,7 @@ async fn plan(session: &Session, job: &StreamingJob, planning: &PlanningArgs, co
     let image = image(session, job, planning).await?;
     let pods: Api<Pod> = Api::namespaced(session.client.clone(), &session.namespace);
     let pod: Pod = serde_json::from_value(pod(job, &image, command, planning.timeout))?;
-    let pod = pods.create(&PostParams::default(), &pod).await.map_err(|error| explain_error(error, "a pod that plans"))?;
+    let pod = pods.create(&PostParams::default(), &pod).await.map_err(|error| explain_error(error, "the planning pod"))?;
     let printed = printed(session, job, &pod, planning).await;
     // The ConfigMap belongs to the pod and is deleted with it.
     let deleted = pods.delete(&pod.name_any(), &DeleteParams::default().grace_period(0)).await;
@@ -123,7 +126,7 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
         },
         "data": {"job.yaml": manifest(job, &session.namespace).to_string()},
     }))?;
-    maps.create(&PostParams::default(), &map).await.map_err(|error| explain_error(error, "a ConfigMap with the manifest"))?;
+    maps.create(&PostParams::default(), &map).await.map_err(|error| explain_error(error, "the planning pod's ConfigMap"))?;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(planning.timeout);
     loop {
         let now = pods.get(&name).await.map_err(|error| explain_error(error, &format!("the pod {name}")))?;
@@ -134,25 +137,25 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
         let waiting = status.container_statuses.iter().flatten().find_map(|c| c.state.as_ref()?.waiting.clone());
         let reason = waiting.as_ref().and_then(|w| w.reason.clone()).unwrap_or_default();
         let message = waiting.as_ref().and_then(|w| w.message.clone()).unwrap_or_default();
-        anyhow::ensure!(!HOPELESS.contains(&reason.as_str()), "the pod that plans can't start: {reason}: {message}");
+        anyhow::ensure!(!PERMANENT.contains(&reason.as_str()), "the planning pod cannot start: {reason}: {message}");
         if tokio::time::Instant::now() >= deadline {
             let unscheduled = status.conditions.iter().flatten().find(|c| c.type_ == "PodScheduled" && c.status == "False");
             let why = unscheduled.and_then(|c| c.message.clone()).unwrap_or_else(|| format!("{reason} {message}"));
-            anyhow::bail!("no plan after {} s: {why}", planning.timeout);
+            anyhow::bail!("planning timed out after {} s: {why}", planning.timeout);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let parameters = LogParams { container: Some(CONTAINER.to_owned()), ..LogParams::default() };
     pods.logs(&name, &parameters).await.map_err(|error| explain_error(error, &format!("the log of the pod {name}")))
 }
 
-/// The manifest as the pod reads it: the job, without server-populated fields.
+/// The manifest as the pod reads it: the fields that define a worker, which an older image also accepts.
 fn manifest(job: &StreamingJob, namespace: &str) -> Value {
     json!({
         "apiVersion": "tiderace.dev/v1alpha1",
         "kind": "StreamingJob",
         "metadata": {"name": job.name_any(), "namespace": namespace},
-        "spec": job.spec,
+        "spec": names::worker_spec(&job.spec),
     })
 }
 
@@ -214,9 +217,8 @@ async fn image(session: &Session, job: &StreamingJob, planning: &PlanningArgs) -
     let deployed = |job: &StreamingJob| job.status.as_ref()?.deployed.as_ref().map(|deployed| deployed.image.clone());
     let jobs = jobs(session, false).await?;
     let same = jobs.iter().find(|other| other.name_any() == job.name_any()).and_then(deployed);
-    same.or_else(|| jobs.iter().find_map(deployed)).context(
-        "no job of this namespace says which image to plan with: give --image, the one that the operator is installed with",
-    )
+    same.or_else(|| jobs.iter().find_map(deployed))
+        .context("cannot determine which image to plan with: pass the operator's default image with --image")
 }
 
 fn last_lines(log: &str) -> String {

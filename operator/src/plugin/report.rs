@@ -65,9 +65,9 @@ pub(crate) async fn run(session: &Session, arguments: &ReportArgs, out: &mut dyn
     std::fs::write(&path, archive.finish()?)?;
     writeln!(out, "{}: {} files", path.display(), report.files.len())?;
     for missing in &report.missing {
-        writeln!(out, "not in it: {missing}")?;
+        writeln!(out, "not included: {missing}")?;
     }
-    writeln!(out, "Look through it before you send it: SQL, and rows that logs quote, are yours.")?;
+    writeln!(out, "Review the report before sharing it: it may contain SQL and rows.")?;
     Ok(Outcome::Done)
 }
 
@@ -103,7 +103,7 @@ impl Report {
         }
         if operators.is_empty() {
             self.missing
-                .push(format!("the operator's log: no pod of it in {operator_namespace} (--operator-namespace names another)"));
+                .push(format!("the operator's log: no operator pod found in {operator_namespace} (see --operator-namespace)"));
         }
     }
 

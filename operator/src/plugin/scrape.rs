@@ -8,7 +8,7 @@ use kube::Client;
 use tiderace_crds::admin::HEALTH_PORT;
 
 /// How long a worker may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest page.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
@@ -29,8 +29,8 @@ struct Sample {
 pub(crate) async fn text(client: &Client, namespace: &str, pod: &str) -> anyhow::Result<String> {
     let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:{HEALTH_PORT}/proxy/metrics");
     let request = Request::get(path).body(Vec::new())?;
-    let text = tokio::time::timeout(PATIENCE, client.request_text(request)).await??;
-    anyhow::ensure!(text.len() <= PAGE_BYTES_MAX, "the page has more than {PAGE_BYTES_MAX} bytes");
+    let text = tokio::time::timeout(TIMEOUT, client.request_text(request)).await??;
+    anyhow::ensure!(text.len() <= PAGE_BYTES_MAX, "the metrics response is larger than {PAGE_BYTES_MAX} bytes");
     Ok(text)
 }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use tiderace_crds::{DesiredState, StreamingJob, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{DesiredState, StreamingJob, StreamingJobStatus};
 
 use super::cli::StatusArgs;
 use super::format::{age, bytes, count, seconds, short, table};
@@ -28,7 +28,7 @@ const LIST_MAX: u32 = 500;
 /// Runs the command.
 pub(crate) async fn run(session: &Session, arguments: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     loop {
-        let (text, is_well) = match &arguments.job {
+        let (text, is_healthy) = match &arguments.job {
             Some(job) => {
                 let facts = gather(session, job).await?;
                 (tree(&facts), facts.is_ready())
@@ -42,7 +42,7 @@ pub(crate) async fn run(session: &Session, arguments: &StatusArgs, out: &mut dyn
         out.write_all(text.as_bytes())?;
         out.flush()?;
         if !arguments.watch {
-            return Ok(if is_well { Outcome::Done } else { Outcome::NotWell });
+            return Ok(if is_healthy { Outcome::Done } else { Outcome::Unhealthy });
         }
         tokio::time::sleep(WATCH).await;
     }
@@ -159,7 +159,7 @@ async fn gather(session: &Session, name: &str) -> anyhow::Result<Facts> {
 /// A line for each job.
 fn list(jobs: &[StreamingJob], now: Timestamp, all: bool) -> String {
     if jobs.is_empty() {
-        return "no StreamingJobs here: kubectl tiderace status --all-namespaces shows those of other namespaces\n".to_owned();
+        return "no StreamingJobs found; use --all-namespaces to list those in other namespaces\n".to_owned();
     }
     let mut rows = vec![["JOB", "PHASE", "READY", "WHY", "RESTARTS", "ROWS IN", "LAG", "AGE"].map(str::to_owned).to_vec()];
     for job in jobs {
@@ -215,10 +215,10 @@ fn tree(facts: &Facts) -> String {
     let nothing = StreamingJobStatus::default();
     let status = job.status.as_ref().unwrap_or(&nothing);
     let mut tree = Tree(Vec::new());
-    let phase = status.phase.map_or_else(|| "not seen by an operator yet".to_owned(), |phase| format!("{phase:?}"));
+    let phase = status.phase.map_or_else(|| "not reconciled yet".to_owned(), |phase| format!("{phase:?}"));
     let asked = match job.spec.state {
         DesiredState::Running => "",
-        DesiredState::Suspended => ", suspended as asked",
+        DesiredState::Suspended => ", spec.state is Suspended",
     };
     let age = age(job.creation_timestamp().as_ref(), facts.now);
     tree.line(
@@ -226,10 +226,10 @@ fn tree(facts: &Facts) -> String {
         &format!("StreamingJob {}/{}  {phase}{asked}  (age {age})", job.namespace().unwrap_or_default(), job.name_any()),
     );
     if job.metadata.deletion_timestamp.is_some() {
-        tree.line(1, "is being deleted");
+        tree.line(1, "being deleted");
     }
     if status.observed_generation != job.metadata.generation {
-        tree.line(1, "the last change has not been acted on yet (is the operator running?)");
+        tree.line(1, "the latest change has not been reconciled yet (is the operator running?)");
     }
     conditions(&mut tree, facts, status);
     deployment(&mut tree, facts, status);
@@ -301,7 +301,7 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
         }
     }
     if let Some(plan) = status.plan.as_ref().filter(|plan| !plan.valid) {
-        tree.line(1, &format!("Plan  refused by {}", plan.image));
+        tree.line(1, &format!("Plan  rejected by {}", plan.image));
         for line in plan.message.as_deref().unwrap_or_default().lines() {
             tree.line(2, line);
         }
@@ -325,7 +325,7 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
         if let Some(until) = &restarts.backoff_until
             && until.0 > facts.now
         {
-            tree.line(2, &format!("the next start waits for {}", seconds(until.0.as_second() - facts.now.as_second())));
+            tree.line(2, &format!("next start in {}", seconds(until.0.as_second() - facts.now.as_second())));
         }
     }
     if let Some(rows) = status.rows {
@@ -365,17 +365,20 @@ fn pod_lines(tree: &mut Tree, facts: &PodFacts, now: Timestamp) {
     tree.line(1, &format!("Pod {}  {phase}, {ready}, {restarts} container restarts, on {node}  (age {age})", pod.name_any()));
     if let Some(waiting) = worker.and_then(|w| w.state.as_ref()).and_then(|state| state.waiting.as_ref()) {
         let message = waiting.message.as_deref().map(one_line).unwrap_or_default();
-        tree.line(2, &format!("waits: {} {message}", waiting.reason.as_deref().unwrap_or("?")));
+        tree.line(2, &format!("waiting: {} {message}", waiting.reason.as_deref().unwrap_or("?")));
     }
     if let Some(unscheduled) = status
         .and_then(|status| status.conditions.as_ref())
         .and_then(|conditions| conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False"))
     {
-        tree.line(2, &format!("has no node: {}", unscheduled.message.as_deref().map(one_line).unwrap_or_default()));
+        tree.line(2, &format!("not scheduled: {}", unscheduled.message.as_deref().map(one_line).unwrap_or_default()));
     }
     if let Some(last) = worker.and_then(|w| w.last_state.as_ref()).and_then(|state| state.terminated.as_ref()) {
         let message = last.message.as_deref().map(one_line).unwrap_or_default();
-        tree.line(2, &format!("ended before with {} ({}): {message}", last.exit_code, last.reason.as_deref().unwrap_or("?")));
+        tree.line(
+            2,
+            &format!("last terminated with exit code {} ({}): {message}", last.exit_code, last.reason.as_deref().unwrap_or("?")),
+        );
     }
     if facts.metric("tiderace_workers").is_some_and(|workers| workers > 1.0) {
         let amount = |name| facts.metric(name).unwrap_or(0.0);
@@ -395,7 +398,7 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
     tree.line(
         2,
         &format!(
-            "{} rows/s in, {} rows/s out; {:.2} of {cores:.0} cores busy; state {} of {}; memory at most {}",
+            "{} rows/s in, {} rows/s out; {:.2} of {cores:.0} cores busy; state {} of {}; peak memory {}",
             short(rate("tiderace_rows_in_total")),
             short(rate("tiderace_rows_out_total")),
             rate("tiderace_core_busy_seconds_total"),
@@ -410,7 +413,8 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
         let lag =
             second.max_with("tiderace_lag_seconds", "node", source).map(|lag| format!(", lag {lag:.1}s")).unwrap_or_default();
         let silent = second.max_with("tiderace_source_silent_seconds", "source", source).filter(|time| *time > 0.0);
-        let silent = silent.map(|time| format!(", no rows for {}, windows wait", seconds(time as i64))).unwrap_or_default();
+        let silent =
+            silent.map(|time| format!(", no rows for {}, holding windows open", seconds(time as i64))).unwrap_or_default();
         let rate = short(since / apart.as_secs_f64());
         tree.line(2, &format!("source {source}  {} rows, {rate}/s{lag}{silent}", count(*rows as u64)));
     }

@@ -34,7 +34,7 @@ fn cluster(call: &Call, before: usize) -> Option<(u16, String)> {
                 .to_owned(),
         )),
         "/events" => list(&json!([{
-            "metadata": {"name": "e"}, "involvedObject": {}, "type": "Normal", "reason": "Running", "message": "rows flow",
+            "metadata": {"name": "e"}, "involvedObject": {}, "type": "Normal", "reason": "Running", "message": "the job is running",
             "lastTimestamp": "2026-11-21T18:57:00Z",
         }])),
         "/apis/apps/v1/namespaces/shop/statefulsets" => list(&json!([{
@@ -121,7 +121,7 @@ async fn status_of_a_job_in_trouble_says_why() {
         }
     });
     let (outcome, text) = command(&session, &["status", "orders"]).await;
-    assert_eq!(outcome.unwrap(), Outcome::NotWell);
+    assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     insta::assert_snapshot!("status-in-trouble", text);
 }
 
@@ -142,13 +142,13 @@ async fn status_without_a_name_lists_jobs() {
 async fn what_is_not_there_or_not_allowed_is_said_in_words() {
     let (session, _) = mock::session(|_: &Call, _| None);
     let (outcome, _) = command(&session, &["status", "orders"]).await;
-    assert_eq!(format!("{:#}", outcome.unwrap_err()), "the StreamingJob shop/orders is not there");
+    assert_eq!(format!("{:#}", outcome.unwrap_err()), "the StreamingJob shop/orders was not found");
     let (session, _) = mock::session(|_: &Call, _| {
         let status = json!({"kind": "Status", "metadata": {}, "status": "Failure", "message": "no rights", "reason": "Forbidden", "code": 403});
         Some((403, status.to_string()))
     });
     let (outcome, _) = command(&session, &["suspend", "orders"]).await;
-    assert!(format!("{:#}", outcome.unwrap_err()).contains("you may not see or change the StreamingJob shop/orders: no rights"));
+    assert!(format!("{:#}", outcome.unwrap_err()).contains("permission denied for the StreamingJob shop/orders: no rights"));
 }
 
 #[tokio::test]
@@ -179,7 +179,7 @@ async fn suspend_waits_until_the_job_is_suspended() {
     });
     let (outcome, text) = command(&session, &["suspend", "orders"]).await;
     assert_eq!(outcome.unwrap(), Outcome::Done);
-    assert!(text.contains("argocd-controller applies this job") && text.ends_with("shop/orders: suspended\n"), "{text}");
+    assert!(text.contains("argocd-controller manages this job") && text.ends_with("shop/orders: suspended\n"), "{text}");
     assert_eq!(patches(&calls), [json!({"spec": {"state": "Suspended"}})]);
 }
 
@@ -194,7 +194,7 @@ async fn resume_that_stalls_says_why() {
         (call.path.contains("streamingjobs/orders")).then(|| (200, job.to_string()))
     });
     let (outcome, text) = command(&session, &["resume", "orders"]).await;
-    assert_eq!(outcome.unwrap(), Outcome::NotWell);
+    assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     assert!(text.contains("PodUnschedulable: no node has 2 cores"), "{text}");
 }
 
@@ -279,11 +279,11 @@ async fn check_plans_in_a_pod_of_the_jobs_image_and_cleans_up() {
     });
     let folder = tempfile::tempdir().unwrap();
     let (outcome, text) = command(&session, &["check", "-f", &manifest(&folder, "SELECT * FROM x")]).await;
-    assert_eq!(outcome.unwrap(), Outcome::NotWell);
+    assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     insta::assert_snapshot!(text, @r"
     error TR-1001 at line 3, column 7 of the SQL: there is no table `x`
       hint: there are: t
-    orders: can't be run; 1 errors, engine 0.1.0
+    orders: invalid; 1 error(s), engine 0.1.0
     ");
     let calls = calls.lock().unwrap().clone();
     let made: Vec<_> = calls.iter().filter(|call| call.method == "POST").collect();
@@ -324,8 +324,8 @@ async fn a_manifest_that_no_cluster_takes_is_told_without_one() {
     let text = std::fs::read_to_string(&path).unwrap() + "  replicaz: 3\n";
     std::fs::write(&path, text).unwrap();
     let (outcome, text) = command(&session, &["check", "-f", &path]).await;
-    assert_eq!(outcome.unwrap(), Outcome::NotWell);
-    assert!(text.starts_with("error at line 8, column 3: there is no field spec.replicaz"), "{text}");
+    assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
+    assert!(text.starts_with("error at line 8, column 3: unknown field spec.replicaz"), "{text}");
     assert!(calls.lock().unwrap().is_empty());
 }
 
@@ -336,7 +336,7 @@ async fn a_report_has_everything_but_credentials() {
     let path = folder.path().join("report.tar.gz");
     let (outcome, text) = command(&session, &["report", "orders", "-o", &path.display().to_string()]).await;
     assert_eq!(outcome.unwrap(), Outcome::Done);
-    assert!(!text.contains("not in it: the operator's log"), "{text}");
+    assert!(!text.contains("not included: the operator's log"), "{text}");
     let done = std::process::Command::new("tar").arg("-xzf").arg(&path).current_dir(folder.path()).status().unwrap();
     assert!(done.success());
     let mut all = String::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kube::{Api, ResourceExt};
-use tiderace_crds::StreamingJob;
+use tiderace_crds::v1alpha1::StreamingJob;
 
 use super::cli::TopArgs;
 use super::format::{bytes, short, table};
@@ -13,7 +13,7 @@ use super::status::{self, jobs, leader, pods, rate};
 use super::{Outcome, Session, explain_error};
 
 /// How many jobs are scraped concurrently.
-const ASKED_MAX: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session, arguments: &TopArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
@@ -41,14 +41,14 @@ async fn measure(session: &Session, arguments: &TopArgs) -> anyhow::Result<Strin
     let apart = Duration::from_secs(arguments.interval);
     let rows: Vec<Vec<Vec<String>>> = futures::stream::iter(found)
         .map(|job| async move { rows_of(session, &job, apart).await })
-        .buffered(ASKED_MAX)
+        .buffered(CONCURRENCY)
         .collect()
         .await;
     let head = ["WORKER", "ROWS IN/S", "ROWS OUT/S", "CORES", "STATE", "BUDGET", "LAG", "ROLE", "VNODES", "PARTITIONS"];
     let mut all = vec![head.map(str::to_owned).to_vec()];
     all.extend(rows.into_iter().flatten());
     if all.len() == 1 {
-        return Ok("no job has a worker\n".to_owned());
+        return Ok("no workers found\n".to_owned());
     }
     Ok(table(&all))
 }
@@ -62,7 +62,7 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
     for pod in &pods {
         let name = pod.pod.name_any();
         let Some((first, second, apart)) = &pod.pages else {
-            rows.push(vec![name, "no answer".to_owned()]);
+            rows.push(vec![name, "no response".to_owned()]);
             continue;
         };
         let rate = |metric| rate(first, second, metric, *apart);

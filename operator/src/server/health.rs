@@ -43,10 +43,7 @@ async fn readyz(State(health): State<Health>) -> (StatusCode, &'static str) {
     if health.ready.load(Ordering::SeqCst) {
         (StatusCode::OK, "ok")
     } else {
-        (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the custom resource definitions are not in the cluster: install the chart tiderace-crds",
-        )
+        (StatusCode::SERVICE_UNAVAILABLE, "the CRDs are not installed: install the tiderace-crds chart")
     }
 }
 

@@ -3,9 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
@@ -14,17 +12,11 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
-use axum_server::accept::Accept;
-use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
-use axum_server::{Handle, Server};
-use futures::future::BoxFuture;
-use hyper_util::rt::TokioTimer;
-use prometheus::IntGauge;
-use tiderace_telemetry::connections::{Answering, Connections, Place};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use axum_server::Handle;
+use axum_server::tls_rustls::RustlsConfig;
+use tiderace_telemetry::listener::{self, Observer};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::time::Sleep;
 
 use crate::server::metrics::Metrics;
 
@@ -71,38 +63,25 @@ pub async fn serve(
     metrics: &Metrics,
     handle: Handle<SocketAddr>,
 ) -> io::Result<()> {
-    let bodies = Bodies { limits, turns: Arc::new(Semaphore::new(limits.bodies_max)) };
-    let service = router.layer(middleware::from_fn_with_state(bodies, read_body)).into_make_service();
-    let connections = Connections::new(limits.connections_max);
-    let door = Door { port, connections, stall: limits.stall, metrics: metrics.clone() };
-    let server = Server::from_listener(listener).handle(handle);
-    match tls {
-        Some(config) => {
-            let tls = RustlsAcceptor::new(config).handshake_timeout(limits.handshake).acceptor(door);
-            bounded(server.acceptor(tls), limits).serve(service).await
-        }
-        None => bounded(server.acceptor(door), limits).serve(service).await,
-    }
-}
-
-fn bounded<A>(server: Server<SocketAddr, A>, limits: Limits) -> Server<SocketAddr, A> {
-    // With HTTP/1, a connection has one request in flight at a time.
-    let mut server = server.http1_only();
-    server.http_builder().http1().timer(TokioTimer::new()).header_read_timeout(limits.head).max_buf_size(64 << 10);
-    server
+    let bodies = Bodies { limits, permits: Arc::new(Semaphore::new(limits.bodies_max)) };
+    let router = router.layer(middleware::from_fn_with_state(bodies, read_body));
+    let mut connection = listener::Limits::default();
+    (connection.connections_max, connection.handshake) = (limits.connections_max, limits.handshake);
+    (connection.head, connection.stall) = (limits.head, limits.stall);
+    listener::serve(listener, tls, router, connection, Arc::new(PortMetrics { port, metrics: metrics.clone() }), handle).await
 }
 
 #[derive(Clone)]
 struct Bodies {
     limits: Limits,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// Reads the body of a request before anything else is done for it.
 async fn read_body(State(bodies): State<Bodies>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
     let read = async {
-        let _turn = bodies.turns.acquire().await;
+        let _permit = bodies.permits.acquire().await;
         to_bytes(body, bodies.limits.body_bytes_max).await
     };
     match tokio::time::timeout(bodies.limits.body, read).await {
@@ -112,132 +91,23 @@ async fn read_body(State(bodies): State<Bodies>, request: Request, next: Next) -
     }
 }
 
-/// Accepts connections.
-#[derive(Clone)]
-struct Door {
+/// Counts the connections of one port.
+struct PortMetrics {
     port: &'static str,
-    connections: Connections,
-    stall: Duration,
     metrics: Metrics,
 }
 
-impl Door {
-    fn let_in(&self, stream: TcpStream) -> io::Result<Guest> {
-        let peer = stream.peer_addr()?.ip();
-        let Some(place) = self.connections.take_in(peer) else {
-            self.metrics.count_dropped_connection(self.port);
-            return Err(io::Error::other("as many requests as there may be are being answered"));
-        };
-        stream.set_nodelay(true)?;
-        let place = Arc::new(place);
-        let (of_guest, metrics, port) = (Arc::clone(&place), self.metrics.clone(), self.port);
-        let gives_way = Box::pin(async move {
-            of_guest.closed().await;
-            metrics.count_dropped_connection(port);
-        });
-        let open = Open::new(self.metrics.connections(self.port));
-        Ok(Guest { stream, place, gives_way: Some(gives_way), stall: self.stall, stalled: None, _open: open })
-    }
-}
-
-impl<S> Accept<TcpStream, S> for Door {
-    type Stream = Guest;
-    type Service = Answered<S>;
-    type Future = std::future::Ready<io::Result<(Guest, Answered<S>)>>;
-
-    fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        let guest = self.let_in(stream);
-        std::future::ready(guest.map(|guest| {
-            let place = Arc::clone(&guest.place);
-            (guest, Answered { service, place })
-        }))
-    }
-}
-
-/// A guard that counts an open connection.
-struct Open(IntGauge);
-
-impl Open {
-    fn new(count: IntGauge) -> Self {
-        count.inc();
-        Self(count)
-    }
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
-/// A connection that closes when it is evicted or its client stops reading.
-struct Guest {
-    stream: TcpStream,
-    place: Arc<Place>,
-    /// Resolves on eviction; `None` afterwards.
-    gives_way: Option<BoxFuture<'static, ()>>,
-    stall: Duration,
-    stalled: Option<Pin<Box<Sleep>>>,
-    _open: Open,
-}
-
-impl AsyncRead for Guest {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.gives_way.as_mut().is_none_or(|gives_way| gives_way.as_mut().poll(context).is_ready()) {
-            self.gives_way = None;
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Guest {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(context, bytes) {
-            self.stalled = None;
-            return Poll::Ready(written);
-        }
-        let stall = self.stall;
-        ready!(self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(stall))).as_mut().poll(context));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+impl Observer for PortMetrics {
+    fn opened(&self) {
+        self.metrics.connections(self.port).inc();
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+    fn closed(&self) {
+        self.metrics.connections(self.port).dec();
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
-/// A service whose connection can't be evicted while a request is being answered.
-#[derive(Clone)]
-struct Answered<S> {
-    service: S,
-    place: Arc<Place>,
-}
-
-impl<R, S: tower::Service<R>> tower::Service<R> for Answered<S>
-where
-    S::Future: Send + 'static,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
-    }
-
-    fn call(&mut self, request: R) -> Self::Future {
-        let answering = Answering::begin(Arc::clone(&self.place));
-        let answer = self.service.call(request);
-        Box::pin(async move {
-            let answer = answer.await;
-            drop(answering);
-            answer
-        })
+    fn dropped(&self) {
+        self.metrics.count_dropped_connection(self.port);
     }
 }
 
@@ -245,11 +115,12 @@ where
 mod tests {
     use axum::routing::{get, post};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
 
     use super::*;
 
     const LARGE: usize = 64 << 20;
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A server with small limits, and its metrics.
     async fn start(limits: Limits) -> io::Result<(SocketAddr, Metrics)> {
@@ -259,8 +130,8 @@ mod tests {
             .route("/livez", get(async || "ok"))
             .route("/large", get(async || "x".repeat(LARGE)))
             .route("/echo", post(async |body: String| body));
-        let figures = metrics.clone();
-        tokio::spawn(async move { serve(listener, None, router, ("test", limits), &figures, Handle::new()).await });
+        let counters = metrics.clone();
+        tokio::spawn(async move { serve(listener, None, router, ("test", limits), &counters, Handle::new()).await });
         Ok((address, metrics))
     }
 
@@ -269,24 +140,30 @@ mod tests {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(request.as_bytes()).await?;
         let mut answer = String::new();
-        tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer)).await??;
+        tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await??;
         Ok(answer)
     }
 
-    async fn until_open(metrics: &Metrics, count: i64) {
-        let counted = async {
-            while metrics.connections("test").get() != count {
+    async fn until(what: &str, is_done: impl Fn() -> bool) {
+        let wait = async {
+            while !is_done() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        assert!(tokio::time::timeout(PATIENCE, counted).await.is_ok(), "not {count} connections");
+        assert!(tokio::time::timeout(TIMEOUT, wait).await.is_ok(), "timed out waiting for {what}");
+    }
+
+    /// Limits that no test reaches.
+    fn generous() -> Limits {
+        let long = 10 * TIMEOUT;
+        Limits { head: long, body: long, stall: long, ..Limits::default() }
     }
 
     const PROBE: &str = "GET /livez HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
 
     #[tokio::test]
-    async fn who_holds_connections_keeps_no_probe_waiting() -> io::Result<()> {
-        let (address, metrics) = start(Limits { connections_max: 4, ..Limits::default() }).await?;
+    async fn idle_connections_do_not_block_a_probe() -> io::Result<()> {
+        let (address, metrics) = start(Limits { connections_max: 4, ..generous() }).await?;
         let mut held = Vec::new();
         for _ in 0..12 {
             let mut stream = TcpStream::connect(address).await?;
@@ -296,31 +173,38 @@ mod tests {
         assert!(ask(address, PROBE).await?.ends_with("ok"));
         // The first connection was evicted.
         assert!(matches!(held[0].read(&mut [0; 8]).await, Ok(0) | Err(_)));
-        let text = metrics.text().unwrap_or_default();
-        let dropped =
-            text.lines().find_map(|line| line.strip_prefix("tiderace_operator_connections_dropped_total{port=\"test\"} "));
-        assert!(dropped.and_then(|count| count.parse::<u32>().ok()).is_some_and(|count| count >= 8), "{text}");
+        let dropped = || {
+            let text = metrics.text().ok()?;
+            let series = "tiderace_operator_connections_dropped_total{port=\"test\"} ";
+            text.lines().find_map(|line| line.strip_prefix(series)?.parse::<u32>().ok())
+        };
+        until("8 dropped connections", || dropped() >= Some(8)).await;
         Ok(())
     }
 
     #[tokio::test]
-    async fn who_dawdles_is_left() -> io::Result<()> {
+    async fn slow_clients_are_disconnected() -> io::Result<()> {
         let short = Duration::from_millis(200);
-        let (address, metrics) =
-            start(Limits { head: short, body: short, stall: short, bodies_max: 1, ..Limits::default() }).await?;
-        // Clients that send nothing, half a head, or half a body.
+        let (address, _) = start(Limits { head: short, ..generous() }).await?;
         assert_eq!(ask(address, "").await?, "");
-        assert_eq!(ask(address, "GET /livez HT").await?, "");
+        // The connection may be reset instead, if it was closed before these bytes arrived.
+        assert!(
+            ask(address, "GET /livez HT").await.map_or_else(|error| error.kind() != io::ErrorKind::TimedOut, |a| a.is_empty())
+        );
+
+        let (address, _) = start(Limits { body: short, bodies_max: 1, ..generous() }).await?;
         let half = "POST /echo HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 9\r\n\r\nhalf";
         assert!(ask(address, half).await?.starts_with("HTTP/1.1 408"));
+        // The permit is released: a complete request succeeds, if not at once on a busy machine.
         let whole = half.replace("9\r\n\r\nhalf", "5\r\n\r\nwhole");
-        assert!(ask(address, &whole).await?.ends_with("whole"), "its turn was given back");
-        until_open(&metrics, 0).await;
+        tokio::time::timeout(TIMEOUT, async { while !ask(address, &whole).await.is_ok_and(|a| a.ends_with("whole")) {} }).await?;
+
         // A client that stops reading doesn't get the rest of the response.
+        let (address, metrics) = start(Limits { stall: short, ..generous() }).await?;
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(PROBE.replace("livez", "large").as_bytes()).await?;
-        until_open(&metrics, 1).await;
-        until_open(&metrics, 0).await;
+        stream.read_u8().await?;
+        until("the connection to close", || metrics.connections("test").get() == 0).await;
         let (mut rest, mut count) = (vec![0; 1 << 20], 0);
         while let Ok(read @ 1..) = stream.read(&mut rest).await {
             count += read;

@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use prometheus::{
     Encoder, Gauge, GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
-use tiderace_crds::{Lag, Phase, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{Lag, Phase, StreamingJobStatus};
 
 use crate::controller::decide::Job;
 
 /// Conditions that every job has a series of, 0 or 1.
 const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "PlanValid"];
 /// Conditions that have a series only while they are True.
-const SOMETIMES: [&str; 1] = ["Warning"];
+const OPTIONAL_CONDITIONS: [&str; 1] = ["Warning"];
 
 /// A cheaply cloneable handle to all metrics.
 #[derive(Clone)]
@@ -74,9 +74,9 @@ impl Metrics {
             registry.register(Box::new(metric.clone())).expect("names differ");
             metric
         };
-        let leader = IntGauge::new(full("leader"), "Whether this process leads").expect("a valid name");
+        let leader = IntGauge::new(full("leader"), "Whether this process is the leader").expect("a valid name");
         registry.register(Box::new(leader.clone())).expect("names differ");
-        let queue_depth = Gauge::new(full("queue_depth"), "Reconciliations under way").expect("a valid name");
+        let queue_depth = Gauge::new(full("queue_depth"), "Reconciliations in progress").expect("a valid name");
         registry.register(Box::new(queue_depth.clone())).expect("names differ");
         let job_lag = GaugeVec::new(
             Opts::new(full("job_lag_seconds"), "How far a job is behind its input"),
@@ -85,38 +85,42 @@ impl Metrics {
         .expect("a valid name");
         registry.register(Box::new(job_lag.clone())).expect("names differ");
         let inner = Inner {
-            reconciles: counters("reconcile_total", "Reconciliations", &["kind", "result"]),
+            reconciles: counters("reconcile_total", "Completed reconciliations", &["kind", "result"]),
             reconcile_seconds: histograms(
                 "reconcile_duration_seconds",
-                "How long a reconciliation took",
+                "Duration of reconciliations",
                 &["kind"],
                 vec![0.005, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0],
             ),
             errors: counters("reconcile_errors_total", "Reconciliations that failed", &["kind", "reason"]),
             leader,
             queue_depth,
-            crd_missing: gauges("crd_missing", "Whether a definition isn't in the cluster", &["crd"]),
+            crd_missing: gauges("crd_missing", "Whether a CRD is not installed", &["crd"]),
             api_requests: counters("api_requests_total", "Requests to the API server", &["verb", "resource", "code"]),
-            job_phase: gauges("job_phase", "1 for the phase that a job is in", &["job_namespace", "job_name", "phase"]),
-            job_condition: gauges("job_condition", "1 where a job's condition is True", &["job_namespace", "job_name", "type"]),
-            job_replicas: gauges("job_replicas", "Workers of a job", &["job_namespace", "job_name", "kind"]),
+            job_phase: gauges("job_phase", "1 for a job's current phase", &["job_namespace", "job_name", "phase"]),
+            job_condition: gauges("job_condition", "Whether a job's condition is True", &["job_namespace", "job_name", "type"]),
+            job_replicas: gauges(
+                "job_replicas",
+                "Number of desired, current and ready workers of a job",
+                &["job_namespace", "job_name", "kind"],
+            ),
             job_restarts: counters(
                 "job_restarts_total",
-                "Failures and losses of a job's workers",
+                "Worker failures and replaced pods of a job",
                 &["job_namespace", "job_name"],
             ),
             job_lag,
             operation_seconds: histograms(
                 "operation_duration_seconds",
-                "How long a step of an operation took",
+                "Duration of the steps of operations",
                 &["type", "step"],
                 vec![0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 600.0],
             ),
-            webhook_requests: counters("webhook_requests_total", "Manifests that the webhook judged", &["verdict"]),
-            connections: gauges("connections", "Connections to a port of the operator", &["port"]),
+            webhook_requests: counters("webhook_requests_total", "Admission reviews, by verdict", &["verdict"]),
+            connections: gauges("connections", "Open connections, by port", &["port"]),
             connections_dropped: counters(
                 "connections_dropped_total",
-                "Connections that were refused, or closed while they were idle, as there were too many",
+                "Connections refused or evicted because of the connection limit",
                 &["port"],
             ),
             jobs: Mutex::default(),
@@ -179,7 +183,7 @@ impl Metrics {
     }
 
     /// Updates a job's metrics from its newest status.
-    pub fn show(&self, job: &Job, status: &StreamingJobStatus) {
+    pub(crate) fn update_job(&self, job: &Job, status: &StreamingJobStatus) {
         let labels = [job.namespace.as_str(), job.name.as_str()];
         let mut jobs = self.0.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         let count = status.restarts.as_ref().map_or(0, |r| r.count);
@@ -199,7 +203,7 @@ impl Metrics {
         for kind in CONDITIONS {
             self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(i64::from(is_true(kind)));
         }
-        for kind in SOMETIMES {
+        for kind in OPTIONAL_CONDITIONS {
             if is_true(kind) {
                 self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(1);
             } else {
@@ -220,7 +224,7 @@ impl Metrics {
             status.operation.as_ref().map(|o| (format!("{:?}", o.kind), format!("{:?}", o.step), o.step_at.0.as_millisecond()));
         if step != seen.step {
             if let Some((kind, name, since)) = seen.step.take() {
-                #[expect(clippy::cast_precision_loss, reason = "a figure on a graph")]
+                #[expect(clippy::cast_precision_loss, reason = "precise enough for a metric")]
                 let seconds = (jiff::Timestamp::now().as_millisecond() - since).max(0) as f64 / 1000.0;
                 self.0.operation_seconds.with_label_values(&[kind.as_str(), name.as_str()]).observe(seconds);
             }
@@ -231,7 +235,7 @@ impl Metrics {
     /// Sets a job's lag, or removes the series if the lag is unknown.
     pub fn set_lag(&self, labels: [&str; 2], lag: Option<Lag>) {
         match lag {
-            #[expect(clippy::cast_precision_loss, reason = "a figure on a graph")]
+            #[expect(clippy::cast_precision_loss, reason = "precise enough for a metric")]
             Some(lag) => self.0.job_lag.with_label_values(&labels).set(lag.seconds as f64),
             None => {
                 let _absent = self.0.job_lag.remove_label_values(&labels);
@@ -256,7 +260,7 @@ impl Metrics {
         let labels = [namespace.as_str(), name.as_str()];
         // Removing a series that never existed fails harmlessly.
         self.remove_phase(labels, seen.and_then(|seen| seen.phase));
-        for kind in CONDITIONS.into_iter().chain(SOMETIMES) {
+        for kind in CONDITIONS.into_iter().chain(OPTIONAL_CONDITIONS) {
             let _absent = self.0.job_condition.remove_label_values(&[labels[0], labels[1], kind]);
         }
         for kind in ["desired", "current", "ready"] {
@@ -298,7 +302,9 @@ mod tests {
     }
 
     fn status(phase: Phase, lag: Option<i64>) -> StreamingJobStatus {
-        StreamingJobStatus { phase: Some(phase), lag: lag.map(|seconds| Lag { seconds }), ..StreamingJobStatus::default() }
+        let mut status = StreamingJobStatus::default();
+        (status.phase, status.lag) = (Some(phase), lag.map(|seconds| Lag { seconds }));
+        status
     }
 
     /// The jobs' series: the text between name and value.
@@ -310,17 +316,17 @@ mod tests {
     #[test]
     fn a_job_has_series_for_what_is_and_none_for_what_is_gone() {
         let metrics = Metrics::new();
-        metrics.show(&job("a"), &status(Phase::Starting, Some(5)));
+        metrics.update_job(&job("a"), &status(Phase::Starting, Some(5)));
         let phases =
             |metrics: &Metrics| series(metrics).into_iter().filter(|line| line.contains("job_phase")).collect::<Vec<_>>();
         assert!(phases(&metrics)[0].contains("Starting") && phases(&metrics).len() == 1);
         assert!(series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
-        metrics.show(&job("a"), &status(Phase::Running, None));
+        metrics.update_job(&job("a"), &status(Phase::Running, None));
         assert!(phases(&metrics)[0].contains("Running") && phases(&metrics).len() == 1);
         assert!(!series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
         assert!(series(&metrics).len() <= 12, "{:#?}", series(&metrics));
         // A second job of the same name appears before the first is forgotten.
-        metrics.show(&job("b"), &status(Phase::Pending, None));
+        metrics.update_job(&job("b"), &status(Phase::Pending, None));
         let of_second = series(&metrics);
         metrics.forget("a");
         assert_eq!(series(&metrics), of_second);

@@ -101,7 +101,7 @@ impl fmt::Debug for ClientIdentity {
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// An error from rcgen.
-    #[error("a certificate can't be issued: {0}")]
+    #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
 }
 
@@ -130,7 +130,7 @@ fn is_good(contents: &Contents, authorities: &str, now: Timestamp) -> bool {
 }
 
 /// Whether workers can use a certificate to call each other. Those issued by version 0.1 serve only a single worker.
-pub(crate) fn suits_peers(worker: &Contents) -> bool {
+pub(crate) fn is_valid_for_peers(worker: &Contents) -> bool {
     let suits = |certificate: &X509Certificate<'_>| {
         let is_client = certificate.extended_key_usage().ok().flatten().is_some_and(|usage| usage.value.client_auth);
         let names = certificate.subject_alternative_name().ok().flatten();
@@ -364,13 +364,13 @@ mod tests {
     #[test]
     fn only_new_certificates_suit_peers() {
         let mut issued = renew(None, 0);
-        assert!(suits_peers(&contents(&issued.worker)) && !suits_peers(&contents(&issued.authority)));
+        assert!(is_valid_for_peers(&contents(&issued.worker)) && !is_valid_for_peers(&contents(&issued.authority)));
         let key = KeyPair::from_pem(&issued.authority[CA_KEY]).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&issued.authority[CA_CERTIFICATE], &key).unwrap();
         let (names, usages) = (vec![names::server_name("orders", "shop")], vec![ExtendedKeyUsagePurpose::ServerAuth]);
         let (certificate, key) = leaf(&issuer, "worker", names, usages, Lifetimes::default(), at(0)).unwrap();
         issued.worker.extend([(CERTIFICATE, certificate), (KEY, key)]);
-        assert!(!due(&issued, 1) && !suits_peers(&contents(&issued.worker)));
+        assert!(!due(&issued, 1) && !is_valid_for_peers(&contents(&issued.worker)));
     }
 
     #[test]
@@ -395,13 +395,13 @@ mod tests {
             }
             let new = renew(Some(&old), day);
             assert!(!due(&new, day), "day {day}");
-            for (trust, shown) in [
+            for (trust, stored) in [
                 (&old.worker, &new.authority),
                 (&new.worker, &old.authority),
                 (&old.authority, &new.worker),
                 (&new.authority, &old.worker),
             ] {
-                assert!(is_trusted(&trust["ca.crt"], &shown["tls.crt"], at(day)), "day {day}");
+                assert!(is_trusted(&trust["ca.crt"], &stored["tls.crt"], at(day)), "day {day}");
             }
             if new.authority["ca.crt"] != old.authority["ca.crt"] {
                 authorities += 1;
@@ -413,7 +413,7 @@ mod tests {
     }
 
     /// Whether a certificate of `shown` is signed by one of `trusted` and valid at that time.
-    fn is_trusted(trusted: &str, shown: &str, now: Timestamp) -> bool {
+    fn is_trusted(trusted: &str, stored: &str, now: Timestamp) -> bool {
         use rustls::pki_types::UnixTime;
         use rustls::server::WebPkiClientVerifier;
         use rustls::{RootCertStore, client::WebPkiServerVerifier};
@@ -422,7 +422,7 @@ mod tests {
             roots.add(der.unwrap()).unwrap();
         }
         let roots = std::sync::Arc::new(roots);
-        let certificate = CertificateDer::from_pem_slice(shown.as_bytes()).unwrap();
+        let certificate = CertificateDer::from_pem_slice(stored.as_bytes()).unwrap();
         let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(now.as_second()).unwrap()));
         let client = WebPkiClientVerifier::builder(roots.clone()).build().unwrap();
         if client.verify_client_cert(&certificate, &[], time).is_ok() {

@@ -16,11 +16,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
 use tiderace_crds::admin::{
-    ADMIN_PORT, DropSlotsReply, DropSlotsRequest, FullStatusReply, HEALTH_PORT, JOB_UID_HEADER, NOTICES_HEADER, PlanCheckReply,
-    PlanCheckRequest, StatusReply, StopRequest, TOKEN_HEADER,
+    ADMIN_PORT, DropSlotsReply, DropSlotsRequest, HEALTH_PORT, JOB_UID_HEADER, NOTICES_HEADER, TOKEN_HEADER,
 };
-use tiderace_crds::{Lag, Rows};
+use tiderace_crds::v1alpha1::{Lag, Rows};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -80,33 +80,19 @@ pub struct Progress {
 }
 
 /// The operator's calls to workers. A trait, so that tests can mock them.
-pub trait Workers: Send + Sync {
+pub trait WorkerApi: Send + Sync {
     /// `GET /v1/status`.
     fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply>;
-    /// The status with its extended fields, which older workers omit.
-    fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
-        Box::pin(async move { self.status(target).await.map(|status| FullStatusReply::new(status, Vec::new())) })
-    }
-    /// Whether `/readyz` of a pod reports that rows flow; cheap, as it is plain HTTP.
-    fn is_running(&self, address: IpAddr) -> Call<'_, bool>;
-    /// Polls `/readyz`, and returns the version of the worker's notices if rows flow.
-    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
-        Box::pin(async move { self.is_running(address).await.map(|runs| runs.then_some(0)) })
-    }
+    /// Polls `/readyz` over plain HTTP, and returns the version of the worker's notices if the job is running.
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>>;
     /// Row counts and lag from a pod's `/metrics`, also over plain HTTP.
-    fn progress(&self, address: IpAddr) -> Call<'_, Progress> {
-        Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its progress"))) })
-    }
+    fn progress(&self, address: IpAddr) -> Call<'_, Progress>;
     /// The unsent rows by sink, from `/metrics`.
-    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>> {
-        Box::pin(async move { Err(CallError::Unreachable(format!("{address} isn't asked for its sinks"))) })
-    }
+    fn unsent_rows(&self, address: IpAddr) -> Call<'_, BTreeMap<String, u64>>;
     /// `POST /v1/stop`.
-    fn stop<'a>(&'a self, target: &'a Target, order: &'a StopRequest) -> Call<'a, ()>;
+    fn stop<'a>(&'a self, target: &'a Target, request: &'a StopRequest) -> Call<'a, ()>;
     /// `POST /v1/slots:drop`.
-    fn drop_slots<'a>(&'a self, target: &'a Target, _order: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply> {
-        Box::pin(async move { Err(CallError::Unreachable(format!("{} isn't asked to drop slots", target.address))) })
-    }
+    fn drop_slots<'a>(&'a self, target: &'a Target, request: &'a DropSlotsRequest) -> Call<'a, DropSlotsReply>;
     /// `POST /v1/plan:check` of a worker.
     fn check_plan<'a>(&'a self, target: &'a Target, request: &'a PlanCheckRequest) -> Call<'a, PlanCheckReply>;
     /// `POST /v1/plan:check` of a planner, in plain HTTP.
@@ -117,17 +103,9 @@ pub trait Workers: Send + Sync {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Network;
 
-impl Workers for Network {
+impl WorkerApi for Network {
     fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply> {
         Box::pin(async move { answer(CALL_TIME_MAX, over_tls(target, Method::GET, "/v1/status", None::<&()>)).await })
-    }
-
-    fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
-        Box::pin(async move { answer(CALL_TIME_MAX, over_tls(target, Method::GET, "/v1/status", None::<&()>)).await })
-    }
-
-    fn is_running(&self, address: IpAddr) -> Call<'_, bool> {
-        Box::pin(async move { self.notices_version(address).await.map(|version| version.is_some()) })
     }
 
     fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
@@ -138,7 +116,7 @@ impl Workers for Network {
         Box::pin(async move {
             let page = plain(address, "/metrics").await?;
             progress_of(&String::from_utf8_lossy(&page))
-                .ok_or_else(|| CallError::Unreachable(format!("{address} has no figures of a job")))
+                .ok_or_else(|| CallError::Unreachable(format!("{address} reports no job metrics")))
         })
     }
 
@@ -235,7 +213,7 @@ fn unsent_of(page: &str) -> BTreeMap<String, u64> {
 async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
     tokio::time::timeout(limit, call)
         .await
-        .unwrap_or_else(|_| Err(CallError::Unreachable(format!("no answer within {} s", limit.as_secs()))))
+        .unwrap_or_else(|_| Err(CallError::Unreachable(format!("no response within {} s", limit.as_secs()))))
 }
 
 async fn answer<T: DeserializeOwned>(
@@ -243,7 +221,7 @@ async fn answer<T: DeserializeOwned>(
     call: impl Future<Output = Result<Bytes, CallError>>,
 ) -> Result<T, CallError> {
     let bytes = within(limit, call).await?;
-    serde_json::from_slice(&bytes).map_err(|error| CallError::Unreachable(format!("its answer can't be read: {error}")))
+    serde_json::from_slice(&bytes).map_err(|error| CallError::Unreachable(format!("invalid response: {error}")))
 }
 
 async fn over_tls<T: Serialize>(target: &Target, method: Method, path: &str, body: Option<&T>) -> Result<Bytes, CallError> {
@@ -311,7 +289,7 @@ where
         let status = response.status();
         let body = response.into_body();
         if body.size_hint().lower() > ANSWER_BYTES_MAX as u64 {
-            return Err(CallError::Unreachable("its answer is too large".to_owned()));
+            return Err(CallError::Unreachable("response too large".to_owned()));
         }
         let bytes = axum::body::to_bytes(axum::body::Body::new(body), ANSWER_BYTES_MAX)
             .await
@@ -360,9 +338,9 @@ mod tests {
                 assert!(request[..length].starts_with(b"GET /readyz HTTP/1.1\r\n"));
                 stream.write_all(answer.as_bytes()).await
             };
-            let (served, heard) = futures::join!(server, poll(address));
+            let (served, version) = futures::join!(server, poll(address));
             served?;
-            assert_eq!(heard.ok(), Some(runs), "{answer}");
+            assert_eq!(version.ok(), Some(runs), "{answer}");
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! What an API server refuses: quotas, limits, what can't change, volumes that can't grow.
 
 use serde_json::Value;
-use tiderace_operator::quantity;
+use tiderace_crds::quantity;
 
 use crate::api_server::{Key, State, status};
 

@@ -144,7 +144,8 @@ impl ApiServer {
         self.0.lock().unwrap()
     }
 
-    /// A client with a limit as the operator's own has one, and shorter.
+    /// A client with a shorter time limit than the operator's. Only a call that hangs reaches it: all others are answered
+    /// when they are first polled, which is before the limit is checked.
     pub fn client(&self) -> Client {
         let limit = TimeLimit { limit: Duration::from_millis(500), ..TimeLimit::default() };
         Client::new(limit.layer(self.clone()), NAMESPACE)

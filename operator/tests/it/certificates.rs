@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use serde_json::json;
-use tiderace_crds::admin::{StopMode, StopRequest, WorkerState};
+use tiderace_crds::admin::v1::StopRequest;
+use tiderace_crds::admin::{StopMode, WorkerState};
 use tiderace_operator::certificates::client_identity;
 use tiderace_operator::names;
 use tiderace_operator::worker_client::{CallError, Target};
@@ -68,7 +69,7 @@ async fn workers_take_orders_from_the_operator_alone() {
     let mut other = CertificateParams::new(vec!["orders-1".to_owned()]).unwrap();
     other.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     let certificate = other.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap().pem();
-    let order = StopRequest { operation_id: "x".to_owned(), epoch: 1, mode: StopMode::Drain };
+    let order = StopRequest::new("x", 1, StopMode::Drain);
     for (certificate, refused_with) in [(certificate, Some(403)), (operator.certificate.clone(), None)] {
         let target = Target {
             address: pod["status"]["podIP"].as_str().unwrap().parse().unwrap(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kube::api::Api;
 use serde_json::json;
-use tiderace_operator::election::{Candidate, Leadership};
+use tiderace_operator::election::{Candidate, Leadership, Monotonic};
 use tiderace_operator::run::lead;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -58,11 +58,11 @@ async fn a_mistake_of_the_operator_is_said() {
 
 /// The Lease is given away only when the last pass has ended.
 #[tokio::test]
-async fn who_stops_leads_until_its_passes_have_ended() {
-    for (patience_ms, is_given) in [(20_000, true), (100, false)] {
+async fn a_stopping_leader_holds_the_lease_until_its_passes_end() {
+    for (grace_ms, is_given) in [(600_000, true), (100, false)] {
         let server = ApiServer::new(&Arc::new(AtomicU64::new(0)));
         let leases = Api::namespaced(server.client(), "shop");
-        let mut candidate = Candidate::new(leases, "operator", "a", Leadership::default());
+        let mut candidate = Candidate::new(leases, "operator", "a", Leadership::by_clock(Monotonic::test(Arc::default())));
         assert!(candidate.attempt().await.unwrap());
         let holder = || server.get("leases.coordination", "operator").unwrap()["spec"]["holderIdentity"].clone();
         let (controllers, stop) = (CancellationToken::new(), CancellationToken::new());
@@ -72,15 +72,17 @@ async fn who_stops_leads_until_its_passes_have_ended() {
         stop.cancel();
         let during = async {
             controllers.cancelled().await;
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            let during = holder();
-            let _over = end.send(());
-            during
+            // Give a premature release the chance to happen.
+            for _ in 0..100 {
+                tokio::task::yield_now().await;
+            }
+            // Without `is_given`, the pass outlives `lead`.
+            (holder(), (!is_given).then_some(end))
         };
-        let patience = Duration::from_millis(patience_ms);
-        let (is_asked, during) = futures::join!(lead(&mut candidate, running, &controllers, &stop, patience), during);
+        let grace = Duration::from_millis(grace_ms);
+        let (is_asked, (during, _unfinished)) = futures::join!(lead(&mut candidate, running, &controllers, &stop, grace), during);
         assert!(is_asked);
-        assert_eq!(during, "a", "a pass is still under way");
+        assert_eq!(during, "a", "a pass is still running");
         assert_eq!(holder() == "", is_given);
     }
 }

@@ -12,6 +12,7 @@ mod election;
 mod failures;
 mod labels;
 mod left_behind;
+mod legacy;
 mod operator;
 mod pace;
 mod several_workers;

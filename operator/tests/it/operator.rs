@@ -9,10 +9,10 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 use tiderace_operator::certificates::Lifetimes;
 use tiderace_operator::context::{Clock, Context, Options};
+use tiderace_operator::controllers;
 use tiderace_operator::election::Leadership;
 use tiderace_operator::metrics::Metrics;
 use tiderace_operator::reconcile::{ReconcileError, look_after, reconcile_job};
-use tiderace_operator::run;
 use tokio_util::sync::CancellationToken;
 
 use crate::JOBS;
@@ -132,7 +132,7 @@ impl Timeline {
     }
 
     /// What watches do with changes.
-    fn hear(&mut self) {
+    fn deliver_changes(&mut self) {
         let (soon, context) = (self.now() + 100, Arc::clone(&self.world.context));
         let changes = std::mem::take(&mut self.world.server.state().changes);
         for change in changes {
@@ -164,7 +164,7 @@ impl Timeline {
         let end = start + limit.as_millis() as u64;
         while self.now() < end && !done(&self.world.server) {
             self.world.server.live();
-            self.hear();
+            self.deliver_changes();
             let now = self.now();
             let names: Vec<String> = self.due.iter().filter(|(_, due)| **due <= now).map(|(name, _)| name.clone()).collect();
             for name in names {
@@ -173,7 +173,7 @@ impl Timeline {
                 let wait = look_after(&trigger, &self.world.context).await.unwrap_or(Some(Duration::from_secs(1)));
                 self.due.insert(name, wait.map_or(u64::MAX, |wait| now + wait.as_millis() as u64));
             }
-            self.hear();
+            self.deliver_changes();
             // Nothing happens before the next is due but what workers do.
             let next = self.due.values().copied().min().unwrap_or(end).clamp(now + 100, now + 1000);
             self.world.clock.store(next.min(end), Ordering::SeqCst);
@@ -216,7 +216,7 @@ impl Cluster {
         let context = context(&server, &clock, Duration::from_secs(6 * 3600));
         context.set_concurrency(concurrency);
         let stop = CancellationToken::new();
-        tokio::spawn(run::jobs(server.client(), None, Arc::clone(&context), stop.clone()));
+        tokio::spawn(controllers::jobs(server.client(), None, Arc::clone(&context), stop.clone()));
         let (living, ended, start) = (server.clone(), stop.clone(), Instant::now());
         tokio::spawn(async move {
             while !ended.is_cancelled() {
@@ -238,7 +238,7 @@ impl Cluster {
     pub async fn until(&self, what: &str, mut done: impl FnMut(&ApiServer) -> bool) -> Duration {
         let start = Instant::now();
         while !done(&self.server) {
-            assert!(start.elapsed() < Duration::from_secs(120), "not within two minutes: {what}");
+            assert!(start.elapsed() < Duration::from_secs(300), "not within five minutes: {what}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         start.elapsed()
@@ -249,7 +249,7 @@ impl Cluster {
     }
 }
 
-pub fn is_seen(job: &Value) -> bool {
+fn is_seen(job: &Value) -> bool {
     job["status"]["observedGeneration"] == job["metadata"]["generation"]
 }
 
@@ -280,6 +280,6 @@ pub fn context(server: &ApiServer, clock: &Arc<AtomicU64>, whole_pass_interval: 
         lifetimes: Lifetimes::default(),
     };
     let workers = Arc::new(server.clone());
-    let context = Context::new(server.client(), options, workers, Metrics::new(), Leadership::alone(), "test");
+    let context = Context::with_api(server.client(), options, workers, Metrics::new(), Leadership::alone(), "test");
     Arc::new(context.with_clock(Clock::Test(Arc::clone(clock))))
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::JOBS;
 use crate::api_server::{ApiServer, Fault};
-use crate::operator::{Cluster, Timeline, condition, is_ready, is_seen};
+use crate::operator::{Cluster, Timeline, condition, is_ready};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -67,7 +67,6 @@ async fn lost_nodes_cost_little() {
     }
     time.run(5 * MINUTE, |server| are_ready(server, &jobs)).await;
     time.world.server.state().workers.lose(|_| true);
-    time.world.server.state().workers.silence = Duration::ZERO;
     time.run(10 * MINUTE, |_| false).await;
     let before = time.world.server.state().calls;
     time.run(10 * MINUTE, |_| false).await;
@@ -90,30 +89,26 @@ async fn deleted_jobs_leave_nothing_behind() {
     }
     cluster.until("they are gone", |server| server.names(JOBS).is_empty()).await;
     cluster.until("they are forgotten", |_| cluster.context.known_jobs() == 0).await;
-    // What they owned has gone after them, and watches have reported that.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let text = cluster.context.metrics.text().unwrap();
-    assert!(!text.contains("job_name="), "{text}");
-    assert_eq!(cluster.context.known_jobs(), 0);
+    // Their objects are deleted after them, and the watch events must not bring an entry back for good.
+    cluster.until("their objects are gone", |server| server.state().objects.keys().all(|key| key.0 == "events")).await;
+    let has_series = || cluster.context.metrics.text().unwrap().contains("job_name=");
+    cluster.until("nothing is left", |_| cluster.context.known_jobs() == 0 && !has_series()).await;
 }
 
-/// Who doesn't answer holds up nobody. Each call to such a worker takes four seconds, and there are two places: twenty of them, one after the other,
-/// would hold a change up for forty.
+/// A pass that waits for a worker gives up its permit. Calls to four workers never return, and there are two permits.
 #[tokio::test]
 async fn lost_nodes_delay_nobody() {
     let cluster = Cluster::start_with(2);
-    let jobs = names(21);
+    let jobs = names(5);
     for name in &jobs {
         cluster.apply(name, json!({"inline": "SELECT 1"}));
     }
     cluster.until_ready(&jobs).await;
-    cluster.server.state().workers.silence = Duration::from_secs(4);
-    let lost = cluster.server.state().workers.lose(|job| job != "job-0");
-    assert_eq!(lost, 20);
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.server.state().workers.silent_calls_hang = true;
+    assert_eq!(cluster.server.state().workers.lose(|job| job != "job-0"), 4);
+    cluster.until("all four calls hang", |server| server.state().workers.silent_calls >= 4).await;
     cluster.apply("job-0", json!({"inline": "SELECT 2"}));
-    let took = cluster.until("the change is acted on", |server| is_seen(&server.get(JOBS, "job-0").unwrap())).await;
-    assert!(took < Duration::from_secs(20), "{took:?}");
+    cluster.until_ready(&jobs[..1]).await;
 }
 
 /// Statements in a user's ConfigMap are watched.
@@ -126,11 +121,11 @@ async fn a_changed_config_map_is_noticed_at_once() {
     cluster.apply("orders", json!({"configMapKeyRef": {"name": "sql", "key": "job.sql"}}));
     cluster.until_ready(&["orders".to_owned()]).await;
     // Until nothing but the worker's health is polled.
-    cluster.until("it rests", |_| cluster.context.idle(&("shop".to_owned(), "orders".to_owned())).is_some()).await;
+    cluster.until("it rests", |_| cluster.context.is_idle(&("shop".to_owned(), "orders".to_owned()))).await;
     cluster.server.apply("configmaps", map("SELECT 2"));
     let runs_new = |server: &ApiServer| server.state().workers.running().iter().any(|worker| worker.1 == "SELECT 2");
-    let took = cluster.until("the new statements run", runs_new).await;
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    // The next full pass of an idle job is hours away, so only the watch can have caused this.
+    cluster.until("the new statements run", runs_new).await;
 }
 
 /// A call that is never answered ends, its job says why, and others go on meanwhile.

@@ -15,11 +15,9 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use serde_json::{Value, json};
-use tiderace_crds::admin::{
-    DropSlotsReply, DropSlotsRequest, FullStatusReply, Notice, PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest,
-    WorkerState,
-};
-use tiderace_crds::{Manifest, Rows};
+use tiderace_crds::admin::v1::{PlanCheckReply, PlanCheckRequest, StatusReply, StopRequest};
+use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice, WorkerState};
+use tiderace_crds::v1alpha1::{Manifest, Rows};
 use tiderace_operator::certificates::Contents;
 use tiderace_operator::worker_client::{self, Call, CallError, Progress, Target};
 
@@ -96,8 +94,10 @@ pub struct Workers {
     pub panics: bool,
     /// Workers that don't answer, as their node is lost.
     pub silent: BTreeSet<IpAddr>,
-    /// How long a call to them takes.
-    pub silence: Duration,
+    /// Whether a call to them never returns, instead of failing at once.
+    pub silent_calls_hang: bool,
+    /// How many calls were made to them.
+    pub silent_calls: usize,
     /// Calls that were made to workers.
     pub calls: usize,
     /// What they say of their connectors, and the version of that.
@@ -476,59 +476,53 @@ fn statements_in(request: &PlanCheckRequest) -> String {
 }
 
 impl ApiServer {
-    /// What a call to that address gives; who is silent gives nothing for a while.
+    /// What a call to that address gives; a silent worker gives nothing.
     fn call<T: Send + 'static>(&self, address: IpAddr, ask: impl FnOnce(&mut State) -> Result<T, CallError>) -> Call<'static, T> {
         let panics = self.state().workers.panics;
         assert!(!panics, "a mistake made on purpose");
-        let (silence, answer) = {
+        let is_blocking = self.state().workers.silent_calls_hang;
+        let (is_silent, answer) = {
             let mut state = self.state();
             if state.workers.silent.contains(&address) {
                 state.workers.calls += 1;
-                (Some(state.workers.silence), Err(CallError::Unreachable("no answer within 3 s".to_owned())))
+                state.workers.silent_calls += 1;
+                (true, Err(CallError::Unreachable("no answer within 3 s".to_owned())))
             } else {
-                (None, ask(&mut state))
+                (false, ask(&mut state))
             }
         };
         Box::pin(async move {
-            if let Some(silence) = silence {
-                tokio::time::sleep(silence).await;
+            if is_silent && is_blocking {
+                std::future::pending::<()>().await;
             }
             answer
         })
     }
 }
 
-impl worker_client::Workers for ApiServer {
-    fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply> {
-        self.call(target.address, |state| state.status_of(target))
-    }
-
-    fn is_running(&self, address: IpAddr) -> Call<'_, bool> {
+impl worker_client::WorkerApi for ApiServer {
+    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
         self.call(address, |state| {
             state.workers.calls += 1;
             let now = state.now_ms();
             let found = state.workers.processes.iter().find(|(_, p)| p.address == address).map(|(uid, _)| uid.clone());
             let Some(uid) = found else { return Err(CallError::Unreachable("connection refused".to_owned())) };
             state.workers.go_on(&uid, now);
-            Ok(state.workers.state_of(&state.workers.processes[&uid]) == WorkerState::Running)
+            let runs = state.workers.state_of(&state.workers.processes[&uid]) == WorkerState::Running;
+            Ok(runs.then_some(state.workers.notices.1))
         })
     }
 
-    fn notices_version(&self, address: IpAddr) -> Call<'_, Option<u64>> {
-        let version = self.state().workers.notices.1;
-        Box::pin(async move { self.is_running(address).await.map(|runs| runs.then_some(version)) })
-    }
-
-    fn full_status<'a>(&'a self, target: &'a Target) -> Call<'a, FullStatusReply> {
+    fn status<'a>(&'a self, target: &'a Target) -> Call<'a, StatusReply> {
         self.call(target.address, |state| {
-            let mut reply = FullStatusReply::new(state.status_of(target)?, Vec::new());
+            let mut reply = state.status_of(target)?;
             (reply.notices, reply.notices_version) = state.workers.notices.clone();
             let process = state.workers.processes.values().find(|p| p.address == target.address).unwrap();
             reply.cluster = (!process.is_old).then(Default::default);
             reply.checkpoints_completed = state.workers.take_checkpoints.then(|| state.workers.has_checkpoint(process).into());
             let drains = state.workers.processes.values().any(|p| p.drains_since.is_some() && p.state != WorkerState::Stopped);
             if let Some(rows) = state.workers.unsent_rows.filter(|_| drains) {
-                reply.status.state = WorkerState::Draining;
+                reply.state = WorkerState::Draining;
                 reply.unsent_rows.insert("out".to_owned(), rows);
             }
             Ok(reply)

@@ -1,7 +1,9 @@
 //! The actions that `decide` returns. All are idempotent, so they are safe to repeat after a crash.
 
-use tiderace_crds::StreamingJobStatus;
 use tiderace_crds::admin::StopMode;
+use tiderace_crds::v1alpha1::StreamingJobStatus;
+
+use super::PodFacts;
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,8 +136,10 @@ pub struct Decision {
     pub status: StreamingJobStatus,
     /// Executed in order.
     pub actions: Vec<Action>,
+    /// Pods to delete after the actions, so that the StatefulSet replaces them.
+    pub replaced_pods: Vec<PodFacts>,
     /// Events to publish after the status is written.
-    pub happenings: Vec<Event>,
+    pub events: Vec<Event>,
     /// The requeue delay, in milliseconds.
     pub requeue_ms: u64,
     /// Whether the requeue only has to poll the worker, because watches report everything else.

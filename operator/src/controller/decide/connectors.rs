@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use tiderace_crds::admin::{Notice, StopMode, WorkerState};
-use tiderace_crds::{Operation, Step};
+use tiderace_crds::v1alpha1::{Operation, Step};
 
 use super::conditions::{Wanted, find};
 use super::{Action, Event, Pass, Worker, after};
@@ -13,7 +13,7 @@ const LAST_ASKED_SECONDS: i64 = 3;
 impl Pass<'_> {
     /// Conditions that are present only while they are True.
     pub(super) fn notices(&self) -> impl Iterator<Item = Wanted> {
-        let runs = self.said.is_some_and(|said| said.status.state == WorkerState::Running);
+        let runs = self.reported.is_some_and(|reported| reported.state == WorkerState::Running);
         let is_unknown = matches!(self.observed.worker, Worker::Unreachable(_));
         let kinds = [
             (Notice::WATERMARK_HELD, "SilentSplit", is_unknown),
@@ -22,7 +22,7 @@ impl Pass<'_> {
             (Notice::REPLICATION_SLOT, if runs || is_unknown { "InUse" } else { "NotRead" }, !runs),
         ];
         kinds.into_iter().filter_map(move |(kind, reason, stays)| {
-            let notices = self.said.iter().flat_map(|said| &said.notices).filter(|notice| notice.condition == kind);
+            let notices = self.reported.iter().flat_map(|reported| &reported.notices).filter(|notice| notice.condition == kind);
             let mut message = notices.map(|notice| notice.message.as_str()).collect::<Vec<_>>().join("; ");
             if message.is_empty() {
                 message.clone_from(&find(&self.before.conditions, kind).filter(|_| stays)?.message);
@@ -32,39 +32,39 @@ impl Pass<'_> {
     }
 
     /// Reports the unsent rows of a stopping worker, if any.
-    pub(super) fn tell_unsent(&mut self, volume_stays: bool) -> Option<String> {
-        if self.unsent_rows.is_empty() {
+    pub(super) fn report_unsent(&mut self, volume_stays: bool) -> Option<String> {
+        if self.observed.unsent_rows.is_empty() {
             return None;
         }
-        let rows: Vec<_> = self.unsent_rows.iter().map(|(sink, rows)| format!("{rows} rows of sink `{sink}`")).collect();
-        let fate = match self.said {
-            Some(said) if said.checkpoints_completed.is_none() => "the job keeps no checkpoints",
-            _ if volume_stays => "they follow if the job goes on from a checkpoint",
+        let rows: Vec<_> = self.observed.unsent_rows.iter().map(|(sink, rows)| format!("{rows} rows of sink `{sink}`")).collect();
+        let fate = match self.reported {
+            Some(reported) if reported.checkpoints_completed.is_none() => "the job keeps no checkpoints",
+            _ if volume_stays => "they will be sent if the job resumes from a checkpoint",
             _ => "the job's volume is not kept",
         };
-        let message = format!("{} are not known to be sent; {fate}", rows.join(", "));
-        self.happenings.push(Event { is_warning: true, reason: "RowsNotSent", message: message.clone() });
+        let message = format!("{} have not been acknowledged; {fate}", rows.join(", "));
+        self.events.push(Event { is_warning: true, reason: "RowsNotSent", message: message.clone() });
         Some(message)
     }
 
     /// Gives up on sinks when a deletion times out, and reports their unsent rows once.
     pub(super) fn give_up_sinks(&mut self, operation: &Operation, deadline: Timestamp) {
-        if operation.last_error.is_some() || self.unsent_rows.is_empty() {
+        if operation.last_error.is_some() || self.observed.unsent_rows.is_empty() {
             return;
         }
         let by_order = operation.step == Step::Draining && self.observed.pods.iter().all(|pod| !pod.is_deleting);
         let due = if by_order { deadline } else { after(deadline, -LAST_ASKED_SECONDS) };
-        if self.now < due && self.said.is_none_or(|said| said.status.state != WorkerState::Failed) {
-            return self.look_again_at(due);
+        if self.now < due && self.reported.is_none_or(|reported| reported.state != WorkerState::Failed) {
+            return self.requeue_at(due);
         }
-        let told = self.tell_unsent(self.observed.keeps_volume(self.job));
-        if told.is_some() && by_order {
+        let reported_text = self.report_unsent(self.observed.keeps_volume(self.job));
+        if reported_text.is_some() && by_order {
             // SIGTERM would start another wait of the same length.
             let operation_id = format!("{}-cancel", operation.id);
             self.actions.push(Action::StopWorker { operation_id, epoch: operation.from_epoch, mode: StopMode::Cancel });
         }
         if let Some(operation) = &mut self.status.operation {
-            operation.last_error = told;
+            operation.last_error = reported_text;
         }
     }
 }

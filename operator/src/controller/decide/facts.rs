@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use tiderace_crds::admin::{PlanCheckReply, StatusReply};
-use tiderace_crds::{JobSpec, Retention};
+
+use tiderace_crds::admin::v1::{PlanCheckReply, StatusReply};
+use tiderace_crds::v1alpha1::{Retention, StreamingJobSpec};
+
+use super::Replies;
 
 /// The job as its manifest declares it.
 #[derive(Clone, Debug)]
@@ -28,7 +31,7 @@ pub struct Job {
     /// The annotation that asks for a restart.
     pub restart_nonce: Option<String>,
     /// The spec.
-    pub spec: JobSpec,
+    pub spec: StreamingJobSpec,
 }
 
 /// What the manifest wants the workers to run.
@@ -107,7 +110,7 @@ pub struct PodFacts {
     /// Whether the kubelet waits before it starts the container again.
     pub is_backing_off: bool,
     /// What keeps it from running.
-    pub trouble: Option<Reason>,
+    pub problem: Option<Reason>,
     /// When it was created.
     pub created_at: Option<Timestamp>,
     /// The time of `kubectl rollout restart` recorded in its template.
@@ -119,8 +122,8 @@ pub struct PodFacts {
 impl PodFacts {
     /// Why its container terminated, or a generic message.
     #[must_use]
-    pub fn last_words(&self) -> String {
-        self.last_end.clone().unwrap_or_else(|| "its container ended".to_owned())
+    pub fn termination_message(&self) -> String {
+        self.last_end.clone().unwrap_or_else(|| "its container terminated".to_owned())
     }
 }
 
@@ -144,7 +147,7 @@ pub struct ClaimFacts {
     /// The actual capacity; `None` until it is bound.
     pub capacity_bytes: Option<u64>,
     /// Why expansion fails, if the storage reports a reason.
-    pub trouble: Option<String>,
+    pub problem: Option<String>,
 }
 
 impl ClaimFacts {
@@ -189,6 +192,13 @@ pub enum Worker {
     Status(StatusReply),
 }
 
+impl Worker {
+    /// The status, if a worker answered.
+    pub fn status(&self) -> Option<&StatusReply> {
+        if let Self::Status(status) = self { Some(status) } else { None }
+    }
+}
+
 /// The observed state of a job.
 #[derive(Clone, Debug)]
 pub struct Observed {
@@ -202,8 +212,18 @@ pub struct Observed {
     pub pods: Vec<PodFacts>,
     /// The check of the target's plan by [`Self::image`].
     pub check: Check,
-    /// The worker.
+    /// The workers' replies, combined.
     pub worker: Worker,
+    /// The reply of each worker.
+    pub replies: Replies,
+    /// The unsent rows of stopping workers, by sink.
+    pub unsent_rows: BTreeMap<String, u64>,
+    /// The number of workers that the StatefulSet's template starts, if more than one.
+    pub template_workers: Option<u32>,
+    /// The definition hashes of the manifest's revision and of the deployed one, by revision.
+    pub definitions: BTreeMap<String, String>,
+    /// The annotation that asks for a fresh start.
+    pub fresh_start_nonce: Option<String>,
     /// How many checkpoints its process has completed; `None` if it writes none or doesn't report them.
     pub checkpoints_completed: Option<u64>,
     /// Volume claims.

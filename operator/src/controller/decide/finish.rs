@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 
-use super::{Action, LOOK_AGAIN_MS, Pass, after};
+use super::{Action, Pass, REQUEUE_MS, after};
 
 impl Pass<'_> {
     /// Whether the pod of a job that finished `at` stays for now; ensures that no other worker is started in its place.
     pub(super) fn keeps_output(&mut self, at: Timestamp) -> bool {
-        let end = after(at, i64::from(self.job.spec.pod_ttl_seconds_after_finished()));
+        let end = after(at, i64::from(self.job.spec.pod_ttl_seconds()));
         // A pod that has never run is a replacement for the one that had the output.
         let has_output = self.pod().is_some_and(|pod| pod.is_running || pod.restarts > 0);
         if self.now >= end || !has_output {
@@ -15,9 +15,9 @@ impl Pass<'_> {
         }
         if let Some(set) = self.observed.set.as_ref().filter(|set| !set.is_held && !set.is_deleting) {
             self.actions.push(Action::HoldSet { seen: set.resource_version.clone() });
-            self.look_again(LOOK_AGAIN_MS);
+            self.requeue(REQUEUE_MS);
         }
-        self.look_again_at(end);
+        self.requeue_at(end);
         true
     }
 }

@@ -25,26 +25,22 @@ mod volumes;
 mod wording;
 mod workers;
 
-use std::collections::BTreeMap;
-
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use tiderace_crds::admin::{FullStatusReply, WorkerState};
-use tiderace_crds::{
-    DesiredState, FAILURES_MAX, Lag, Operation, OperationKind, Outcome, OutcomeKind, Restarts, Rows, Step, StreamingJobStatus,
+use tiderace_crds::FAILURES_MAX;
+use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::v1::StatusReply;
+use tiderace_crds::v1alpha1::{
+    DesiredState, Lag, Operation, OperationKind, Outcome, OutcomeKind, Restarts, Rows, Step, StreamingJobStatus,
 };
 
-#[doc(hidden)]
-pub use action::Event as Happening;
 pub use action::{Action, Decision, Event};
 pub use conditions::{find, is_true};
-#[doc(hidden)]
-pub use facts::Reason as Trouble;
 pub use facts::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, Worker};
 pub(crate) use replies::{Replies, combine};
 use verdict::Verdict;
 pub use wording::problems_text;
-pub(crate) use workers::{WORKER_MISSING, WorkerFacts, WorkersDecision, worker_count};
+pub(crate) use workers::{WORKER_MISSING, worker_count};
 
 use crate::controller::render::names;
 
@@ -53,13 +49,13 @@ pub const POLL_MS: u64 = 15_000;
 /// The poll interval in the first minute of an epoch, when short jobs finish.
 pub const POLL_EARLY_MS: u64 = 1_000;
 /// The initial requeue delay for changes that a watch should report anyway, in milliseconds.
-const LOOK_AGAIN_MS: u64 = 1_000;
+const REQUEUE_MS: u64 = 1_000;
 /// How long after its start a worker is polled frequently.
 pub const EARLY: SignedDuration = SignedDuration::from_secs(60);
 /// The cap on that requeue delay: a thousand jobs waiting for nodes must not each query the API server every second.
-const LOOK_AGAIN_MS_MAX: u64 = 15_000;
+const REQUEUE_MS_MAX: u64 = 15_000;
 /// How long to wait for something that no watch reports, milliseconds.
-const ASK_AGAIN_MS: u64 = 300;
+const RECHECK_MS: u64 = 300;
 /// The requeue delay for a job whose changes all arrive through watches, in milliseconds.
 const IDLE_MS: u64 = 21_600_000;
 /// The poll interval for a missing prerequisite, in milliseconds.
@@ -72,63 +68,44 @@ const UNREACHABLE_SECONDS: i64 = 5;
 const DELETION_GRACE_SECONDS: i64 = 60;
 
 /// The reason given for restarting a worker that stopped unasked.
-const STOPPED: &str = "it had stopped, and nobody had asked it to";
+const STOPPED: &str = "the worker stopped unexpectedly";
 
-/// Decides for a job with one worker and no record of checkpoints. Pure: the same facts give the same decision.
+/// Decides what to do. Pure: the same facts give the same decision.
 #[must_use]
 pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: Timestamp) -> Decision {
-    decide_with(job, status, observed, &WorkerFacts::default(), now).0
-}
-
-/// Decides for any job.
-pub(crate) fn decide_with(
-    job: &Job,
-    status: &StreamingJobStatus,
-    observed: &Observed,
-    facts: &WorkerFacts,
-    now: Timestamp,
-) -> (Decision, WorkersDecision) {
     let mut pass = Pass {
-        facts,
-        said: facts.combined.as_ref(),
-        unsent_rows: &facts.unsent_rows,
-        workers: WorkersDecision { status: facts.status.clone(), replaced_pods: Vec::new() },
         job,
         observed,
+        reported: observed.worker.status(),
         now,
         before: status,
         status: status.clone(),
         actions: Vec::new(),
-        happenings: Vec::new(),
+        replaced_pods: Vec::new(),
+        events: Vec::new(),
         requeue_ms: IDLE_MS,
         only_polls: false,
     };
+    // The status may have been lost, or pruned by an outdated CRD.
+    pass.status.workers.count = status.workers.count.or(observed.template_workers);
     pass.run();
-    let decision = Decision {
-        status: pass.status,
-        actions: pass.actions,
-        happenings: pass.happenings,
-        requeue_ms: pass.requeue_ms,
-        only_polls: pass.only_polls,
-    };
-    (decision, pass.workers)
+    let Pass { status, actions, replaced_pods, events, requeue_ms, only_polls, .. } = pass;
+    Decision { status, actions, replaced_pods, events, requeue_ms, only_polls }
 }
 
 /// One pass over one job.
 struct Pass<'a> {
     job: &'a Job,
     observed: &'a Observed,
-    facts: &'a WorkerFacts,
     /// The workers' replies, combined.
-    said: Option<&'a FullStatusReply>,
-    unsent_rows: &'a BTreeMap<String, u64>,
+    reported: Option<&'a StatusReply>,
     now: Timestamp,
     /// The status as it was read.
     before: &'a StreamingJobStatus,
     status: StreamingJobStatus,
-    workers: WorkersDecision,
     actions: Vec<Action>,
-    happenings: Vec<Event>,
+    replaced_pods: Vec<PodFacts>,
+    events: Vec<Event>,
     requeue_ms: u64,
     only_polls: bool,
 }
@@ -139,18 +116,18 @@ impl Pass<'_> {
             if self.job.has_finalizer {
                 self.count_pods();
                 self.delete();
-                self.say(&Verdict::Idle);
+                self.set_conditions(&Verdict::Idle);
             }
             return;
         }
         if !self.job.has_finalizer {
             self.actions.push(Action::AddFinalizer);
-            self.look_again(0);
+            self.requeue(0);
             return;
         }
         self.count_pods();
         self.note_count();
-        self.hear_worker();
+        self.record_progress();
         self.count_failures();
         self.note_checkpoint();
         self.ignore_needless_fresh_start();
@@ -158,41 +135,41 @@ impl Pass<'_> {
         if self.observed.foreign.is_some() {
             // Never write under a name that has another owner, not even for a check.
             self.actions.retain(|action| *action != Action::StartCheck);
-            self.look_again(MISSING_MS);
+            self.requeue(MISSING_MS);
         } else if self.status.operation.is_some() {
             self.advance(&verdict);
         } else {
             self.consider(&verdict);
         }
         self.update_marker();
-        self.say(&verdict);
-        self.tell_changes();
+        self.set_conditions(&verdict);
+        self.emit_events();
     }
 
     // === observed state
 
     fn count_pods(&mut self) {
-        let there: Vec<_> = self.observed.pods.iter().filter(|p| !p.is_deleting).collect();
+        let present: Vec<_> = self.observed.pods.iter().filter(|p| !p.is_deleting).collect();
         self.status.observed_generation = Some(self.job.generation);
         if let Some(set) = self.observed.set.as_ref().filter(|_| self.status.deployed.is_none()) {
             // The status was lost. Epochs are never reused, and the worker of the last one is drained before another starts.
             self.status.epoch = self.status.epoch.max(set.epoch);
         }
-        self.status.replicas = i32::try_from(there.len()).unwrap_or(i32::MAX);
-        self.status.ready_replicas = i32::try_from(there.iter().filter(|p| p.is_ready).count()).unwrap_or(i32::MAX);
+        self.status.replicas = i32::try_from(present.len()).unwrap_or(i32::MAX);
+        self.status.ready_replicas = i32::try_from(present.iter().filter(|p| p.is_ready).count()).unwrap_or(i32::MAX);
         self.status.selector = Some(names::selector_text(&self.job.name));
     }
 
-    fn hear_worker(&mut self) {
-        let Worker::Status(said) = &self.observed.worker else { return };
+    fn record_progress(&mut self) {
+        let Worker::Status(reported) = &self.observed.worker else { return };
         // A sum over some of the workers would understate the rows.
         let is_partial = self.has_several() && (0..self.count()).any(|ordinal| self.reply(ordinal).is_none());
-        let Some(deployed) = self.status.deployed.as_mut().filter(|d| d.epoch == said.epoch && !is_partial) else { return };
-        if said.plan_hash.is_some() {
-            deployed.plan_hash.clone_from(&said.plan_hash);
+        let Some(deployed) = self.status.deployed.as_mut().filter(|d| d.epoch == reported.epoch && !is_partial) else { return };
+        if reported.plan_hash.is_some() {
+            deployed.plan_hash.clone_from(&reported.plan_hash);
         }
-        self.status.rows = Some(Rows { read: said.rows_in, written: said.rows_out, dropped: said.rows_dropped });
-        self.status.lag = said.lag_ms.map(|ms| Lag { seconds: ms / 1000 });
+        self.status.rows = Some(Rows { read: reported.rows_in, written: reported.rows_out, dropped: reported.rows_dropped });
+        self.status.lag = reported.lag_ms.map(|ms| Lag { seconds: ms / 1000 });
     }
 
     /// The pods of the newest epoch.
@@ -202,7 +179,7 @@ impl Pass<'_> {
 
     /// The one of them that is worst off.
     fn pod(&self) -> Option<&PodFacts> {
-        self.pods().min_by_key(|p| (p.trouble.is_none(), !p.is_backing_off, p.is_running, p.is_ready))
+        self.pods().min_by_key(|p| (p.problem.is_none(), !p.is_backing_off, p.is_running, p.is_ready))
     }
 
     /// Whether the worker of `epoch` has stopped although no operation stopped it. Older workers do so when their volume holds
@@ -210,7 +187,7 @@ impl Pass<'_> {
     fn has_stopped(&self, epoch: u64) -> bool {
         let is_up = self.pod().is_some_and(|pod| pod.epoch == epoch && pod.is_running);
         is_up
-            && matches!(&self.observed.worker, Worker::Status(said) if said.epoch == epoch && said.state == WorkerState::Stopped)
+            && matches!(&self.observed.worker, Worker::Status(reported) if reported.epoch == epoch && reported.state == WorkerState::Stopped)
     }
 
     /// Counts container restarts and replaced pods since the last pass.
@@ -231,7 +208,7 @@ impl Pass<'_> {
             restarts.pod_restarts = 0;
             self.status.restarts = Some(restarts);
             if is_replacement {
-                self.record_replacement(format!("the worker's pod was replaced by another {}", pod.name));
+                self.record_replacement(format!("pod {} was deleted and replaced", pod.name));
             }
         }
         let mut restarts = self.status.restarts.clone().unwrap_or_default();
@@ -239,7 +216,7 @@ impl Pass<'_> {
         if new > 0 {
             restarts.pod_restarts = pod.restarts;
             self.status.restarts = Some(restarts);
-            let reason = pod.last_words();
+            let reason = pod.termination_message();
             for _ in 0..new.min(100) {
                 self.record_failure(&reason);
             }
@@ -258,7 +235,7 @@ impl Pass<'_> {
             "the worker failed ({} of {} in {} s): {reason}",
             restarts.window_count, policy.max_restarts, policy.window_seconds
         );
-        self.happenings.push(Event { is_warning: true, reason: "WorkerLost", message });
+        self.events.push(Event { is_warning: true, reason: "WorkerLost", message });
     }
 
     /// Why the restart policy gives up, if it does.
@@ -266,7 +243,7 @@ impl Pass<'_> {
         let policy = self.job.spec.restart_policy.clone().unwrap_or_default();
         let restarts = self.status.restarts.as_ref()?;
         (restarts.window_count > policy.max_restarts).then(|| {
-            let last = restarts.last_reason.as_deref().unwrap_or("for no known reason");
+            let last = restarts.last_reason.as_deref().unwrap_or("unknown");
             format!(
                 "the worker failed {} times within {} s and restartPolicy.maxRestarts is {}; last: {last}",
                 restarts.window_count, policy.window_seconds, policy.max_restarts
@@ -322,7 +299,7 @@ impl Pass<'_> {
         }
         if self.job.restart_nonce.is_some() && self.job.restart_nonce != self.status.restart_nonce {
             self.accept_claims();
-            return self.begin_again("a restart was asked for", verdict);
+            return self.begin_again("a restart was requested", verdict);
         }
         if let Some((kind, generation, at)) = outcome {
             if kind == OutcomeKind::Failed && self.job.generation > generation {
@@ -339,7 +316,7 @@ impl Pass<'_> {
     }
 
     /// Handles a running job whose manifest is unchanged.
-    fn watch_running(&mut self, verdict: &Verdict, deployed: &tiderace_crds::Deployed) {
+    fn watch_running(&mut self, verdict: &Verdict, deployed: &tiderace_crds::v1alpha1::Deployed) {
         self.wait_for(verdict);
         if self.ended(deployed) {
             return self.advance(verdict);
@@ -348,17 +325,17 @@ impl Pass<'_> {
             return;
         }
         self.note_proof();
-        if let Some(why) = self.fruitless_change(deployed.started_at.0) {
+        if let Some(why) = self.failed_upgrade(deployed.started_at.0) {
             self.roll_back(&why);
             return self.advance(verdict);
         }
         if self.is_restart_ordered() {
-            return self.begin_again("kubectl rollout restart asked for it", verdict);
+            return self.begin_again("requested by kubectl rollout restart", verdict);
         }
         let failure = match self.pod() {
-            _ if self.has_stopped(deployed.epoch) => Some((STOPPED.to_owned(), "the worker stands still")),
+            _ if self.has_stopped(deployed.epoch) => Some((STOPPED.to_owned(), "the worker stopped")),
             Some(pod) if pod.is_backing_off && !self.has_several() => {
-                Some((pod.last_words(), "the worker fails again and again"))
+                Some((pod.termination_message(), "the worker keeps failing"))
             }
             _ => None,
         };
@@ -380,27 +357,27 @@ impl Pass<'_> {
         });
         if !is_right {
             // Somebody changed or deleted the StatefulSet. The epoch stays: unique pod names keep a second worker from starting.
-            self.begin(OperationKind::Restart, Step::Starting, "the StatefulSet is not as it should be");
+            self.begin(OperationKind::Restart, Step::Starting, "the StatefulSet was modified or deleted");
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
         }
-        self.tend_workers();
+        self.replace_failed_pods();
         self.resize_volumes();
         if !self.is_growing() && self.has_small_template() {
-            self.begin(OperationKind::ResizeVolumes, Step::RecreatingStatefulSet, "spec.storage.size grew");
+            self.begin(OperationKind::ResizeVolumes, Step::RecreatingStatefulSet, "spec.storage.size increased");
             return self.advance(verdict);
         }
         self.keep_settings(verdict);
         let poll_ms = if !self.is_serving() {
             // A watch reports when the pod is ready. A thousand pods on lost nodes must not be polled every second.
             let since = find(&self.before.conditions, "Running").map_or(self.now, |running| running.last_transition_time.0);
-            patience(self.now.duration_since(since), POLL_EARLY_MS)
+            backoff_ms(self.now.duration_since(since), POLL_EARLY_MS)
         } else if self.now.duration_since(deployed.at.0) < EARLY {
             POLL_EARLY_MS
         } else {
             POLL_MS
         };
-        self.look_again(poll_ms);
+        self.requeue(poll_ms);
         // A missing prerequisite or a blocked check may resolve without a watch event.
         let waits = matches!(verdict, Verdict::Pending(_) | Verdict::Missing(_))
             || self.is_growing()
@@ -412,12 +389,12 @@ impl Pass<'_> {
     }
 
     /// Whether the running job has finished or failed; if so, begins the operation that removes its workers.
-    fn ended(&mut self, deployed: &tiderace_crds::Deployed) -> bool {
-        if let Worker::Status(said) = &self.observed.worker
-            && said.epoch == deployed.epoch
-            && said.state == WorkerState::Finished
+    fn ended(&mut self, deployed: &tiderace_crds::v1alpha1::Deployed) -> bool {
+        if let Worker::Status(reported) = &self.observed.worker
+            && reported.epoch == deployed.epoch
+            && reported.state == WorkerState::Finished
         {
-            let message = format!("all input is at the sinks: {} rows read, {} written", said.rows_in, said.rows_out);
+            let message = format!("all input was processed: {} rows read, {} written", reported.rows_in, reported.rows_out);
             self.end(OutcomeKind::Finished, "Finished", message);
             self.status.operation = None;
             if !self.keeps_output(self.now) {
@@ -429,23 +406,23 @@ impl Pass<'_> {
             return true;
         }
         if let Some(message) = self.exhausted() {
-            if self.way_back().is_some() {
+            if self.rollback_target().is_some() {
                 self.roll_back(&message);
                 return true;
             }
             self.end(OutcomeKind::Failed, "RestartsExhausted", message);
-            self.begin(OperationKind::Finish, Step::Stopping, "the restart policy gave up");
+            self.begin(OperationKind::Finish, Step::Stopping, "the restart limit was reached");
             return true;
         }
         if let Some(limit) = self.job.spec.active_deadline_seconds {
             let deadline = after(deployed.started_at.0, i64::from(limit));
             if self.now >= deadline {
-                let message = format!("the job ran for activeDeadlineSeconds ({limit} s) and had not finished");
+                let message = format!("the job did not finish within activeDeadlineSeconds ({limit} s)");
                 self.end(OutcomeKind::Failed, "DeadlineExceeded", message);
                 self.begin(OperationKind::Finish, Step::Draining, "the deadline passed");
                 return true;
             }
-            self.look_again_at(deadline);
+            self.requeue_at(deadline);
         }
         false
     }
@@ -460,9 +437,9 @@ impl Pass<'_> {
         let end = after(at, i64::from(ttl));
         if self.now >= end {
             self.actions.push(Action::DeleteJob);
-            self.look_again(LOOK_AGAIN_MS);
+            self.requeue(REQUEUE_MS);
         } else {
-            self.look_again_at(end);
+            self.requeue_at(end);
         }
     }
 
@@ -471,15 +448,15 @@ impl Pass<'_> {
         let can_render = self.status.deployed.is_some() || verdict.revision().is_some();
         if !self.observed.settings_current && can_render && !self.observed.namespace_is_terminating {
             self.actions.push(Action::ApplySettings);
-            self.look_again(LOOK_AGAIN_MS);
+            self.requeue(REQUEUE_MS);
         }
     }
 
     fn wait_for(&mut self, verdict: &Verdict) {
         match verdict {
             // The end of the check is reported by a watch; what blocks it may not be.
-            Verdict::Pending(_) => self.look_again(MISSING_MS),
-            Verdict::Missing(_) => self.look_again(MISSING_MS),
+            Verdict::Pending(_) => self.requeue(MISSING_MS),
+            Verdict::Missing(_) => self.requeue(MISSING_MS),
             Verdict::Refused(_) | Verdict::Valid { .. } | Verdict::Idle => {}
         }
     }
@@ -496,30 +473,20 @@ impl Pass<'_> {
         let is_stored = self.is_stored(revision);
         if !is_stored && verdict.revision() == Some(revision) {
             self.actions.push(Action::StoreRevision);
-            self.look_again(0);
+            self.requeue(0);
         }
         is_stored
     }
 
     fn begin(&mut self, kind: OperationKind, step: Step, reason: &str) {
         let epoch = self.status.epoch;
-        self.status.operation = Some(Operation {
-            id: format!("{kind:?}-{epoch}-{}", self.now.as_millisecond()).to_lowercase(),
-            kind,
-            step,
-            target_generation: self.job.generation,
-            target_revision: None,
-            image: None,
-            renderer_version: None,
-            from_epoch: epoch,
-            to_epoch: epoch,
-            started_at: Time(self.now),
-            step_at: Time(self.now),
-            attempts: 0,
-            token: self.observed.token,
-            reason: Some(reason.to_owned()),
-            last_error: None,
-        });
+        let id = format!("{kind:?}-{epoch}-{}", self.now.as_millisecond()).to_lowercase();
+        let mut operation = Operation::new(id, kind, step, Time(self.now));
+        operation.target_generation = self.job.generation;
+        (operation.from_epoch, operation.to_epoch) = (epoch, epoch);
+        operation.token = self.observed.token;
+        operation.reason = Some(reason.to_owned());
+        self.status.operation = Some(operation);
     }
 
     fn step(&mut self, step: Step) {
@@ -551,54 +518,57 @@ impl Pass<'_> {
                 // Continue the current operation meanwhile: the new revision may never be accepted.
                 self.take_step(&operation, verdict);
                 self.actions.push(Action::StoreRevision);
-                return self.look_again(0);
+                return self.requeue(0);
             }
         }
         self.take_step(&operation, verdict);
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn take_step(&mut self, operation: &Operation, verdict: &Verdict) {
         match operation.step {
             Step::Draining => self.drain(operation, verdict),
             Step::Stopping => self.stop(operation, verdict),
             Step::BackingOff => self.wait_to_start(operation, verdict),
             Step::Starting => self.start(operation, verdict),
-            Step::ResizingVolumes => self.leave_off(verdict),
+            Step::ResizingVolumes => self.abandon_resize(verdict),
             Step::RecreatingStatefulSet => self.recreate(verdict),
             Step::DeletingVolumes => self.discard_volumes(operation),
+            _ => self.done(),
         }
     }
 
     fn done(&mut self) {
         self.status.operation = None;
-        self.look_again(0);
+        self.requeue(0);
     }
 
     // === requeueing
 
-    fn look_again(&mut self, ms: u64) {
+    fn requeue(&mut self, ms: u64) {
         self.requeue_ms = self.requeue_ms.min(ms);
     }
 
     /// Requeues after at least `least_ms`, backing off as the step takes longer, since a watch reports the awaited change.
-    fn look_again_patiently(&mut self, least_ms: u64) {
+    fn requeue_with_backoff(&mut self, least_ms: u64) {
         let waited = self.status.operation.as_ref().map_or(SignedDuration::ZERO, |o| self.now.duration_since(o.step_at.0));
-        self.look_again(patience(waited, least_ms));
+        self.requeue(backoff_ms(waited, least_ms));
     }
 
-    fn look_again_at(&mut self, at: Timestamp) {
+    fn requeue_at(&mut self, at: Timestamp) {
         let ms = at.duration_since(self.now).as_millis().max(0);
-        self.look_again(u64::try_from(ms).unwrap_or(IDLE_MS) + 1);
+        self.requeue(u64::try_from(ms).unwrap_or(IDLE_MS) + 1);
     }
 }
 
 /// The requeue delay after having waited for `waited`, in milliseconds.
-fn patience(waited: SignedDuration, least_ms: u64) -> u64 {
-    u64::try_from(waited.as_millis() / 2).unwrap_or(0).clamp(least_ms, LOOK_AGAIN_MS_MAX)
+fn backoff_ms(waited: SignedDuration, least_ms: u64) -> u64 {
+    u64::try_from(waited.as_millis() / 2).unwrap_or(0).clamp(least_ms, REQUEUE_MS_MAX)
 }
 
 /// Whether an operation of that kind ends with a running worker.
 #[must_use]
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn starts_workers(kind: OperationKind) -> bool {
     match kind {
         OperationKind::Deploy
@@ -607,6 +577,7 @@ pub fn starts_workers(kind: OperationKind) -> bool {
         | OperationKind::Restart
         | OperationKind::Resume => true,
         OperationKind::Suspend | OperationKind::Finish | OperationKind::ResizeVolumes | OperationKind::Delete => false,
+        _ => false,
     }
 }
 

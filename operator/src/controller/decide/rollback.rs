@@ -1,7 +1,7 @@
 //! Decides when a changed job has proven that it runs, and rolls back one that doesn't.
 
 use jiff::{SignedDuration, Timestamp};
-use tiderace_crds::{Operation, OperationKind, Rollback, Step};
+use tiderace_crds::v1alpha1::{Operation, OperationKind, Plan, Rollback, Step};
 
 use super::{Pass, Target, find};
 use crate::controller::render::RENDERER_VERSION;
@@ -38,7 +38,7 @@ impl Pass<'_> {
 
     /// Whether the proof is still pending; no watch reports it.
     pub(super) fn awaits_proof(&self) -> bool {
-        !self.is_stable() && self.way_back().is_some()
+        !self.is_stable() && self.rollback_target().is_some()
     }
 
     fn set_stable(&mut self) {
@@ -72,7 +72,7 @@ impl Pass<'_> {
     }
 
     /// The revision to roll back to if the starting or running one fails.
-    pub(super) fn way_back(&self) -> Option<String> {
+    pub(super) fn rollback_target(&self) -> Option<String> {
         let is_asked = self.job.spec.upgrade.as_ref().is_some_and(|upgrade| upgrade.rollback == Rollback::Automatic);
         let operation = self.status.operation.as_ref();
         let current = operation
@@ -85,17 +85,17 @@ impl Pass<'_> {
     }
 
     /// The reason to give up on a change that became ready but has since failed, once its deadline has passed.
-    pub(super) fn fruitless_change(&self, since: Timestamp) -> Option<String> {
+    pub(super) fn failed_upgrade(&self, since: Timestamp) -> Option<String> {
         let limit = self.progress_limit();
         let is_late = self.now.duration_since(since).as_secs() > i64::from(limit);
-        let is_fruitless = is_late && self.failures() > 0 && self.way_back().is_some();
-        is_fruitless.then(|| {
-            format!("the changed job did not run well within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
+        let has_failed = is_late && self.failures() > 0 && self.rollback_target().is_some();
+        has_failed.then(|| {
+            format!("the updated job did not become stable within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
         })
     }
 
     /// The reason to give up on an operation that is still starting a change.
-    pub(super) fn fruitless_start(&self, operation: &Operation) -> Option<String> {
+    pub(super) fn failed_start(&self, operation: &Operation) -> Option<String> {
         let limit = self.progress_limit();
         let is_late = |since: Timestamp| self.now.duration_since(since).as_secs() > i64::from(limit);
         let is_over = match operation.kind {
@@ -103,17 +103,17 @@ impl Pass<'_> {
             OperationKind::Restart => self.status.deployed.as_ref().is_some_and(|deployed| is_late(deployed.started_at.0)),
             _ => false,
         };
-        (is_over && self.way_back().is_some()).then(|| {
-            format!("the changed job was not ready within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
+        (is_over && self.rollback_target().is_some()).then(|| {
+            format!("the updated job was not ready within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
         })
     }
 
     /// The worker's failure cause, if one was reported.
     fn cause(&self) -> String {
         let pod = self.pod();
-        let trouble = pod.and_then(|pod| pod.trouble.as_ref().map(|trouble| trouble.message.clone()));
+        let problem = pod.and_then(|pod| pod.problem.as_ref().map(|problem| problem.message.clone()));
         let failure = self.status.restarts.as_ref().filter(|restarts| restarts.window_count > 0);
-        trouble
+        problem
             .or_else(|| failure.and_then(|restarts| restarts.last_reason.clone()))
             .or_else(|| pod.and_then(|pod| pod.last_end.clone()))
             .unwrap_or_else(|| "its worker did not become ready".to_owned())
@@ -127,22 +127,17 @@ impl Pass<'_> {
 
     /// Begins a rollback to the previous revision.
     pub(super) fn roll_back(&mut self, why: &str) {
-        let (Some(stable), Some(deployed)) = (self.way_back(), self.status.deployed.clone()) else { return };
+        let (Some(stable), Some(deployed)) = (self.rollback_target(), self.status.deployed.clone()) else { return };
         let operation = self.status.operation.clone();
         let left = operation
             .as_ref()
             .and_then(|operation| operation.target_revision.clone())
             .unwrap_or_else(|| deployed.revision.clone());
         if self.observed.target == Target::Revision(left.clone()) {
-            self.status.plan = Some(tiderace_crds::Plan {
-                revision: left,
-                image: self.observed.image.clone(),
-                valid: false,
-                reason: Some("RolledBack".to_owned()),
-                message: Some(format!("{why}; the job that ran before was started again")),
-                plan_hash: None,
-                engine_version: None,
-            });
+            let mut plan = Plan::new(left, self.observed.image.clone(), false);
+            plan.reason = Some("RolledBack".to_owned());
+            plan.message = Some(format!("{why}; rolled back to the previous revision"));
+            self.status.plan = Some(plan);
         }
         let image = self.status.stable_image.clone().unwrap_or_else(|| deployed.image.clone());
         let from_epoch = operation.map_or(deployed.epoch, |operation| operation.to_epoch);

@@ -3,15 +3,15 @@
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use tiderace_crds::admin::WorkerState;
-use tiderace_crds::{Deployed, Operation, OperationKind, Restarts, Step};
+use tiderace_crds::v1alpha1::{Deployed, Operation, OperationKind, Restarts, Step};
 
 use super::verdict::Verdict;
-use super::{ASK_AGAIN_MS, Action, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, PodFacts, STOPPED, Worker, after, find};
+use super::{Action, Event, MISSING_MS, Pass, PodFacts, RECHECK_MS, REQUEUE_MS, STOPPED, Worker, after, find};
 use crate::controller::render::RENDERER_VERSION;
 use crate::controller::render::names;
 
 /// How long a change waits for settings that were applied successfully but still differ.
-const SETTINGS_PATIENCE: SignedDuration = SignedDuration::from_secs(60);
+const SETTINGS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 impl Pass<'_> {
     /// Begins an operation that starts the target of `verdict`.
@@ -24,11 +24,11 @@ impl Pass<'_> {
         // Another controller may revert a setting after every write; don't wait forever.
         let reconciling = find(&self.before.conditions, "Reconciling").filter(|condition| condition.reason == "Deploying");
         let is_disputed = self.observed.failure.is_none()
-            && reconciling.is_some_and(|since| self.now.duration_since(since.last_transition_time.0) > SETTINGS_PATIENCE);
+            && reconciling.is_some_and(|since| self.now.duration_since(since.last_transition_time.0) > SETTINGS_TIMEOUT);
         if is_up && !self.observed.settings_current && !is_disputed {
             // No worker is stopped before everything the next one needs is written.
             self.actions.push(Action::ApplySettings);
-            return self.look_again(LOOK_AGAIN_MS);
+            return self.requeue(REQUEUE_MS);
         }
         self.note_replacement();
         self.begin(kind, if is_up { Step::Draining } else { Step::Stopping }, why);
@@ -56,12 +56,12 @@ impl Pass<'_> {
     /// Begins restarting the deployed revision in a new epoch, and resets its failure count.
     pub(super) fn begin_again(&mut self, why: &str, verdict: &Verdict) {
         let is_up = self.is_serving();
-        if is_up && matches!(verdict, Verdict::Missing(trouble) if trouble.reason != "ConfigMapMissing") {
+        if is_up && matches!(verdict, Verdict::Missing(problem) if problem.reason != "ConfigMapMissing") {
             // The running revision couldn't be started again, so don't stop it.
             return self.wait_for(verdict);
         }
         let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
-            return self.look_again(MISSING_MS);
+            return self.requeue(MISSING_MS);
         };
         self.begin(OperationKind::Restart, Step::Draining, why);
         if let Some(deployed) = &mut self.status.deployed {
@@ -126,7 +126,7 @@ impl Pass<'_> {
         if self.observed.pods.iter().any(|pod| pod.epoch != operation.to_epoch) {
             // Two epochs must never coexist: remove the remains of the other one first.
             self.step(Step::Stopping);
-            return self.look_again(0);
+            return self.requeue(0);
         }
         self.order(operation, &revision, &image);
         if self.end_if_state_is_lost() {
@@ -136,7 +136,7 @@ impl Pass<'_> {
             return;
         }
         if self.observed.namespace_is_terminating {
-            return self.look_again(MISSING_MS);
+            return self.requeue(MISSING_MS);
         }
         if !self.observed.settings_current {
             self.actions.push(Action::ApplySettings);
@@ -160,17 +160,17 @@ impl Pass<'_> {
                     seen: set.map(|set| set.resource_version.clone()),
                 });
             }
-            return self.look_again_patiently(LOOK_AGAIN_MS);
+            return self.requeue_with_backoff(REQUEUE_MS);
         }
         if self.has_stopped(operation.to_epoch) {
             return self.try_again(STOPPED, verdict);
         }
         let pod = self.pod().cloned();
-        let has_finished = matches!(&self.observed.worker, Worker::Status(said) if said.epoch == operation.to_epoch && said.state == WorkerState::Finished);
+        let has_finished = matches!(&self.observed.worker, Worker::Status(reported) if reported.epoch == operation.to_epoch && reported.state == WorkerState::Finished);
         if has_finished || self.is_serving() {
             return self.started(operation);
         }
-        self.struggle(operation, pod.as_ref(), verdict);
+        self.await_start(operation, pod.as_ref(), verdict);
     }
 
     /// Records what is being started, once.
@@ -186,20 +186,15 @@ impl Pass<'_> {
         };
         let plan = self.status.plan.as_ref().filter(|plan| plan.revision == revision && plan.valid);
         let kept = old.filter(|old| old.revision == revision);
-        self.status.deployed = Some(Deployed {
-            generation: operation.target_generation,
-            epoch: operation.to_epoch,
-            revision: revision.to_owned(),
-            image: image.to_owned(),
-            renderer_version: operation.renderer_version.unwrap_or(RENDERER_VERSION),
-            plan_hash: plan.and_then(|p| p.plan_hash.clone()).or_else(|| kept?.plan_hash.clone()),
-            engine_version: plan.and_then(|p| p.engine_version.clone()).or_else(|| kept?.engine_version.clone()),
-            at: Time(self.now),
-            started_at,
-            suspended: false,
-            was_ready: false,
-        });
-        self.workers.status.members.clear();
+        let mut deployed = Deployed::new(revision.to_owned(), image.to_owned(), Time(self.now));
+        deployed.generation = operation.target_generation;
+        deployed.epoch = operation.to_epoch;
+        deployed.renderer_version = operation.renderer_version.unwrap_or(RENDERER_VERSION);
+        deployed.plan_hash = plan.and_then(|p| p.plan_hash.clone()).or_else(|| kept?.plan_hash.clone());
+        deployed.engine_version = plan.and_then(|p| p.engine_version.clone()).or_else(|| kept?.engine_version.clone());
+        deployed.started_at = started_at;
+        self.status.deployed = Some(deployed);
+        self.status.workers.members.clear();
         self.status.rows = None;
         self.status.lag = None;
     }
@@ -213,31 +208,31 @@ impl Pass<'_> {
             restarts.backoff_until = None;
         }
         if operation.kind == OperationKind::Rollback {
-            let message = "the job that ran before the change runs again".to_owned();
-            self.happenings.push(Event { is_warning: false, reason: "RollbackCompleted", message });
+            let message = "the previous revision is running again".to_owned();
+            self.events.push(Event { is_warning: false, reason: "RollbackCompleted", message });
         }
         self.done();
     }
 
     /// Handles a worker that isn't up yet, whether it is failing, stuck or just slow.
-    fn struggle(&mut self, operation: &Operation, pod: Option<&PodFacts>, verdict: &Verdict) {
+    fn await_start(&mut self, operation: &Operation, pod: Option<&PodFacts>, verdict: &Verdict) {
         if let Some(deployed) = self.status.deployed.clone()
             && self.ended(&deployed)
         {
             return self.advance(verdict);
         }
-        if let Some(why) = self.fruitless_start(operation) {
+        if let Some(why) = self.failed_start(operation) {
             self.roll_back(&why);
             return self.advance(verdict);
         }
         if let Some(pod) = pod.filter(|p| p.is_backing_off && !self.has_several()) {
-            return self.try_again(&pod.last_words(), verdict);
+            return self.try_again(&pod.termination_message(), verdict);
         }
-        self.tend_workers();
-        if self.way_back().is_some() {
-            self.look_again_at(after(operation.started_at.0, i64::from(self.progress_limit()) + 1));
+        self.replace_failed_pods();
+        if self.rollback_target().is_some() {
+            self.requeue_at(after(operation.started_at.0, i64::from(self.progress_limit()) + 1));
         }
-        self.look_again_patiently(if pod.is_some_and(|p| p.is_running) { ASK_AGAIN_MS } else { LOOK_AGAIN_MS });
+        self.requeue_with_backoff(if pod.is_some_and(|p| p.is_running) { RECHECK_MS } else { REQUEUE_MS });
     }
 
     /// Retries a failed start with a new epoch.
@@ -285,12 +280,12 @@ impl Pass<'_> {
 
     /// The step BackingOff.
     pub(super) fn wait_to_start(&mut self, operation: &Operation, verdict: &Verdict) {
-        if let Some(why) = self.fruitless_start(operation) {
+        if let Some(why) = self.failed_start(operation) {
             self.roll_back(&why);
             return self.advance(verdict);
         }
         match self.status.restarts.as_ref().and_then(|r| r.backoff_until.clone()).filter(|until| until.0 > self.now) {
-            Some(until) => self.look_again_at(until.0),
+            Some(until) => self.requeue_at(until.0),
             None => {
                 self.step(Step::Starting);
                 let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());

@@ -4,11 +4,12 @@
 //! lack it. A replaced claim may have been restored from a backup, so the workers judge it. Those of version 0.1 cannot, and
 //! for them a replaced claim counts as lost.
 
+use tiderace_crds::FRESH_START_ANNOTATION;
 use tiderace_crds::admin::{StopMode, WorkerState};
-use tiderace_crds::{Checkpointed, FRESH_START_ANNOTATION, Operation, OperationKind, OutcomeKind, Step};
+use tiderace_crds::v1alpha1::{Checkpointed, Operation, OperationKind, OutcomeKind, Step};
 
 use super::verdict::Verdict;
-use super::{Action, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, PodFacts, starts_workers};
+use super::{Action, Event, MISSING_MS, Pass, PodFacts, REQUEUE_MS, starts_workers};
 use crate::controller::render::CHECKPOINT_MARKER_VERSION;
 use crate::controller::render::names;
 
@@ -25,8 +26,8 @@ impl Pass<'_> {
     /// The record of a checkpoint that the deployed revision must resume from.
     fn expected_checkpoint(&self) -> Option<&Checkpointed> {
         let revision = &self.status.deployed.as_ref()?.revision;
-        let record = self.workers.status.checkpointed.as_ref()?;
-        (record.revision == *revision || self.facts.definitions.get(revision) == Some(&record.definition)).then_some(record)
+        let record = self.status.workers.checkpointed.as_ref()?;
+        (record.revision == *revision || self.observed.definitions.get(revision) == Some(&record.definition)).then_some(record)
     }
 
     /// Whether the job's first checkpoint is still to be recorded; no watch reports it.
@@ -38,7 +39,7 @@ impl Pass<'_> {
     /// Records that the deployed revision has a checkpoint, and which claims hold it.
     pub(super) fn note_checkpoint(&mut self) {
         let Some(deployed) = self.status.deployed.as_ref().filter(|_| !self.is_state_lost()) else { return };
-        let replies = || self.facts.replies.values().flatten().filter(|reply| reply.status.epoch == deployed.epoch);
+        let replies = || self.observed.replies.values().flatten().filter(|reply| reply.epoch == deployed.epoch);
         let has_checkpoint = replies().any(|reply| {
             let complete = reply.cluster.as_ref().and_then(|cluster| cluster.last_complete_checkpoint);
             complete.max(reply.checkpoints_completed).is_some_and(|number| number > 0)
@@ -50,7 +51,7 @@ impl Pass<'_> {
         let is_accepted = |known: &Checkpointed| {
             known.claim_uids == uids || ((known.verified_by_workers || known.claim_uids.is_empty()) && self.is_serving())
         };
-        let definition = known.map(|known| &known.definition).or_else(|| self.facts.definitions.get(&deployed.revision));
+        let definition = known.map(|known| &known.definition).or_else(|| self.observed.definitions.get(&deployed.revision));
         let Some(definition) = definition.filter(|_| known.is_none_or(is_accepted)) else { return };
         let mut record = Checkpointed::default();
         record.revision.clone_from(&deployed.revision);
@@ -58,12 +59,12 @@ impl Pass<'_> {
         record.verified_by_workers =
             deployed.renderer_version >= CHECKPOINT_MARKER_VERSION && replies().any(|reply| reply.cluster.is_some());
         record.claim_uids = uids;
-        self.workers.status.checkpointed = Some(record);
+        self.status.workers.checkpointed = Some(record);
     }
 
     /// What a worker said about its lost state, if it failed for that reason.
     fn reported_loss(&self, pod: &PodFacts) -> Option<String> {
-        let status = self.reply(self.ordinal(pod)).map(|reply| &reply.status);
+        let status = self.reply(self.ordinal(pod));
         if let Some(error) = status.and_then(|status| status.error.as_ref()).filter(|error| error.code == STATE_LOST_CODE) {
             return Some(format!("{}: {}", error.code, error.message));
         }
@@ -89,7 +90,7 @@ impl Pass<'_> {
             return None;
         }
         let reports: Vec<_> = self.pods().filter_map(|pod| Some((self.ordinal(pod), self.reported_loss(pod)?))).collect();
-        let how = format!("emptied, replaced or set back ({})", reports.first()?.1);
+        let how = format!("emptied, replaced or restored to an older state ({})", reports.first()?.1);
         Some((if changed.is_empty() { reports.iter().map(|(ordinal, _)| *ordinal).collect() } else { changed }, how))
     }
 
@@ -107,7 +108,7 @@ impl Pass<'_> {
         self.end(OutcomeKind::Failed, STATE_LOST, message);
         self.begin(OperationKind::Finish, Step::Stopping, "the checkpoint is lost");
         // A worker of version 0.1 has started empty, and SIGTERM would make it publish what it has read again.
-        if self.said.is_some_and(|said| said.status.state == WorkerState::Running) {
+        if self.reported.is_some_and(|reported| reported.state == WorkerState::Running) {
             let epoch = self.status.epoch;
             self.actions.push(Action::StopWorker { operation_id: format!("state-lost-{epoch}"), epoch, mode: StopMode::Cancel });
         }
@@ -119,34 +120,34 @@ impl Pass<'_> {
         let is_complete = (0..self.count()).all(|ordinal| self.claim(ordinal).is_some());
         if self.is_state_lost()
             && is_complete
-            && let Some(record) = self.workers.status.checkpointed.as_mut().filter(|record| !record.verified_by_workers)
+            && let Some(record) = self.status.workers.checkpointed.as_mut().filter(|record| !record.verified_by_workers)
         {
             record.claim_uids.clear();
         }
     }
 
     pub(super) fn wants_fresh_start(&self) -> bool {
-        self.facts.fresh_start_nonce.is_some() && self.facts.fresh_start_nonce != self.workers.status.fresh_start_nonce
+        self.observed.fresh_start_nonce.is_some() && self.observed.fresh_start_nonce != self.status.workers.fresh_start_nonce
     }
 
     /// Ignores a fresh start of a job that has its state, so that a forgotten annotation never deletes volumes later.
     pub(super) fn ignore_needless_fresh_start(&mut self) {
         if self.wants_fresh_start() && !self.is_state_lost() {
-            self.workers.status.fresh_start_nonce.clone_from(&self.facts.fresh_start_nonce);
+            self.status.workers.fresh_start_nonce.clone_from(&self.observed.fresh_start_nonce);
             let message = format!("the annotation {FRESH_START_ANNOTATION} is ignored: it applies only to a job in {STATE_LOST}");
-            self.happenings.push(Event { is_warning: true, reason: "FreshStartIgnored", message });
+            self.events.push(Event { is_warning: true, reason: "FreshStartIgnored", message });
         }
     }
 
     /// Begins deleting the job's volumes, and starting it with empty state.
     pub(super) fn begin_fresh_start(&mut self, verdict: &Verdict) {
         let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
-            return self.look_again(MISSING_MS);
+            return self.requeue(MISSING_MS);
         };
-        self.workers.status.fresh_start_nonce.clone_from(&self.facts.fresh_start_nonce);
-        self.workers.status.checkpointed = None;
+        self.status.workers.fresh_start_nonce.clone_from(&self.observed.fresh_start_nonce);
+        self.status.workers.checkpointed = None;
         let message = "the job's volumes are deleted and it starts with empty state, so output repeats";
-        self.happenings.push(Event { is_warning: true, reason: "FreshStart", message: message.to_owned() });
+        self.events.push(Event { is_warning: true, reason: "FreshStart", message: message.to_owned() });
         self.begin(OperationKind::Restart, Step::DeletingVolumes, "a fresh start was requested, so output repeats");
         if let Some(deployed) = &mut self.status.deployed {
             deployed.was_ready = false;
@@ -161,20 +162,20 @@ impl Pass<'_> {
         if !starts_workers(operation.kind) {
             return self.done();
         }
-        let is_requested = self.workers.status.fresh_start_nonce.is_some() && self.workers.status.checkpointed.is_none();
+        let is_requested = self.status.workers.fresh_start_nonce.is_some() && self.status.workers.checkpointed.is_none();
         if is_requested && self.observed.claims.iter().any(|claim| claim.is_made_here) {
             self.scale_down();
             self.actions.push(Action::DeleteClaims);
-            return self.look_again_patiently(LOOK_AGAIN_MS);
+            return self.requeue_with_backoff(REQUEUE_MS);
         }
         self.step(Step::Stopping);
-        self.look_again(0);
+        self.requeue(0);
     }
 
     /// Writes the workers' marker before anything else, if the record of the checkpoint has changed in this pass.
     pub(super) fn update_marker(&mut self) {
         let marked = |record: &Option<Checkpointed>| record.as_ref().map(|record| record.definition.clone());
-        let has_changed = marked(&self.workers.status.checkpointed) != marked(&self.facts.status.checkpointed);
+        let has_changed = marked(&self.status.workers.checkpointed) != marked(&self.before.workers.checkpointed);
         if has_changed && self.observed.foreign.is_none() && !self.observed.namespace_is_terminating {
             self.actions.retain(|action| *action != Action::ApplySettings);
             self.actions.insert(0, Action::ApplySettings);

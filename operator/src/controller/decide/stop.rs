@@ -2,11 +2,11 @@
 
 use jiff::SignedDuration;
 use tiderace_crds::admin::{StopMode, WorkerState};
-use tiderace_crds::{Operation, OperationKind, Retention, Step};
+use tiderace_crds::v1alpha1::{Operation, OperationKind, Retention, Step};
 
 use super::verdict::Verdict;
 use super::{
-    ASK_AGAIN_MS, Action, DELETION_GRACE_SECONDS, DRAIN_SECONDS, Event, LOOK_AGAIN_MS, Pass, UNREACHABLE_SECONDS, Worker, after,
+    Action, DELETION_GRACE_SECONDS, DRAIN_SECONDS, Event, Pass, RECHECK_MS, REQUEUE_MS, UNREACHABLE_SECONDS, Worker, after,
     starts_workers,
 };
 
@@ -15,12 +15,12 @@ impl Pass<'_> {
     pub(super) fn drain(&mut self, operation: &Operation, verdict: &Verdict) {
         let limit = SignedDuration::from_secs(DRAIN_SECONDS);
         if self.is_drained(operation, limit) {
-            self.tell_unsent(self.job.spec.storage.is_some());
+            self.report_unsent(self.job.spec.storage.is_some());
             self.step(Step::Stopping);
             let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());
             return self.stop(&operation, verdict);
         }
-        self.look_again(ASK_AGAIN_MS);
+        self.requeue(RECHECK_MS);
     }
 
     /// Whether draining is over; if not, orders the worker to stop.
@@ -34,7 +34,7 @@ impl Pass<'_> {
             return self.have_all_drained(operation, waited);
         }
         match &self.observed.worker {
-            Worker::Status(said) if said.epoch == operation.from_epoch => match said.state {
+            Worker::Status(reported) if reported.epoch == operation.from_epoch => match reported.state {
                 WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => return true,
                 WorkerState::Draining => {}
                 WorkerState::Starting | WorkerState::Running => self.actions.push(Action::StopWorker {
@@ -56,7 +56,7 @@ impl Pass<'_> {
         self.scale_down();
         let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0);
         if !is_down || !self.observed.pods.is_empty() {
-            return self.look_again_patiently(LOOK_AGAIN_MS);
+            return self.requeue_with_backoff(REQUEUE_MS);
         }
         if operation.kind == OperationKind::Suspend {
             if let Some(deployed) = &mut self.status.deployed {
@@ -108,13 +108,13 @@ impl Pass<'_> {
                 && !self.observed.namespace_is_terminating
                 && !self.is_drained(&operation, SignedDuration::from_secs(i64::from(timeout)))
             {
-                self.look_again_at(deadline);
-                return self.look_again(ASK_AGAIN_MS);
+                self.requeue_at(deadline);
+                return self.requeue(RECHECK_MS);
             }
             if is_overdue && self.observed.pods.iter().any(|p| p.is_running) {
                 let message =
-                    format!("the worker did not drain within deletion.timeoutSeconds ({timeout} s): it is stopped all the same");
-                self.happenings.push(Event { is_warning: true, reason: "DrainSkipped", message });
+                    format!("the worker did not drain within deletion.timeoutSeconds ({timeout} s): stopping it anyway");
+                self.events.push(Event { is_warning: true, reason: "DrainSkipped", message });
             }
             self.step(Step::Stopping);
             operation.step = Step::Stopping;
@@ -124,12 +124,12 @@ impl Pass<'_> {
             let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0 || set.is_deleting);
             if !is_down || !self.observed.pods.is_empty() {
                 if self.now < last {
-                    self.look_again_at(last);
-                    return self.look_again_patiently(LOOK_AGAIN_MS);
+                    self.requeue_at(last);
+                    return self.requeue_with_backoff(REQUEUE_MS);
                 }
                 let message =
-                    "pods of the job are still there (a lost node?); they go when their node is back or removed".to_owned();
-                self.happenings.push(Event { is_warning: true, reason: "DeletionForced", message });
+                    "some pods have not terminated, possibly on a lost node; they are removed when the node recovers or is deleted".to_owned();
+                self.events.push(Event { is_warning: true, reason: "DeletionForced", message });
             }
             self.step(Step::DeletingVolumes);
             operation.step = Step::DeletingVolumes;
@@ -139,8 +139,8 @@ impl Pass<'_> {
             // Always delete the claims, however late. Only the wait is bounded, since a pod on a lost node holds on to its claim.
             self.actions.push(Action::DeleteClaims);
             if self.now < last {
-                self.look_again_at(last);
-                return self.look_again(LOOK_AGAIN_MS);
+                self.requeue_at(last);
+                return self.requeue(REQUEUE_MS);
             }
         }
         self.actions.push(Action::RemoveFinalizer);

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use tiderace_crds::admin::{PlanCheckReply, Problem, StatusReply, WorkerState};
-use tiderace_crds::{JobSpec, MemorySize, OperationKind, Phase, Step, StreamingJobStatus};
+use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::v1::PlanCheckReply;
+use tiderace_crds::v1alpha1::{OperationKind, Phase, Step};
 
 use super::*;
 use world::{PodFate, World, running};
@@ -36,7 +37,7 @@ fn a_job_is_checked_then_started() {
     assert_eq!(world.status.lag.unwrap().seconds, 2);
     assert_eq!(world.condition("Running").0, "True");
     assert_eq!(world.condition("PlanValid"), ("True".into(), "Planned".into()));
-    assert_eq!((world.told("Deploying"), world.told("Running")), (1, 1));
+    assert_eq!((world.event_count("Deploying"), world.event_count("Running")), (1, 1));
 }
 
 #[test]
@@ -92,7 +93,7 @@ fn suspend_and_resume_is_a_new_epoch_of_the_same_revision() {
     world.settle();
     world.expect(Phase::Running, "True", "Running");
     assert_eq!(world.status.deployed.as_ref().unwrap().epoch, 2);
-    assert_eq!(world.told("Resumed"), 1);
+    assert_eq!(world.event_count("Resumed"), 1);
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn a_changed_job_replaces_the_old_one() {
     world.expect(Phase::Running, "True", "Running");
     let deployed = world.status.deployed.as_ref().unwrap();
     assert_eq!((deployed.revision.as_str(), deployed.epoch), ("orders-b", 2));
-    assert_eq!(world.told("SpecChanged"), 1);
+    assert_eq!(world.event_count("SpecChanged"), 1);
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn a_bad_change_leaves_the_old_job_running() {
     let message = &super::find(&world.status.conditions, "PlanValid").unwrap().message;
     assert!(message.contains("TR-1002 (line 2, column 8): no column nope"), "{message}");
     assert_eq!(world.pods[0].uid, pod);
-    assert_eq!(world.told("PlanInvalid"), 1, "once, not with every pass");
+    assert_eq!(world.event_count("PlanInvalid"), 1, "once, not with every pass");
     // Reverting to the running revision restarts nothing. Then apply a valid change.
     world.revise("orders-a");
     world.settle();
@@ -202,7 +203,7 @@ fn a_change_that_does_not_come_up_is_rolled_back_where_asked() {
     world.expect(Phase::Running, "False", "RolledBack");
     assert_eq!(world.condition("Running").0, "True");
     assert_eq!(world.status.deployed.as_ref().unwrap().revision, "orders-a");
-    assert_eq!((world.told("RollbackStarted"), world.told("RollbackCompleted")), (1, 1));
+    assert_eq!((world.event_count("RollbackStarted"), world.event_count("RollbackCompleted")), (1, 1));
     world.settle();
     assert_eq!(world.status.deployed.as_ref().unwrap().epoch, 3, "it is not tried again by itself");
     world.revise("orders-c");
@@ -302,13 +303,7 @@ fn nothing_that_runs_is_stopped_for_what_can_not_start() {
         |decision: &Decision| decision.status.operation.is_none() && !decision.actions.iter().any(Action::touches_workers);
     world.revise("orders-b");
     world.settle_for(1);
-    world.check = Check::Done(PlanCheckReply {
-        valid: true,
-        plan_hash: None,
-        engine_version: "0.1.0".into(),
-        errors: vec![],
-        warnings: vec![],
-    });
+    world.check = Check::Done(PlanCheckReply::new(true, "0.1.0"));
     world.stored.insert("orders-b".into());
     let mut observed = world.observed();
     observed.settings_current = false;
@@ -356,7 +351,7 @@ fn what_may_mend_itself_has_time_to() {
     world.settle_for(30);
     world.expect(Phase::Starting, "False", "PodUnschedulable");
     assert_eq!(world.condition("Reconciling"), ("True".into(), "PodUnschedulable".into()));
-    assert_eq!(world.told("PodUnschedulable"), 1);
+    assert_eq!(world.event_count("PodUnschedulable"), 1);
     for _ in 0..60 {
         world.settle_for(1);
     }
@@ -402,7 +397,7 @@ fn a_lost_pod_is_counted_and_no_operation_begins() {
     world.expect(Phase::Running, "True", "Running");
     let restarts = world.status.restarts.as_ref().unwrap();
     assert_eq!((restarts.count, restarts.window_count), (1, 0), "a pod that was taken away is no fault of the job");
-    assert_eq!(world.told("WorkerLost"), 1);
+    assert_eq!(world.event_count("WorkerLost"), 1);
 }
 
 #[test]
@@ -431,7 +426,7 @@ fn a_job_that_fails_on_and_on_is_given_up_with_its_own_error() {
     assert!(stalled.message.contains("TR-2002") && stalled.message.contains("maxRestarts is 4"), "{}", stalled.message);
     assert!(world.pods.is_empty(), "nothing runs on");
     assert_eq!(world.status.restarts.as_ref().unwrap().count, 5);
-    assert_eq!(world.told("RestartsExhausted"), 1);
+    assert_eq!(world.event_count("RestartsExhausted"), 1);
     let epoch = world.status.epoch;
     world.settle();
     assert_eq!(world.status.epoch, epoch, "it stays down");
@@ -550,7 +545,7 @@ fn the_pod_of_a_finished_job_stays_for_a_while() {
     lost.pods.clear();
     lost.settle_for(20);
     assert!(lost.pods.is_empty(), "there is no output left to keep");
-    assert_eq!((lost.status.epoch, lost.told("WorkerLost")), (1, 0));
+    assert_eq!((lost.status.epoch, lost.event_count("WorkerLost")), (1, 0));
 
     let mut suspended = finished();
     suspended.change(json!({"state": "Suspended"}));
@@ -574,7 +569,7 @@ fn a_bounded_job_finishes_and_goes_after_its_time() {
     world.settle_for(20);
     world.expect(Phase::Finished, "True", "Finished");
     assert!(world.pods.is_empty());
-    assert_eq!(world.told("Finished"), 1);
+    assert_eq!(world.event_count("Finished"), 1);
     world.settle();
     assert!(world.gone, "{:?}", world.log);
 }
@@ -612,7 +607,7 @@ fn a_volume_grows_around_its_pod() {
     assert_eq!(world.set.as_ref().unwrap().claim_size.as_deref(), Some("2Gi"));
     assert_ne!(world.set.as_ref().unwrap().uid, set);
     assert_eq!((world.pods[0].uid.as_str(), world.status.epoch), (pod.as_str(), 1));
-    assert_eq!(world.told("VolumeResized"), 1);
+    assert_eq!(world.event_count("VolumeResized"), 1);
 }
 
 #[test]
@@ -632,7 +627,7 @@ fn a_volume_that_an_earlier_job_left_grows_to_what_is_asked_for() {
     world.expect(Phase::Running, "True", "Running");
     assert_eq!(world.claims[0].requested_bytes, 2 << 30);
     assert_eq!(world.claims[1].requested_bytes, 1 << 30);
-    assert_eq!((world.told("VolumeResized"), world.status.epoch), (1, 1));
+    assert_eq!((world.event_count("VolumeResized"), world.status.epoch), (1, 1));
 }
 
 /// A 0.1.0 worker would mistake an earlier job's end marker for its own if the epochs were equal.
@@ -660,7 +655,7 @@ fn a_volume_that_does_not_grow_holds_up_nothing() {
             let mut world = running(json!({"storage": {"size": "1Gi"}}));
             world.storage_is_full = true;
             world.claims[0].is_fixed = is_fixed;
-            world.claims[0].trouble = Some("its StorageClass doesn't let it".to_owned());
+            world.claims[0].problem = Some("its StorageClass doesn't let it".to_owned());
             world.change(json!({"storage": {"size": "2Gi"}}));
             world.settle_for(30);
             world.expect(Phase::Running, "False", "VolumeResizeFailed");
@@ -683,7 +678,7 @@ fn a_volume_that_does_not_grow_holds_up_nothing() {
         back.change(json!({"storage": {"size": "1Gi"}}));
         back.settle_for(30);
         back.expect(Phase::Running, "True", "Running");
-        assert_eq!(back.told("VolumeResized"), 0, "nothing was resized");
+        assert_eq!(back.event_count("VolumeResized"), 0, "nothing was resized");
         // A size between the two can be requested.
         let mut between = stuck();
         between.storage_is_full = false;

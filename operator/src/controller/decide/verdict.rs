@@ -1,7 +1,9 @@
 //! Decides whether the manifest can be run.
 
+use tiderace_crds::v1alpha1::Plan;
+
 use super::wording::{problem_text, problems_text};
-use super::{Action, Check, Event, LOOK_AGAIN_MS, MISSING_MS, Pass, Reason, Target};
+use super::{Action, Check, Event, MISSING_MS, Pass, REQUEUE_MS, Reason, Target};
 
 /// The result of validating the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +44,8 @@ impl Pass<'_> {
 
     fn judge(&mut self) -> Verdict {
         let revision = match &self.observed.target {
-            Target::Refused(trouble) => return Verdict::Refused(trouble.clone()),
-            Target::Missing(trouble) if self.wants_to_run() => return Verdict::Missing(trouble.clone()),
+            Target::Refused(problem) => return Verdict::Refused(problem.clone()),
+            Target::Missing(problem) if self.wants_to_run() => return Verdict::Missing(problem.clone()),
             Target::Missing(_) => return Verdict::Idle,
             Target::Revision(revision) => revision.clone(),
         };
@@ -76,7 +78,7 @@ impl Pass<'_> {
         if self.observed.namespace_is_terminating {
             return Verdict::Missing(Reason::new(
                 "NamespaceTerminating",
-                "the namespace is being deleted: nothing can be started in it",
+                "the namespace is being deleted: no pods can be created in it",
             ));
         }
         let key = format!("{revision} by {image}");
@@ -87,35 +89,32 @@ impl Pass<'_> {
                 }
                 self.status.checking = Some(key);
                 self.actions.push(Action::StartCheck);
-                self.look_again(LOOK_AGAIN_MS);
+                self.requeue(REQUEUE_MS);
                 Verdict::Pending(None)
             }
-            Check::Running(trouble) => Verdict::Pending(trouble.clone()),
+            Check::Running(problem) => Verdict::Pending(problem.clone()),
             Check::Forbidden(message) => {
-                self.look_again(MISSING_MS);
+                self.requeue(MISSING_MS);
                 Verdict::Missing(Reason::new("ForbiddenTemplate", message.clone()))
             }
             Check::Broken(message) => {
                 self.actions.push(Action::StartCheck);
-                self.look_again(MISSING_MS);
+                self.requeue(MISSING_MS);
                 Verdict::Pending(Some(Reason::new("PlanCheckFailed", message.clone())))
             }
             Check::Done(reply) => {
                 let message = (!reply.valid).then(|| problems_text(&reply.errors));
                 let valid = reply.valid;
-                self.status.plan = Some(tiderace_crds::Plan {
-                    revision: revision.clone(),
-                    image: image.clone(),
-                    valid,
-                    reason: (!valid).then(|| "PlanInvalid".to_owned()),
-                    message: message.clone(),
-                    plan_hash: reply.plan_hash.clone(),
-                    engine_version: Some(reply.engine_version.clone()).filter(|version| !version.is_empty()),
-                });
+                let mut plan = Plan::new(revision.clone(), image.clone(), valid);
+                plan.reason = (!valid).then(|| "PlanInvalid".to_owned());
+                plan.message.clone_from(&message);
+                plan.plan_hash.clone_from(&reply.plan_hash);
+                plan.engine_version = Some(reply.engine_version.clone()).filter(|version| !version.is_empty());
+                self.status.plan = Some(plan);
                 if valid {
                     for warning in reply.warnings.iter().take(3) {
                         let message = problem_text(warning);
-                        self.happenings.push(Event { is_warning: true, reason: "PlanWarning", message });
+                        self.events.push(Event { is_warning: true, reason: "PlanWarning", message });
                     }
                     Verdict::Valid { revision, image }
                 } else {

@@ -1,9 +1,9 @@
 //! Volumes are expanded in the background, so that slow or refusing storage never blocks the job.
 
-use tiderace_crds::{OperationKind, Step};
+use tiderace_crds::v1alpha1::{OperationKind, Step};
 
 use super::verdict::Verdict;
-use super::{ASK_AGAIN_MS, Action, ClaimFacts, LOOK_AGAIN_MS_MAX, Pass, Reason};
+use super::{Action, ClaimFacts, Pass, RECHECK_MS, REQUEUE_MS_MAX, Reason};
 use tiderace_crds::quantity;
 
 impl Pass<'_> {
@@ -25,19 +25,19 @@ impl Pass<'_> {
         let names: Vec<String> = self.observed.claims.iter().filter(is_due).map(|claim| claim.name.clone()).collect();
         self.actions.extend(names.into_iter().map(|name| Action::GrowClaim { name }));
         if self.is_growing() {
-            self.look_again(LOOK_AGAIN_MS_MAX);
+            self.requeue(REQUEUE_MS_MAX);
         }
     }
 
     /// Why a volume doesn't grow, where that is known.
-    pub(super) fn growth_trouble(&self) -> Option<Reason> {
+    pub(super) fn resize_problem(&self) -> Option<Reason> {
         if !self.is_growing() {
             return None;
         }
         let refused = self.observed.warnings.iter().find(|warning| warning.reason == "VolumeResizeFailed").cloned();
         let of_claim = |claim: &ClaimFacts| {
-            let why = claim.trouble.as_ref()?;
-            Some(Reason::new("VolumeResizeFailed", format!("the volume claim {} does not grow: {why}", claim.name)))
+            let why = claim.problem.as_ref()?;
+            Some(Reason::new("VolumeResizeFailed", format!("cannot resize the volume claim {}: {why}", claim.name)))
         };
         self.observed.claims.iter().find_map(of_claim).or(refused)
     }
@@ -48,7 +48,7 @@ impl Pass<'_> {
         let claim =
             self.observed.claims.iter().find(|claim| claim.requested_bytes > wanted && !claim.is_asked_too_much(wanted))?;
         let message = format!(
-            "the volume claim {} asks for {} bytes, and storage.size is {wanted}: volumes don't shrink, it stays as it is",
+            "the volume claim {} requests {} bytes, but storage.size is {wanted}: volumes cannot shrink, so it keeps its size",
             claim.name, claim.requested_bytes
         );
         Some(Reason::new("VolumeLarger", message))
@@ -61,7 +61,7 @@ impl Pass<'_> {
     }
 
     /// Abandons a resize. This is safe: any remaining work is detected again later.
-    pub(super) fn leave_off(&mut self, verdict: &Verdict) {
+    pub(super) fn abandon_resize(&mut self, verdict: &Verdict) {
         self.status.operation = None;
         self.consider(verdict);
     }
@@ -73,7 +73,7 @@ impl Pass<'_> {
             return self.advance(verdict);
         }
         match &self.observed.set {
-            _ if !self.wants_to_run() => return self.leave_off(verdict),
+            _ if !self.wants_to_run() => return self.abandon_resize(verdict),
             Some(set) if set.is_deleting => {}
             Some(set) if self.has_small_template() => self.actions.push(Action::OrphanSet { uid: set.uid.clone() }),
             Some(_) => return self.done(),
@@ -86,7 +86,7 @@ impl Pass<'_> {
                 seen: None,
             }),
         }
-        self.look_again(ASK_AGAIN_MS);
+        self.requeue(RECHECK_MS);
     }
 
     /// Whether volumes are being resized, by an operation or in the background.

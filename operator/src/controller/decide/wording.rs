@@ -1,7 +1,9 @@
 //! The wording of conditions, the phase and events.
+// The enums of the status are non-exhaustive; this makes a new variant an error here all the same.
+#![deny(clippy::wildcard_enum_match_arm)]
 
 use jiff::SignedDuration;
-use tiderace_crds::{OperationKind, OutcomeKind, Phase, Step};
+use tiderace_crds::v1alpha1::{OperationKind, OutcomeKind, Phase, Step};
 
 use super::conditions::{Wanted, find, is_true, transition};
 use super::state_lost::STATE_LOST;
@@ -9,11 +11,11 @@ use super::verdict::Verdict;
 use super::{Event, Pass, Reason, WORKER_MISSING, Worker, starts_workers};
 
 /// A worker that has never been ready is reported as needing attention after this many failures.
-const HOPELESS_FAILURES: u32 = 3;
+const START_FAILURES_MAX: u32 = 3;
 
 /// Problems that may resolve without a change to the job, as when a node or a Secret appears. They get a grace period, since
 /// tools give up on Stalled.
-const MENDING: [&str; 10] = [
+const TRANSIENT: [&str; 10] = [
     "PodUnschedulable",
     "VolumeNotBound",
     "VolumeNotMounted",
@@ -65,8 +67,8 @@ impl Pass<'_> {
         if let Some(foreign) = &self.observed.foreign {
             return Some(foreign.clone());
         }
-        if let Some(pod) = self.observed.pods.iter().find(|p| p.is_deleting && p.trouble.is_some()) {
-            return pod.trouble.clone();
+        if let Some(pod) = self.observed.pods.iter().find(|p| p.is_deleting && p.problem.is_some()) {
+            return pod.problem.clone();
         }
         if let Some(failure) = &self.observed.failure {
             return Some(failure.clone());
@@ -75,8 +77,8 @@ impl Pass<'_> {
             return None;
         }
         match verdict {
-            Verdict::Refused(trouble) | Verdict::Missing(trouble) | Verdict::Pending(Some(trouble)) => {
-                return Some(trouble.clone());
+            Verdict::Refused(problem) | Verdict::Missing(problem) | Verdict::Pending(Some(problem)) => {
+                return Some(problem.clone());
             }
             Verdict::Valid { .. } | Verdict::Pending(None) | Verdict::Idle => {}
         }
@@ -86,25 +88,25 @@ impl Pass<'_> {
             return Some(Reason::new(reason, outcome.message.clone()));
         }
         if self.status.outcome.is_none()
-            && let Some(trouble) = self.pod().and_then(|pod| pod.trouble.clone())
+            && let Some(problem) = self.pod().and_then(|pod| pod.problem.clone())
         {
-            return Some(trouble);
+            return Some(problem);
         }
-        if let Some(trouble) = self.growth_trouble() {
-            return Some(trouble);
+        if let Some(problem) = self.resize_problem() {
+            return Some(problem);
         }
         if let Some(operation) = &self.status.operation {
             let failures = self.status.restarts.as_ref().filter(|restarts| restarts.window_count > 0);
             let last = failures.and_then(|restarts| restarts.last_reason.clone());
             let is_new = matches!(operation.kind, OperationKind::Deploy | OperationKind::Upgrade | OperationKind::Resume);
-            if let (true, Some(last)) = (is_new && failures.is_some_and(|f| f.window_count >= HOPELESS_FAILURES), &last) {
-                let message = format!("the worker has failed at each start, it is still tried: {last}");
+            if let (true, Some(last)) = (is_new && failures.is_some_and(|f| f.window_count >= START_FAILURES_MAX), &last) {
+                let message = format!("the worker has failed on every start; still retrying: {last}");
                 return Some(Reason::new("StartFailed", message));
             }
             let age = self.now.duration_since(operation.started_at.0).as_secs();
             if age > i64::from(self.progress_limit()) {
                 let what = operation.last_error.clone().or(last).unwrap_or_else(|| "the worker did not become ready".to_owned());
-                let message = format!("{:?} is at the step {:?} after {age} s: {what}", operation.kind, operation.step);
+                let message = format!("{:?} is still in step {:?} after {age} s: {what}", operation.kind, operation.step);
                 return Some(Reason::new("ProgressDeadlineExceeded", message));
             }
         }
@@ -112,11 +114,11 @@ impl Pass<'_> {
     }
 
     /// Whether a possibly transient problem is still within its grace period.
-    fn may_mend(&self, trouble: &Reason) -> bool {
+    fn is_in_grace_period(&self, problem: &Reason) -> bool {
         let before = find(&self.before.conditions, "Stalled").filter(|stalled| stalled.status == "True");
-        if !MENDING.contains(&trouble.reason)
+        if !TRANSIENT.contains(&problem.reason)
             || self.job.deleted_at.is_some()
-            || before.is_some_and(|stalled| MENDING.contains(&stalled.reason.as_str()))
+            || before.is_some_and(|stalled| TRANSIENT.contains(&stalled.reason.as_str()))
         {
             return false;
         }
@@ -126,18 +128,18 @@ impl Pass<'_> {
     }
 
     /// Writes the conditions and the phase.
-    pub(super) fn say(&mut self, verdict: &Verdict) {
-        let trouble = self.stalled(verdict);
-        let (waiting, stalled) = trouble.into_iter().partition::<Vec<_>, _>(|trouble| self.may_mend(trouble));
+    pub(super) fn set_conditions(&mut self, verdict: &Verdict) {
+        let problem = self.stalled(verdict);
+        let (waiting, stalled) = problem.into_iter().partition::<Vec<_>, _>(|problem| self.is_in_grace_period(problem));
         let (waiting, stalled) = (waiting.into_iter().next(), stalled.into_iter().next());
         let is_pod_ready = self.status.deployed.is_some() && self.is_serving();
         let phase = self.phase(verdict, stalled.is_some(), is_pod_ready);
         let mut wanted = Vec::with_capacity(6);
         wanted.push(self.ready(phase, verdict, stalled.as_ref().or(waiting.as_ref()), is_pod_ready));
-        if let Some(trouble) = &stalled {
-            wanted.push(Wanted { kind: "Stalled", status: "True", reason: trouble.reason, message: trouble.message.clone() });
-        } else if let Some(trouble) = &waiting {
-            wanted.push(Wanted { kind: "Reconciling", status: "True", reason: trouble.reason, message: trouble.message.clone() });
+        if let Some(problem) = &stalled {
+            wanted.push(Wanted { kind: "Stalled", status: "True", reason: problem.reason, message: problem.message.clone() });
+        } else if let Some(problem) = &waiting {
+            wanted.push(Wanted { kind: "Reconciling", status: "True", reason: problem.reason, message: problem.message.clone() });
         } else if let Some((reason, message)) = self.reconciling(verdict) {
             wanted.push(Wanted { kind: "Reconciling", status: "True", reason, message });
         }
@@ -161,7 +163,7 @@ impl Pass<'_> {
         }
         let mut warnings = self.observed.warnings.clone();
         warnings.retain(|warning| warning.reason != "VolumeResizeFailed");
-        warnings.extend(self.growth_trouble());
+        warnings.extend(self.resize_problem());
         warnings.extend(self.larger_volume());
         warnings.extend(self.unreachable_worker());
         warnings
@@ -173,7 +175,7 @@ impl Pass<'_> {
         let running = find(&self.before.conditions, "Running").filter(|running| running.status == "True")?;
         let is_long = self.now.duration_since(running.last_transition_time.0) > UNREACHABLE;
         (is_long && self.pod().is_some_and(|pod| pod.is_ready)).then(|| {
-            Reason::new("WorkerUnreachable", format!("the worker is ready, and the operator can't ask it how it does: {why}"))
+            Reason::new("WorkerUnreachable", format!("the worker is ready, but the operator cannot get its status: {why}"))
         })
     }
 
@@ -189,6 +191,7 @@ impl Pass<'_> {
                 OperationKind::Suspend => return Phase::Suspending,
                 OperationKind::Delete => return Phase::Deleting,
                 OperationKind::Finish | OperationKind::ResizeVolumes => {}
+                _ => {}
             }
         }
         match (&self.status.outcome, &self.status.deployed) {
@@ -205,30 +208,29 @@ impl Pass<'_> {
 
     fn ready(&self, phase: Phase, verdict: &Verdict, stalled: Option<&Reason>, is_pod_ready: bool) -> Wanted {
         let (status, reason, message) = match stalled {
-            Some(trouble) => ("False", trouble.reason, trouble.message.clone()),
+            Some(problem) => ("False", problem.reason, problem.message.clone()),
             None => match phase {
                 Phase::Deleting => ("False", "Deleting", "the job is being deleted".to_owned()),
-                Phase::Suspended if self.status.operation.is_none() => {
-                    ("True", "Suspended", "the job has no worker, as asked".to_owned())
-                }
+                Phase::Suspended if self.status.operation.is_none() => ("True", "Suspended", "the job is suspended".to_owned()),
                 Phase::Suspended => ("False", "Stopping", self.operation_text()),
                 Phase::Finished if self.status.operation.is_none() && self.reconciling(verdict).is_none() => {
                     ("True", "Finished", self.status.outcome.as_ref().map(|o| o.message.clone()).unwrap_or_default())
                 }
-                Phase::Finished => ("False", "Finishing", "the job came to its end; its workers are taken away".to_owned()),
+                Phase::Finished => ("False", "Finishing", "the job has finished; its workers are being removed".to_owned()),
                 Phase::Running if self.is_resizing() => {
-                    ("False", "ResizingVolumes", "rows flow, and the volumes grow".to_owned())
+                    ("False", "ResizingVolumes", "the job is running; its volumes are being resized".to_owned())
                 }
                 Phase::Running if is_pod_ready && self.status.operation.is_none() && self.is_as_wanted(verdict) => {
-                    ("True", "Running", "rows flow".to_owned())
+                    ("True", "Running", "the job is running".to_owned())
                 }
-                Phase::Running => ("False", "Upgrading", "the manifest isn't acted on yet".to_owned()),
+                Phase::Running => ("False", "Upgrading", "the latest spec has not been applied yet".to_owned()),
                 Phase::Upgrading => ("False", "Upgrading", self.operation_text()),
                 Phase::Recovering => ("False", "Recovering", self.recovery_text()),
                 Phase::Suspending => ("False", "Stopping", self.operation_text()),
                 Phase::Starting => ("False", "Starting", self.start_text()),
                 Phase::Pending => ("False", "Starting", "the plan is being checked".to_owned()),
                 Phase::Failed => ("False", "Failed", self.status.outcome.as_ref().map(|o| o.message.clone()).unwrap_or_default()),
+                _ => ("False", "Starting", self.operation_text()),
             },
         };
         Wanted { kind: "Ready", status, reason, message }
@@ -248,6 +250,7 @@ impl Pass<'_> {
                 (_, Step::Draining | Step::Stopping | Step::DeletingVolumes) => "Stopping",
                 (_, Step::BackingOff) => "BackingOff",
                 (_, Step::Starting | Step::ResizingVolumes | Step::RecreatingStatefulSet) => "Deploying",
+                _ => "Deploying",
             };
             return Some((reason, self.operation_text()));
         }
@@ -255,26 +258,27 @@ impl Pass<'_> {
             return Some(("Validating", "the plan is being checked".to_owned()));
         }
         if self.is_growing() {
-            return Some(("ResizingVolumes", "the volumes grow".to_owned()));
+            return Some(("ResizingVolumes", "resizing the volumes".to_owned()));
         }
         let is_due = self.wants_to_run() && verdict.revision().is_some() && self.job.deleted_at.is_none();
-        (is_due && !self.is_as_wanted(verdict)).then(|| ("Deploying", "the manifest is about to be acted on".to_owned()))
+        (is_due && !self.is_as_wanted(verdict)).then(|| ("Deploying", "preparing to apply the latest spec".to_owned()))
     }
 
     fn operation_text(&self) -> String {
-        let Some(operation) = &self.status.operation else { return "working".to_owned() };
+        let Some(operation) = &self.status.operation else { return "in progress".to_owned() };
         let why = operation.reason.as_deref().map(|r| format!(" ({r})")).unwrap_or_default();
         let text = match operation.step {
-            Step::Draining if self.has_several() => "the workers take a last checkpoint",
+            Step::Draining if self.has_several() => "the workers are taking a final checkpoint",
             Step::Stopping if self.has_several() => "the workers' pods are terminating",
-            Step::Draining => "the worker brings what it took in to the sinks",
-            Step::Stopping => "the worker's pod goes away",
+            Step::Draining => "the worker is draining",
+            Step::Stopping => "the worker's pod is terminating",
             Step::BackingOff => "waiting before the next start",
             Step::Starting if self.has_several() => &self.waiting_text(),
             Step::Starting => "a worker is being started",
-            Step::ResizingVolumes => "the volumes grow",
-            Step::RecreatingStatefulSet => "the StatefulSet is made anew around its pods",
-            Step::DeletingVolumes => "the volumes are deleted",
+            Step::ResizingVolumes => "resizing the volumes",
+            Step::RecreatingStatefulSet => "recreating the StatefulSet without restarting its pods",
+            Step::DeletingVolumes => "deleting the volumes",
+            _ => "in progress",
         };
         let is_new = starts_workers(operation.kind) && operation.kind != OperationKind::Restart;
         let restarts = self.status.restarts.as_ref().filter(|restarts| is_new && restarts.window_count > 0);
@@ -284,9 +288,9 @@ impl Pass<'_> {
     }
 
     fn start_text(&self) -> String {
-        match &self.observed.worker {
-            Worker::Unreachable(why) if self.pod().is_some_and(|p| p.is_running) => {
-                format!("{}; it doesn't answer yet: {why}", self.operation_text())
+        match (&self.observed.worker, self.pod()) {
+            (Worker::Unreachable(why), Some(pod)) if pod.is_running => {
+                format!("{}; it is not responding yet: {why}", self.operation_text())
             }
             _ => self.operation_text(),
         }
@@ -301,23 +305,24 @@ impl Pass<'_> {
         match &self.status.operation {
             None if self.has_several() => format!("{}{last}", self.waiting_text()),
             Some(_) if self.has_several() => self.operation_text(),
-            _ => format!("a worker is started anew{last}"),
+            _ => format!("restarting the worker{last}"),
         }
     }
 
     fn running(&self, phase: Phase, is_pod_ready: bool) -> Wanted {
         let is_current = self.pod().map(|p| p.epoch) == self.status.deployed.as_ref().map(|d| d.epoch);
         let (status, reason, message) = if is_pod_ready && is_current && phase != Phase::Finished {
-            ("True", "ProcessingData", "rows flow".to_owned())
+            ("True", "ProcessingData", "the job is running".to_owned())
         } else {
             let (reason, text) = match phase {
-                Phase::Suspended | Phase::Suspending => ("Suspended", "the job has no worker, as asked"),
-                Phase::Finished => ("Finished", "the job came to its end"),
-                Phase::Failed => ("Failed", "the job was given up"),
+                Phase::Suspended | Phase::Suspending => ("Suspended", "the job is suspended"),
+                Phase::Finished => ("Finished", "the job has finished"),
+                Phase::Failed => ("Failed", "the job has failed"),
                 Phase::Deleting => ("NoWorkers", "the job is being deleted"),
                 Phase::Pending | Phase::Starting | Phase::Running | Phase::Upgrading | Phase::Recovering => {
                     ("NoWorkers", if self.has_several() { "not all workers are running" } else { "no worker is ready" })
                 }
+                _ => ("NoWorkers", "no worker is ready"),
             };
             ("False", reason, text.to_owned())
         };
@@ -326,55 +331,53 @@ impl Pass<'_> {
 
     fn plan_valid(&self, verdict: &Verdict) -> Wanted {
         let (status, reason, message) = match verdict {
-            Verdict::Valid { .. } => ("True", "Planned", "the statements can be run".to_owned()),
-            Verdict::Refused(trouble) if trouble.reason == "RolledBack" => {
-                ("True", "Planned", "the statements can be planned".to_owned())
-            }
-            Verdict::Refused(trouble) => ("False", trouble.reason, trouble.message.clone()),
-            Verdict::Missing(trouble) => ("Unknown", trouble.reason, trouble.message.clone()),
-            Verdict::Pending(Some(trouble)) => ("Unknown", trouble.reason, trouble.message.clone()),
+            Verdict::Valid { .. } => ("True", "Planned", "the plan is valid".to_owned()),
+            Verdict::Refused(problem) if problem.reason == "RolledBack" => ("True", "Planned", "the plan is valid".to_owned()),
+            Verdict::Refused(problem) => ("False", problem.reason, problem.message.clone()),
+            Verdict::Missing(problem) => ("Unknown", problem.reason, problem.message.clone()),
+            Verdict::Pending(Some(problem)) => ("Unknown", problem.reason, problem.message.clone()),
             Verdict::Pending(None) => ("Unknown", "Validating", "the plan is being checked".to_owned()),
             Verdict::Idle => match find(&self.before.conditions, "PlanValid").filter(|_| self.job.deleted_at.is_some()) {
                 Some(before) if before.status == "True" => ("True", "Planned", before.message.clone()),
-                _ => ("Unknown", "NotChecked", "the plan is checked when the job is to run".to_owned()),
+                _ => ("Unknown", "NotChecked", "the plan is not checked while the job is not running".to_owned()),
             },
         };
         Wanted { kind: "PlanValid", status, reason, message }
     }
 
     /// Emits events for the changes since the last status.
-    pub(super) fn tell_changes(&mut self) {
+    pub(super) fn emit_events(&mut self) {
         let (old, new) = (&self.before.conditions, &self.status.conditions);
-        let mut happenings = Vec::new();
+        let mut events = Vec::new();
         if let Some(stalled) = find(new, "Stalled")
             && find(old, "Stalled").is_none_or(|c| c.reason != stalled.reason || c.message != stalled.message)
         {
             // Reasons come from a fixed list; the event carries the condition's message.
             let reason = STALLED_REASONS.iter().find(|r| **r == stalled.reason).copied().unwrap_or("Stalled");
-            happenings.push(Event { is_warning: true, reason, message: stalled.message.clone() });
+            events.push(Event { is_warning: true, reason, message: stalled.message.clone() });
         }
         if let Some(waits) = find(new, "Reconciling")
-            && let Some(reason) = MENDING.iter().find(|reason| **reason == waits.reason)
+            && let Some(reason) = TRANSIENT.iter().find(|reason| **reason == waits.reason)
             && find(old, "Reconciling").is_none_or(|c| c.reason != waits.reason)
         {
-            happenings.push(Event { is_warning: true, reason, message: waits.message.clone() });
+            events.push(Event { is_warning: true, reason, message: waits.message.clone() });
         }
         if let Some(warning) = find(new, "Warning")
             && find(old, "Warning").is_none_or(|c| c.message != warning.message)
             && let Some(first) = self.warnings().first()
         {
-            happenings.push(Event { is_warning: true, reason: first.reason, message: warning.message.clone() });
+            events.push(Event { is_warning: true, reason: first.reason, message: warning.message.clone() });
         }
         if let Some(missing) = find(new, WORKER_MISSING).filter(|_| !is_true(old, WORKER_MISSING)) {
-            happenings.push(Event { is_warning: true, reason: WORKER_MISSING, message: missing.message.clone() });
+            events.push(Event { is_warning: true, reason: WORKER_MISSING, message: missing.message.clone() });
         }
         let resizes = |conditions| find(conditions, "Reconciling").is_some_and(|c| c.reason == "ResizingVolumes");
         if resizes(new) && !resizes(old) {
-            let message = "spec.storage.size grew".to_owned();
-            happenings.push(Event { is_warning: false, reason: "ResizingVolumes", message });
+            let message = "spec.storage.size increased".to_owned();
+            events.push(Event { is_warning: false, reason: "ResizingVolumes", message });
         } else if resizes(old) && is_true(new, "Ready") {
-            let message = "the volumes have the size of the manifest".to_owned();
-            happenings.push(Event { is_warning: false, reason: "VolumeResized", message });
+            let message = "the volumes have been resized".to_owned();
+            events.push(Event { is_warning: false, reason: "VolumeResized", message });
         }
         let operation = self.status.operation.as_ref().filter(|operation| operation.kind != OperationKind::ResizeVolumes);
         let is_new = operation.map(|o| &o.id) != self.before.operation.as_ref().map(|o| &o.id);
@@ -387,12 +390,13 @@ impl Pass<'_> {
                 OperationKind::Suspend | OperationKind::Finish | OperationKind::Delete => "Stopping",
                 OperationKind::Resume => "Resumed",
                 OperationKind::ResizeVolumes => "ResizingVolumes",
+                _ => "Reconciling",
             };
             let target = operation.target_revision.as_deref().filter(|_| starts_workers(operation.kind));
             let what = target.map(|r| format!("revision {r}, epoch {}", operation.to_epoch)).unwrap_or_default();
             let why = operation.reason.clone().unwrap_or_default();
             let message = if what.is_empty() { why } else { format!("{why}: {what}") };
-            happenings.push(Event { is_warning: operation.kind == OperationKind::Rollback, reason, message });
+            events.push(Event { is_warning: operation.kind == OperationKind::Rollback, reason, message });
         }
         if is_true(new, "Ready")
             && (!is_true(old, "Ready") || find(old, "Ready").map(|c| &c.reason) != find(new, "Ready").map(|c| &c.reason))
@@ -403,9 +407,9 @@ impl Pass<'_> {
                 Some("Finished") => "Finished",
                 _ => "Running",
             };
-            happenings.push(Event { is_warning: false, reason, message: ready.map(|c| c.message.clone()).unwrap_or_default() });
+            events.push(Event { is_warning: false, reason, message: ready.map(|c| c.message.clone()).unwrap_or_default() });
         }
-        self.happenings.extend(happenings);
+        self.events.extend(events);
     }
 }
 
@@ -418,7 +422,7 @@ pub fn problems_text(problems: &[tiderace_crds::admin::Problem]) -> String {
         lines.push(format!("and {} more", problems.len() - SHOWN_MAX));
     }
     if lines.is_empty() {
-        lines.push("the plan was refused without a reason".to_owned());
+        lines.push("the plan was rejected without a reason".to_owned());
     }
     lines.join("\n")
 }

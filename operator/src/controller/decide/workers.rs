@@ -1,14 +1,12 @@
 //! Jobs with several workers: readiness, failures, missing workers and draining, by ordinal.
 
-use std::collections::BTreeMap;
-
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use tiderace_crds::admin::{FullStatusReply, StopMode, WORKERS_MAX, WorkerState};
-use tiderace_crds::{MemberStatus, Operation, OperationKind, Restarts, Step, WorkersStatus};
+use tiderace_crds::admin::v1::StatusReply;
+use tiderace_crds::admin::{StopMode, WORKERS_MAX, WorkerState};
+use tiderace_crds::v1alpha1::{MemberStatus, Operation, OperationKind, Restarts, Step, WorkersStatus};
 
 use super::conditions::Wanted;
-use super::replies::Replies;
 use super::verdict::Verdict;
 use super::{Action, ClaimFacts, Event, Pass, PodFacts, Reason, Target, UNREACHABLE_SECONDS, is_true};
 use crate::controller::render::names;
@@ -24,31 +22,6 @@ const JOINING_POLL_MS: u64 = 2_000;
 /// The most container restarts that one pass counts for a pod.
 const RESTARTS_COUNTED_MAX: usize = 100;
 
-/// What is known about a job's workers, in addition to [`super::Observed`].
-#[derive(Clone, Debug, Default)]
-pub(crate) struct WorkerFacts {
-    /// `status.workers` as it was read.
-    pub status: WorkersStatus,
-    pub replies: Replies,
-    /// The replies combined.
-    pub combined: Option<FullStatusReply>,
-    /// The unsent rows of stopping workers, by sink.
-    pub unsent_rows: BTreeMap<String, u64>,
-    /// [`names::definition`] of the manifest's revision and of the deployed one, by revision.
-    pub definitions: BTreeMap<String, String>,
-    /// The annotation that asks for a fresh start.
-    pub fresh_start_nonce: Option<String>,
-}
-
-/// What was decided about a job's workers, in addition to [`super::Decision`].
-#[derive(Clone, Debug, Default)]
-pub(crate) struct WorkersDecision {
-    /// The new `status.workers`.
-    pub status: WorkersStatus,
-    /// Pods to delete, so that the StatefulSet replaces them.
-    pub replaced_pods: Vec<PodFacts>,
-}
-
 /// The number of workers that a job was deployed with. A status of version 0.1 has none, and means one.
 pub(crate) fn worker_count(status: &WorkersStatus) -> u32 {
     status.count.unwrap_or(1).clamp(1, WORKERS_MAX)
@@ -56,7 +29,7 @@ pub(crate) fn worker_count(status: &WorkersStatus) -> u32 {
 
 impl Pass<'_> {
     pub(super) fn count(&self) -> u32 {
-        worker_count(&self.workers.status)
+        worker_count(&self.status.workers)
     }
 
     pub(super) fn has_several(&self) -> bool {
@@ -73,8 +46,8 @@ impl Pass<'_> {
     }
 
     /// The reply of a worker of the newest epoch.
-    pub(super) fn reply(&self, ordinal: u32) -> Option<&FullStatusReply> {
-        self.facts.replies.get(&ordinal)?.as_ref().ok().filter(|reply| reply.status.epoch == self.status.epoch)
+    pub(super) fn reply(&self, ordinal: u32) -> Option<&StatusReply> {
+        self.observed.replies.get(&ordinal)?.as_ref().ok().filter(|reply| reply.epoch == self.status.epoch)
     }
 
     /// Records the manifest's `replicas` if its revision, which includes that number, is deployed or being started.
@@ -82,7 +55,7 @@ impl Pass<'_> {
         let Target::Revision(revision) = &self.observed.target else { return };
         let started = self.status.operation.as_ref().and_then(|operation| operation.target_revision.as_ref());
         if started.or(self.status.deployed.as_ref().map(|deployed| &deployed.revision)) == Some(revision) {
-            self.workers.status.count = Some(self.job.spec.replicas);
+            self.status.workers.count = Some(self.job.spec.replicas);
         }
     }
 
@@ -104,23 +77,23 @@ impl Pass<'_> {
 
     /// Whether the job works. A single worker's pod is ready when rows flow; one of several when it is in the Raft group.
     pub(super) fn is_serving(&self) -> bool {
-        let is_running = |ordinal| self.reply(ordinal).is_some_and(|reply| reply.status.state == WorkerState::Running);
+        let is_running = |ordinal| self.reply(ordinal).is_some_and(|reply| reply.state == WorkerState::Running);
         self.are_pods_ready() && (!self.has_several() || (0..self.count()).all(is_running))
     }
 
     /// Counts container restarts and replaced pods. Workers that fail together count once.
     pub(super) fn count_incidents(&mut self) {
         let count = self.count() as usize;
-        self.workers.status.members.resize_with(count, MemberStatus::default);
+        self.status.workers.members.resize_with(count, MemberStatus::default);
         let last = self.status.restarts.as_ref().and_then(|restarts| restarts.last_time.as_ref());
         if is_true(&self.before.conditions, "Running") && last.is_none_or(|last| self.now.duration_since(last.0) > INCIDENT) {
-            self.workers.status.members.iter_mut().for_each(|member| member.recent_failures = 0);
+            self.status.workers.members.iter_mut().for_each(|member| member.recent_failures = 0);
         }
         let pods: Vec<PodFacts> = self.pods().filter(|pod| !pod.uid.is_empty()).cloned().collect();
         for pod in &pods {
             let ordinal = self.ordinal(pod);
             let at = ordinal as usize;
-            let mut member = self.workers.status.members[at].clone();
+            let mut member = self.status.workers.members[at].clone();
             if member.claim_uid.is_none() {
                 member.claim_uid = self.claim(ordinal).map(|claim| claim.uid.clone());
             }
@@ -135,7 +108,7 @@ impl Pass<'_> {
             let failures = pod.restarts.saturating_add(pod.is_backing_off.into());
             for _ in (member.pod_restarts..failures).take(RESTARTS_COUNTED_MAX) {
                 if self.is_new_incident(at) {
-                    self.record_failure(&format!("pod {}: {}", pod.name, pod.last_words()));
+                    self.record_failure(&format!("pod {}: {}", pod.name, pod.termination_message()));
                 }
             }
             member.pod_restarts = member.pod_restarts.max(failures);
@@ -145,14 +118,14 @@ impl Pass<'_> {
             } else if pod.is_running {
                 member.replace_at = None;
             }
-            member.recent_failures = self.workers.status.members[at].recent_failures;
-            self.workers.status.members[at] = member;
+            member.recent_failures = self.status.workers.members[at].recent_failures;
+            self.status.workers.members[at] = member;
         }
     }
 
     /// Notes a worker's failure; returns whether it has now failed more often than any other.
     fn is_new_incident(&mut self, at: usize) -> bool {
-        let members = &mut self.workers.status.members;
+        let members = &mut self.status.workers.members;
         let most = members.iter().map(|member| member.recent_failures).max().unwrap_or(0);
         members[at].recent_failures = members[at].recent_failures.saturating_add(1);
         members[at].recent_failures > most
@@ -164,28 +137,28 @@ impl Pass<'_> {
         restarts.count += 1;
         restarts.last_reason = Some(message.clone());
         restarts.last_time = Some(Time(self.now));
-        self.happenings.push(Event { is_warning: true, reason: "WorkerLost", message });
+        self.events.push(Event { is_warning: true, reason: "WorkerLost", message });
     }
 
     /// Replaces pods in back-off when the restart policy allows it. The other workers keep their pods and wait.
-    pub(super) fn tend_workers(&mut self) {
+    pub(super) fn replace_failed_pods(&mut self) {
         let pods: Vec<PodFacts> = self.pods().filter(|pod| pod.is_backing_off).cloned().collect();
         for pod in pods {
-            let member = self.workers.status.members.get(self.ordinal(&pod) as usize);
+            let member = self.status.workers.members.get(self.ordinal(&pod) as usize);
             match member.and_then(|member| member.replace_at.clone()) {
-                Some(at) if at.0 > self.now => self.look_again_at(at.0),
-                Some(_) => self.workers.replaced_pods.push(pod),
+                Some(at) if at.0 > self.now => self.requeue_at(at.0),
+                Some(_) => self.replaced_pods.push(pod),
                 None => {}
             }
         }
         if self.are_pods_ready() && !self.is_serving() {
-            self.look_again(JOINING_POLL_MS);
+            self.requeue(JOINING_POLL_MS);
         }
     }
 
     /// A claim that was replaced during this epoch. Its worker may have forgotten its Raft vote, so it cannot rejoin the group.
     pub(super) fn replaced_claim(&self) -> Option<&ClaimFacts> {
-        (0..).zip(&self.workers.status.members).find_map(|(ordinal, member)| {
+        (0..).zip(&self.status.workers.members).find_map(|(ordinal, member)| {
             self.claim(ordinal).filter(|claim| member.claim_uid.as_ref().is_some_and(|uid| *uid != claim.uid))
         })
     }
@@ -207,11 +180,11 @@ impl Pass<'_> {
     pub(super) fn have_all_drained(&mut self, operation: &Operation, waited: SignedDuration) -> bool {
         let (mut is_over, mut needs_order) = (true, false);
         for pod in self.observed.pods.iter().filter(|p| p.epoch == operation.from_epoch && p.is_running && !p.is_deleting) {
-            match self.facts.replies.get(&self.ordinal(pod)) {
-                Some(Ok(reply)) if reply.status.epoch == operation.from_epoch => match reply.status.state {
+            match self.observed.replies.get(&self.ordinal(pod)) {
+                Some(Ok(reply)) if reply.epoch == operation.from_epoch => match reply.state {
                     WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => {}
                     // It may be draining for a worker that got SIGTERM, and would then join again.
-                    WorkerState::Draining if reply.status.operation_id.is_some() => is_over = false,
+                    WorkerState::Draining if reply.operation_id.is_some() => is_over = false,
                     WorkerState::Starting | WorkerState::Running | WorkerState::Draining => {
                         (is_over, needs_order) = (false, true)
                     }
@@ -238,7 +211,7 @@ impl Pass<'_> {
             None => "its pod is terminating or does not exist",
             Some(pod) if !pod.is_running => "its container is not running",
             Some(_) if is_missed => "the other workers cannot reach it",
-            Some(_) if self.reply(ordinal).is_none() => "it does not answer the operator",
+            Some(_) if self.reply(ordinal).is_none() => "it does not respond to the operator",
             Some(_) => return None,
         };
         Some((why, missed.iter().max().filter(|_| is_missed).and_then(|ms| Timestamp::from_millisecond(*ms).ok())))
@@ -247,7 +220,7 @@ impl Pass<'_> {
     /// Updates `status.workers`, and returns the condition that names missing workers.
     pub(super) fn report_workers(&mut self) -> Option<Wanted> {
         let count = if self.status.deployed.is_some() { self.count() } else { self.job.spec.replicas };
-        self.workers.status.ready = Some(format!("{}/{count}", self.status.ready_replicas));
+        self.status.workers.ready = Some(format!("{}/{count}", self.status.ready_replicas));
         let is_settled = self.status.operation.as_ref().is_none_or(|operation| {
             operation.kind == OperationKind::ResizeVolumes
                 || (operation.step == Step::Starting && self.in_step_for(operation) > START_GRACE)
@@ -255,9 +228,9 @@ impl Pass<'_> {
         let is_deployed = self.status.outcome.is_none() && self.status.deployed.as_ref().is_some_and(|d| !d.suspended);
         let is_expected = is_deployed && is_settled && !self.is_serving();
         let mut missing = Vec::new();
-        for (ordinal, at) in (0..).zip(0..self.workers.status.members.len()) {
+        for (ordinal, at) in (0..).zip(0..self.status.workers.members.len()) {
             let absence = self.absence(ordinal).filter(|_| is_expected);
-            let member = &mut self.workers.status.members[at];
+            let member = &mut self.status.workers.members[at];
             let Some((why, since)) = absence else {
                 member.missing_since = None;
                 continue;
@@ -281,7 +254,7 @@ impl Pass<'_> {
         if !missing.is_empty() {
             return format!("waiting for {}", missing.join(", "));
         }
-        let told = (0..self.count()).find_map(|ordinal| self.reply(ordinal)?.cluster.as_ref()?.waiting_for.as_deref());
-        format!("waiting for {}", told.unwrap_or("all workers to resume"))
+        let reported_text = (0..self.count()).find_map(|ordinal| self.reply(ordinal)?.cluster.as_ref()?.waiting_for.as_deref());
+        format!("waiting for {}", reported_text.unwrap_or("all workers to resume"))
     }
 }

@@ -4,14 +4,14 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
-use tiderace_crds::{StreamingJobStatus, WorkersStatus};
+use tiderace_crds::v1alpha1::StreamingJobStatus;
 
 use crate::cluster::managed_fields;
 use crate::cluster::ownership::{foreign, is_orphan};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
-use crate::controller::observe::Scene;
+use crate::controller::observe::Observation;
 use crate::controller::observe::drift::{DISPENSABLE_KINDS, OPTIONAL_KINDS, STATEFUL_SET};
 use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, INSTANCE_LABEL, JOB_LABEL};
@@ -21,27 +21,26 @@ impl Context {
     pub(crate) async fn apply_settings(
         &self,
         job: &Job,
-        scene: &Scene,
+        observation: &Observation,
         status: &StreamingJobStatus,
-        workers: &WorkersStatus,
     ) -> Result<(), ExecuteError> {
-        let statements = scene.statements.clone().unwrap_or_default();
-        let revision = scene.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
-        let input = self.template_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
-        self.apply_certificates(&input, scene).await?;
-        for object in input.settings_with_marker(&job.spec, workers) {
+        let statements = observation.statements.clone().unwrap_or_default();
+        let revision = observation.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
+        let input = self.render_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
+        self.apply_certificates(&input, observation).await?;
+        for object in input.settings_with_marker(&job.spec, &status.workers) {
             let kind = object["kind"].as_str().unwrap_or_default();
             if !DISPENSABLE_KINDS.contains(&kind) {
                 self.apply(job, &object).await?;
-            } else if !self.is_refused(&job.uid, kind) {
+            } else if !self.cache.passes.is_refused(&job.uid, kind) {
                 let result = self.apply(job, &object).await;
-                self.go_on(job, kind, "SettingMissing", result)?;
+                self.warn_on_rejection(job, kind, "SettingMissing", result)?;
             }
         }
-        self.relabel(job, scene).await?;
-        self.leave_claims_alone(job, scene).await?;
-        if scene.has_orphans {
-            self.take_up_orphans(job).await?;
+        self.relabel(job, observation).await?;
+        self.unlabel_claims(job, observation).await?;
+        if observation.has_orphans {
+            self.adopt_orphans(job).await?;
         }
         self.drop_unwanted(job, &input).await?;
         if status.deployed.as_ref().is_some_and(|d| d.revision == revision) {
@@ -51,19 +50,19 @@ impl Context {
     }
 
     /// Updates existing objects to the job's current labels. This doesn't restart pods.
-    async fn relabel(&self, job: &Job, scene: &Scene) -> Result<(), ExecuteError> {
+    async fn relabel(&self, job: &Job, observation: &Observation) -> Result<(), ExecuteError> {
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        for relabel in &scene.relabels {
+        for relabel in &observation.relabels {
             let api = self.api(relabel.api_version, relabel.kind, &job.namespace);
             let result = match api.patch(&relabel.name, &params, &Patch::Merge(&relabel.patch)).await {
                 Ok(written) if relabel.kind == STATEFUL_SET => {
-                    self.remember_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&written.metadata));
+                    self.cache.passes.set_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&written.metadata));
                     Ok(())
                 }
                 other => other.map(drop),
             };
-            let what = format!("changing the {}", relabel.about());
-            self.go_on(job, &relabel.about(), "SettingMissing", gone(result).or_else(at(what)))?;
+            let what = format!("updating the {}", relabel.about());
+            self.warn_on_rejection(job, &relabel.about(), "SettingMissing", gone(result).or_else(at(what)))?;
         }
         Ok(())
     }
@@ -71,7 +70,7 @@ impl Context {
     /// Adopts the objects orphaned by an earlier job of the same name; settings were already adopted by being applied. Copies
     /// keep their original's labels and owned objects are deleted with the job, so only objects with operator-generated names are
     /// adopted.
-    async fn take_up_orphans(&self, job: &Job) -> Result<(), ExecuteError> {
+    async fn adopt_orphans(&self, job: &Job) -> Result<(), ExecuteError> {
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let secrets = [names::ca_secret(&job.name), names::worker_secret(&job.name)];
         let is_named = |kind: &str, name: &str| match kind {
@@ -82,7 +81,7 @@ impl Context {
         for (api_version, kind) in [("v1", "Secret"), ("v1", "ConfigMap"), ("apps/v1", "StatefulSet")] {
             let api = self.api(api_version, kind, &job.namespace);
             let list = ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name));
-            let found = api.list_metadata(&list).await.or_else(at(format!("listing what an earlier job left: {kind}")))?;
+            let found = api.list_metadata(&list).await.or_else(at(format!("listing orphaned {kind}s")))?;
             for orphan in found.items.into_iter().filter(|object| is_orphan(&object.metadata)) {
                 let name = orphan.metadata.name.clone().unwrap_or_default();
                 if !is_named(kind, &name) {
@@ -90,7 +89,7 @@ impl Context {
                 }
                 let owners = json!([owner_reference(&job.name, &job.uid)]);
                 let patch = json!({"metadata": {"uid": uid_of(&orphan.metadata), "ownerReferences": owners}});
-                let what = format!("taking up the {kind} {name}");
+                let what = format!("adopting the {kind} {name}");
                 gone(api.patch_metadata(&name, &params, &Patch::Merge(&patch)).await.map(drop)).or_else(at(what))?;
             }
         }
@@ -98,15 +97,15 @@ impl Context {
     }
 
     /// Removes the label that would make a GitOps tool treat an ownerless volume claim as its own and prune it.
-    async fn leave_claims_alone(&self, job: &Job, scene: &Scene) -> Result<(), ExecuteError> {
+    async fn unlabel_claims(&self, job: &Job, observation: &Observation) -> Result<(), ExecuteError> {
         let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        for claim in scene.observed.claims.iter().filter(|claim| claim.has_instance_label) {
+        for claim in observation.observed.claims.iter().filter(|claim| claim.has_instance_label) {
             let about = label_of(&claim.name);
             let patch = json!({"metadata": {"uid": claim.uid, "labels": {INSTANCE_LABEL: null}}});
-            let what = format!("taking a label off the volume claim {}", claim.name);
+            let what = format!("removing a label from the volume claim {}", claim.name);
             let result = claims.patch_metadata(&claim.name, &params, &Patch::Merge(&patch)).await.map(drop);
-            self.go_on(job, &about, "SettingMissing", gone(result).or_else(at(what)))?;
+            self.warn_on_rejection(job, &about, "SettingMissing", gone(result).or_else(at(what)))?;
         }
         Ok(())
     }
@@ -118,7 +117,7 @@ impl Context {
             if wanted.iter().any(|object| object["kind"] == kind) {
                 continue;
             }
-            self.remember_warning(&job.uid, kind, None);
+            self.cache.passes.set_warning(&job.uid, kind, None);
             let api = self.api(api_version, kind, &job.namespace);
             match api.get_opt(&job.name).await {
                 Ok(Some(found)) if foreign(&found, &job.uid).is_none() => {
@@ -134,8 +133,8 @@ impl Context {
         Ok(())
     }
 
-    async fn apply_certificates(&self, input: &TemplateInput<'_>, scene: &Scene) -> Result<(), ExecuteError> {
-        let (ca, worker) = (scene.secrets.0.as_ref(), scene.secrets.1.as_ref());
+    async fn apply_certificates(&self, input: &TemplateInput<'_>, observation: &Observation) -> Result<(), ExecuteError> {
+        let (ca, worker) = (observation.secrets.0.as_ref(), observation.secrets.1.as_ref());
         let issued = self.issue_certificates((input.job, input.namespace, input.uid), ca, worker);
         let Some(issued) = issued.map_err(|error| ExecuteError::Refused(error.to_string()))? else { return Ok(()) };
         // The CA first: a worker's certificate must never exist without the key that renews it.
@@ -155,19 +154,19 @@ impl Context {
     pub(crate) async fn apply_set(
         &self,
         job: &Job,
-        scene: &Scene,
+        observation: &Observation,
         revision: &str,
         image: &str,
         scale: Scale<'_>,
         seen: Option<&str>,
     ) -> Result<(), ExecuteError> {
-        let (spec, statements) = self.stored(job, scene, revision).await?;
-        let input = self.template_input(job, &spec, &statements, revision, image);
-        self.apply_certificates(&input, scene).await?;
+        let (spec, statements) = self.stored(job, observation, revision).await?;
+        let input = self.render_input(job, &spec, &statements, revision, image);
+        self.apply_certificates(&input, observation).await?;
         self.store_revision(job, &input).await?;
         let mut set = input.stateful_set(scale);
         if let (Some(_), Some(labels), Some(claim)) =
-            (seen, &scene.claim_labels, set.pointer_mut("/spec/volumeClaimTemplates/0/metadata"))
+            (seen, &observation.claim_labels, set.pointer_mut("/spec/volumeClaimTemplates/0/metadata"))
         {
             claim["labels"] = labels.clone();
         }
@@ -176,10 +175,10 @@ impl Context {
         let written = match seen {
             // An operator that was paused and isn't the leader any more carries an old version, and is refused.
             Some(version) => {
-                let is_held = scene.observed.set.as_ref().is_some_and(|set| set.is_held);
+                let is_held = observation.observed.set.as_ref().is_some_and(|set| set.is_held);
                 // Lift the gate before the StatefulSet creates a pod: a gated pod would never be scheduled.
                 let version = &if is_held { self.hold_set(job, version, false).await? } else { version.to_owned() };
-                let version = match managed_fields::as_applied(&scene.set_fields) {
+                let version = match managed_fields::as_applied(&observation.set_fields) {
                     Some(entries) => self.take_over(&api, &job.name, version, &entries).await?,
                     None => version.to_owned(),
                 };
@@ -193,7 +192,7 @@ impl Context {
                 api.create(&params, &set).await.or_else(at(what))?
             }
         };
-        self.remember_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&written.metadata));
+        self.cache.passes.set_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&written.metadata));
         Ok(())
     }
 
@@ -203,8 +202,11 @@ impl Context {
         let patch = json!({"metadata": {"resourceVersion": seen}, "spec": {"template": {"spec": {"schedulingGates": gates}}}});
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let sets = self.api("apps/v1", "StatefulSet", &job.namespace);
-        let set = sets.patch(&job.name, &params, &Patch::Merge(&patch)).await.or_else(at("holding the StatefulSet"))?;
-        self.remember_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&set.metadata));
+        let set = sets
+            .patch(&job.name, &params, &Patch::Merge(&patch))
+            .await
+            .or_else(at("setting the StatefulSet's scheduling gate"))?;
+        self.cache.passes.set_fields(&job.uid, STATEFUL_SET, managed_fields::hash(&set.metadata));
         Ok(set.metadata.resource_version.unwrap_or_default())
     }
 
@@ -222,7 +224,7 @@ impl Context {
             {"op": "replace", "path": "/metadata/managedFields", "value": entries},
             {"op": "replace", "path": "/metadata/resourceVersion", "value": seen},
         ]);
-        let now = self.json_patch(&path, &patch, "writing whose the StatefulSet's fields are").await?;
+        let now = self.json_patch(&path, &patch, "updating the StatefulSet's managed fields").await?;
         Ok(now.metadata.resource_version.unwrap_or_default())
     }
 
@@ -233,7 +235,7 @@ impl Context {
         let api = self.api(text("/apiVersion"), kind, &job.namespace);
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let written = api.patch(name, &params, &Patch::Apply(object)).await.or_else(at(format!("writing the {kind} {name}")))?;
-        self.remember_fields(&job.uid, &format!("{kind} {name}"), managed_fields::hash(&written.metadata));
+        self.cache.passes.set_fields(&job.uid, &format!("{kind} {name}"), managed_fields::hash(&written.metadata));
         Ok(())
     }
 }

@@ -3,28 +3,22 @@
 pub mod apply;
 mod slots;
 
-use std::collections::BTreeMap;
-
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
 use kube::core::ObjectMeta;
 use serde_json::json;
-use tiderace_crds::admin::StopRequest;
-use tiderace_crds::{StreamingJobStatus, WorkersStatus};
+use tiderace_crds::admin::v1::StopRequest;
+use tiderace_crds::v1alpha1::StreamingJobStatus;
 use tracing::Instrument as _;
 
-use crate::cluster::permits::Places;
+use crate::cluster::permits::Permits;
 use crate::controller::context::Context;
-use crate::controller::decide::{Action, Decision, Event, Job, PodFacts, Reason, WorkersDecision};
-use crate::controller::job_status::read_workers;
-use crate::controller::observe::Scene;
+use crate::controller::decide::{Action, Decision, Event, Job, PodFacts, Reason};
+use crate::controller::observe::Observation;
 use crate::controller::render::Scale;
 use crate::controller::render::names;
 use crate::controller::render::names::{FIELD_MANAGER, FINALIZER};
-
-#[doc(hidden)]
-pub use crate::controller::plan_check::plan_request;
 
 /// Why a pass ended.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +32,7 @@ pub enum ExecuteError {
         error: Box<kube::Error>,
     },
     /// This process is no longer the leader.
-    #[error("another operator leads")]
+    #[error("this operator is no longer the leader")]
     NotLeading,
     /// A problem to report in the job's status.
     #[error("{0}")]
@@ -54,13 +48,13 @@ impl ExecuteError {
 
     /// The reason for the job's conditions, if the API server rejected what the job asks for.
     #[must_use]
-    pub fn trouble(&self) -> Option<Reason> {
+    pub fn rejection(&self) -> Option<Reason> {
         match self {
             Self::Kube { what, error } => match &**error {
                 kube::Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 422) => {
                     let is_unknown_kind = status.code == 404 && status.message.contains("page not found");
                     let hint = if is_unknown_kind {
-                        " (the cluster has no such kind: install its definition, or don't ask for it)"
+                        " (the cluster does not have this kind: install its CRD, or turn the feature off)"
                     } else {
                         ""
                     };
@@ -87,58 +81,44 @@ pub(crate) fn at<T>(what: impl Into<String>) -> impl FnOnce(kube::Error) -> Resu
 
 impl Context {
     /// Writes the status if it changed, then acts.
-    pub async fn execute(
+    pub(crate) async fn execute_decision(
         &self,
         job: &Job,
         object: &DynamicObject,
         before: &StreamingJobStatus,
-        scene: &Scene,
+        observation: &Observation,
         decision: &Decision,
     ) -> Result<(), ExecuteError> {
-        let workers = WorkersDecision { status: read_workers(object), replaced_pods: Vec::new() };
-        self.execute_with(job, object, before, scene, decision, &workers).await
-    }
-
-    /// Like [`Self::execute`], with what was decided about the workers.
-    pub(crate) async fn execute_with(
-        &self,
-        job: &Job,
-        object: &DynamicObject,
-        before: &StreamingJobStatus,
-        scene: &Scene,
-        decision: &Decision,
-        workers: &WorkersDecision,
-    ) -> Result<(), ExecuteError> {
-        if decision.status != *before || workers.status != read_workers(object) {
-            self.write_status(job, object, &decision.status, &workers.status).await?;
+        if decision.status != *before {
+            self.write_status(job, object, &decision.status).await?;
         }
-        for event in &decision.happenings {
-            self.teller.record(job, event).await;
+        for event in &decision.events {
+            self.events().publish(job, event).await;
         }
-        self.settle_slots(job, before, scene, decision).await;
+        self.handle_slots(job, before, observation, decision).await;
         for action in &decision.actions {
             assert!(
                 !action.touches_workers() || decision.status.operation.is_some(),
-                "workers are touched by an operation alone, and it is in the status by now: {action:?}"
+                "an action on workers requires an operation in the status: {action:?}"
             );
             if !self.leadership.is_held() {
                 return Err(ExecuteError::NotLeading);
             }
-            tracing::debug!(job = %job.name, namespace = %job.namespace, ?action, "acting");
+            tracing::debug!(job = %job.name, namespace = %job.namespace, ?action, "executing an action");
             let span = tracing::info_span!("act", action = action.name());
-            let result = self.act(job, object, scene, &decision.status, &workers.status, action).instrument(span).await;
+            let result = self.act(job, object, observation, &decision.status, action).instrument(span).await;
             if let (Err(error), Action::DeleteClaims) = (&result, action)
                 && decision.actions.contains(&Action::RemoveFinalizer)
-                && error.trouble().is_some()
+                && error.rejection().is_some()
             {
                 // The deletion has waited long enough; give up on the rejected request.
-                let message = format!("the volumes stay: {error}");
-                self.teller.record(job, &Event { is_warning: true, reason: "VolumesKept", message }).await;
+                let message = format!("the volumes were not deleted: {error}");
+                self.events().publish(job, &Event { is_warning: true, reason: "VolumesKept", message }).await;
                 continue;
             }
             result?;
         }
-        self.delete_pods(job, &workers.replaced_pods).await
+        self.delete_pods(job, &decision.replaced_pods).await
     }
 
     async fn delete_pods(&self, job: &Job, pods: &[PodFacts]) -> Result<(), ExecuteError> {
@@ -156,27 +136,26 @@ impl Context {
         &self,
         job: &Job,
         object: &DynamicObject,
-        scene: &Scene,
+        observation: &Observation,
         status: &StreamingJobStatus,
-        workers: &WorkersStatus,
         action: &Action,
     ) -> Result<(), ExecuteError> {
         let jobs = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         match action {
             Action::AddFinalizer => self.set_finalizers(object, &jobs, true).await,
             Action::RemoveFinalizer => self.set_finalizers(object, &jobs, false).await,
-            Action::ApplySettings => self.apply_settings(job, scene, status, workers).await,
-            Action::StartCheck => self.start_check(job, scene, status).await,
+            Action::ApplySettings => self.apply_settings(job, observation, status).await,
+            Action::StartCheck => self.start_check(job, observation, status).await,
             Action::ForgetChecks => self.forget_check_jobs(job).await,
             Action::StoreRevision => {
-                let (Some(statements), Some(revision)) = (&scene.statements, &scene.revision) else { return Ok(()) };
+                let (Some(statements), Some(revision)) = (&observation.statements, &observation.revision) else { return Ok(()) };
                 let image = job.spec.image.as_deref().unwrap_or(&self.options.default_image);
-                self.store_revision(job, &self.template_input(job, &job.spec, statements, revision, image)).await
+                self.store_revision(job, &self.render_input(job, &job.spec, statements, revision, image)).await
             }
             Action::ApplySet { revision, image, epoch, replicas, renderer_version, seen } => {
-                let claim_size = scene.observed.set.as_ref().and_then(|set| set.claim_size.as_deref());
+                let claim_size = observation.observed.set.as_ref().and_then(|set| set.claim_size.as_deref());
                 let scale = Scale { epoch: *epoch, replicas: *replicas, claim_size, renderer_version: *renderer_version };
-                self.apply_set(job, scene, revision, image, scale, seen.as_deref()).await?;
+                self.apply_set(job, observation, revision, image, scale, seen.as_deref()).await?;
                 self.forget_old_revisions(job, status).await
             }
             Action::HoldSet { seen } => self.hold_set(job, seen, true).await.map(drop),
@@ -186,13 +165,13 @@ impl Context {
                 let sets = self.api("apps/v1", "StatefulSet", &job.namespace);
                 sets.patch(&job.name, &params, &Patch::Merge(&patch)).await.map(drop).or_else(at("scaling the StatefulSet down"))
             }
-            Action::DeletePods => self.delete_pods(job, &scene.observed.pods).await,
+            Action::DeletePods => self.delete_pods(job, &observation.observed.pods).await,
             Action::StopWorker { operation_id, epoch, mode } => {
-                let order = StopRequest { operation_id: operation_id.clone(), epoch: *epoch, mode: *mode };
+                let order = StopRequest::new(operation_id, *epoch, *mode);
                 // A worker that doesn't accept the order is stopped by SIGTERM when its time is up; the step is bounded.
-                let calls: Vec<_> = scene.targets.iter().map(|worker| self.workers.stop(worker, &order)).collect();
-                for error in Places::leave(join_all(calls)).await.into_iter().filter_map(Result::err) {
-                    tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker didn't take the order to stop");
+                let calls: Vec<_> = observation.targets.iter().map(|worker| self.worker_api().stop(worker, &order)).collect();
+                for error in Permits::leave(join_all(calls)).await.into_iter().filter_map(Result::err) {
+                    tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker did not accept the stop request");
                 }
                 Ok(())
             }
@@ -201,18 +180,18 @@ impl Context {
                 let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
                 let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
                 let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
-                let what = format!("having the volume claim {name} resized to {size}");
+                let what = format!("resizing the volume claim {name} to {size}");
                 let result = claims.patch(name, &params, &Patch::Merge(&patch)).await.map(drop).or_else(at(what));
-                self.go_on(job, name, "VolumeResizeFailed", result)
+                self.warn_on_rejection(job, name, "VolumeResizeFailed", result)
             }
             Action::OrphanSet { uid } => {
                 let params = DeleteParams { propagation_policy: Some(PropagationPolicy::Orphan), ..only(uid) };
                 let sets = self.api("apps/v1", "StatefulSet", &job.namespace);
-                gone(sets.delete(&job.name, &params).await.map(drop)).or_else(at("deleting the StatefulSet around its pods"))
+                gone(sets.delete(&job.name, &params).await.map(drop)).or_else(at("deleting the StatefulSet without its pods"))
             }
             Action::DeleteClaims => {
                 let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);
-                for claim in scene.observed.claims.iter().filter(|claim| claim.is_made_here) {
+                for claim in observation.observed.claims.iter().filter(|claim| claim.is_made_here) {
                     let what = format!("deleting the volume claim {}", claim.name);
                     gone(claims.delete(&claim.name, &only(&claim.uid)).await.map(drop)).or_else(at(what))?;
                 }
@@ -225,17 +204,17 @@ impl Context {
     }
 
     /// Records an API server rejection as a warning instead of failing the pass.
-    pub(crate) fn go_on(
+    pub(crate) fn warn_on_rejection(
         &self,
         job: &Job,
         about: &str,
         reason: &'static str,
         result: Result<(), ExecuteError>,
     ) -> Result<(), ExecuteError> {
-        let trouble = result.as_ref().err().and_then(ExecuteError::trouble).map(|trouble| Reason { reason, ..trouble });
-        let is_said = result.is_ok() || trouble.is_some();
-        self.remember_warning(&job.uid, about, trouble);
-        if is_said { Ok(()) } else { result }
+        let problem = result.as_ref().err().and_then(ExecuteError::rejection).map(|problem| Reason { reason, ..problem });
+        let is_reported = result.is_ok() || problem.is_some();
+        self.cache.passes.set_warning(&job.uid, about, problem);
+        if is_reported { Ok(()) } else { result }
     }
 
     async fn set_finalizers(&self, object: &DynamicObject, jobs: &Api<DynamicObject>, add: bool) -> Result<(), ExecuteError> {
@@ -280,6 +259,3 @@ pub(crate) fn gone(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
         other => other,
     }
 }
-
-/// Contents of a Secret as text, for tests and for the webhook.
-pub type Texts = BTreeMap<&'static str, String>;

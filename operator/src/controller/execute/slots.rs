@@ -2,11 +2,11 @@
 //! worker 0 reads them.
 
 use tiderace_crds::admin::{DropSlotsReply, DropSlotsRequest, Notice};
-use tiderace_crds::{OperationKind, Step, StreamingJobStatus};
+use tiderace_crds::v1alpha1::{OperationKind, Step, StreamingJobStatus};
 
 use crate::controller::context::Context;
 use crate::controller::decide::{Action, Decision, Event, Job, find};
-use crate::controller::observe::Scene;
+use crate::controller::observe::Observation;
 
 fn is_drained_for_deletion(status: &StreamingJobStatus) -> bool {
     status.operation.as_ref().is_some_and(|operation| operation.kind == OperationKind::Delete && operation.step != Step::Draining)
@@ -15,7 +15,13 @@ fn is_drained_for_deletion(status: &StreamingJobStatus) -> bool {
 impl Context {
     /// Drops the slots, or reports why they stay, after a deletion's drain and before its pod ends. The deletion continues either
     /// way.
-    pub(crate) async fn settle_slots(&self, job: &Job, before: &StreamingJobStatus, scene: &Scene, decision: &Decision) {
+    pub(crate) async fn handle_slots(
+        &self,
+        job: &Job,
+        before: &StreamingJobStatus,
+        observation: &Observation,
+        decision: &Decision,
+    ) {
         let Some(slots) = find(&decision.status.conditions, Notice::REPLICATION_SLOT) else { return };
         // This is decided again until it is done, so the next operator retries if this one dies here.
         let scales_down = decision.actions.iter().any(|action| matches!(action, Action::ScaleDown { .. }));
@@ -23,37 +29,37 @@ impl Context {
         if !is_due || !self.leadership.is_held() {
             return;
         }
-        let (dropped, kept) = match self.drop_slots(job, scene).await {
+        let (dropped, kept) = match self.drop_slots(job, observation).await {
             Ok(reply) => (reply.dropped.join("; "), reply.kept.join("; ")),
             Err(why) => (String::new(), why),
         };
         if !dropped.is_empty() {
-            self.teller.record(job, &Event { is_warning: false, reason: "SlotDropped", message: dropped }).await;
+            self.events().publish(job, &Event { is_warning: false, reason: "SlotDropped", message: dropped }).await;
         }
         if !kept.is_empty() {
             let message = format!(
-                "a slot stays, and WAL piles up: {kept}. If no job is to go on from it, use `tiderace drop-slots` or \
+                "a replication slot was not dropped and retains WAL: {kept}. If no job will resume from it, use `tiderace drop-slots` or \
                  pg_drop_replication_slot: {}",
                 slots.message
             );
-            self.teller.record(job, &Event { is_warning: true, reason: "SlotKept", message }).await;
+            self.events().publish(job, &Event { is_warning: true, reason: "SlotKept", message }).await;
         }
     }
 
-    async fn drop_slots(&self, job: &Job, scene: &Scene) -> Result<DropSlotsReply, String> {
-        if scene.observed.keeps_volume(job) {
+    async fn drop_slots(&self, job: &Job, observation: &Observation) -> Result<DropSlotsReply, String> {
+        if observation.observed.keeps_volume(job) {
             return Err("the volume with the checkpoints is kept".to_owned());
         }
         // A pod that is being deleted may still drain, and the order would cut that short.
-        let stays = scene.observed.pods.iter().all(|pod| !pod.is_deleting)
-            && scene.observed.set.as_ref().is_none_or(|set| !set.is_deleting);
-        let (Some(worker), Some(said), true) = (&scene.worker, &scene.workers.combined, stays) else {
-            return Err("no worker is left to drop it".to_owned());
+        let stays = observation.observed.pods.iter().all(|pod| !pod.is_deleting)
+            && observation.observed.set.as_ref().is_none_or(|set| !set.is_deleting);
+        let (Some(worker), Some(reported), true) = (&observation.worker, observation.observed.worker.status(), stays) else {
+            return Err("no worker is running that could drop it".to_owned());
         };
-        let order = DropSlotsRequest { epoch: said.status.epoch };
-        match self.workers.drop_slots(worker, &order).await {
-            Ok(reply) if reply == DropSlotsReply::default() => Err("the worker doesn't know of it".to_owned()),
-            reply => reply.map_err(|error| format!("the worker didn't confirm the drop ({error})")),
+        let order = DropSlotsRequest { epoch: reported.epoch };
+        match self.worker_api().drop_slots(worker, &order).await {
+            Ok(reply) if reply == DropSlotsReply::default() => Err("the worker does not know the slot".to_owned()),
+            reply => reply.map_err(|error| format!("the worker did not confirm the drop ({error})")),
         }
     }
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DynamicObject};
 use kube::core::ObjectMeta;
 use serde_json::{Value, json};
-use tiderace_crds::{StreamingJobStatus, WorkersStatus};
+use tiderace_crds::v1alpha1::StreamingJobStatus;
 
 use crate::cluster::managed_fields;
 use crate::cluster::ownership::foreign_metadata;
@@ -62,7 +62,7 @@ impl Context {
         statements: Option<&str>,
         metadata: &ObjectMeta,
     ) -> bool {
-        if !self.are_fields_as_before(&job.uid, STATEFUL_SET, managed_fields::hash(metadata)) {
+        if !self.cache.passes.are_fields_as_before(&job.uid, STATEFUL_SET, managed_fields::hash(metadata)) {
             return true;
         }
         let Some(statements) = statements else { return false };
@@ -70,7 +70,7 @@ impl Context {
         let version = status.deployed.as_ref().map_or(RENDERER_VERSION, |deployed| deployed.renderer_version);
         let image = job.spec.image.as_deref().unwrap_or(&self.options.default_image);
         let input =
-            TemplateInput { labels: JobLabels::default(), ..self.template_input(job, &job.spec, statements, &revision, image) };
+            TemplateInput { labels: JobLabels::default(), ..self.render_input(job, &job.spec, statements, &revision, image) };
         let scale = Scale { epoch: 0, replicas: 1, claim_size: None, renderer_version: version };
         managed_fields::is_taken(metadata, &input.stateful_set(scale))
     }
@@ -80,23 +80,22 @@ impl Context {
         &self,
         job: &Job,
         status: &StreamingJobStatus,
-        workers: &WorkersStatus,
         statements: &str,
         relabels: &mut Vec<Relabel>,
     ) -> Result<(bool, Option<Reason>), kube::Error> {
         let revision = revision(job, status, statements);
-        let input = self.template_input(job, &job.spec, statements, &revision, self.current_image(job, status));
-        let wanted = input.settings_with_marker(&job.spec, workers);
+        let input = self.render_input(job, &job.spec, statements, &revision, self.current_image(job, status));
+        let wanted = input.settings_with_marker(&job.spec, &status.workers);
         // Read again only when a watch has reported a change: a starting job has one pass per second.
         let key = (job.namespace.clone(), job.name.clone());
         let mut hasher = DefaultHasher::new();
         (&job.uid, &revision, status.deployed.as_ref().map(|deployed| &deployed.revision)).hash(&mut hasher);
         wanted.iter().for_each(|object| object.to_string().hash(&mut hasher));
         let fingerprint = hasher.finish();
-        if self.are_settings_seen(&key, fingerprint) {
+        if self.cache.watches.are_settings_seen(&key, fingerprint) {
             return Ok((true, None));
         }
-        let changes = self.setting_changes(&key);
+        let changes = self.cache.watches.setting_changes(&key);
         let (mut conflict, mut is_complete) = (None, true);
         let mut reads = Vec::new();
         for object in &wanted {
@@ -116,22 +115,22 @@ impl Context {
         for (object, found) in wanted.iter().zip(found) {
             let kind = object["kind"].as_str().unwrap_or_default();
             let Some(found) = found else {
-                current &= self.is_refused(&job.uid, kind);
+                current &= self.cache.passes.is_refused(&job.uid, kind);
                 is_complete = false;
                 continue;
             };
-            if let Some(trouble) = foreign_metadata(&found.metadata, kind, &job.uid) {
+            if let Some(problem) = foreign_metadata(&found.metadata, kind, &job.uid) {
                 if DISPENSABLE_KINDS.contains(&kind) {
-                    self.remember_warning(&job.uid, kind, Some(trouble));
+                    self.cache.passes.set_warning(&job.uid, kind, Some(problem));
                 } else {
                     // Report all conflicts at once, since the user has to delete them all.
-                    conflict = both(conflict, Some(trouble));
+                    conflict = both(conflict, Some(problem));
                 }
                 is_complete = false;
                 continue;
             }
             let setting = format!("{kind} {}", object["metadata"]["name"].as_str().unwrap_or_default());
-            current &= self.are_fields_as_before(&job.uid, &setting, managed_fields::hash(&found.metadata));
+            current &= self.cache.passes.are_fields_as_before(&job.uid, &setting, managed_fields::hash(&found.metadata));
             current &= !managed_fields::is_taken(&found.metadata, object);
             let hash = found.metadata.annotations.as_ref().and_then(|a| a.get(RENDERED_ANNOTATION));
             current &=
@@ -162,7 +161,7 @@ impl Context {
             }
         }
         if current && is_complete && relabels.is_empty() {
-            self.set_settings_seen(&key, fingerprint, changes);
+            self.cache.watches.set_settings_seen(&key, fingerprint, changes, self.options.whole_pass_interval);
         }
         Ok((current, None))
     }

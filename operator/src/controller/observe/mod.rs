@@ -15,13 +15,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
-use tiderace_crds::{DesiredState, StreamingJobStatus, WorkersStatus};
+use tiderace_crds::v1alpha1::{DesiredState, StreamingJobStatus};
 
-use crate::cluster::ownership::{foreign_metadata, is_orphan};
-use crate::controller::context::{Context, StatementsVersion};
-use crate::controller::decide::{
-    Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, WorkerFacts, combine, worker_count,
-};
+use crate::cluster::ownership::{foreign, foreign_metadata, is_orphan};
+use crate::controller::cache::StatementsVersion;
+use crate::controller::context::Context;
+use crate::controller::decide::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, combine, worker_count};
 use crate::controller::execute::ExecuteError;
 use crate::controller::execute::apply::label_of;
 use crate::controller::observe::drift::{Relabel, relabel, relabel_set};
@@ -38,17 +37,15 @@ use crate::workers::certificates;
 use crate::workers::certificates::Contents;
 use crate::workers::client;
 
-#[doc(hidden)]
-pub use crate::cluster::ownership::foreign;
-
 /// How long a pod may wait without a reason before its events are fetched, in seconds.
-pub(crate) const QUIET_SECONDS: i64 = 5;
+pub(crate) const EVENTS_AFTER_SECONDS: i64 = 5;
 
 /// The contents of the CA's Secret and of the worker's.
 type Secrets = (Option<Contents>, Option<Contents>);
 
 /// The observed state, plus the data needed to execute the decision.
-pub struct Scene {
+#[derive(Clone)]
+pub struct Observation {
     /// For `decide`.
     pub observed: Observed,
     /// The statements of the manifest; `None` if unavailable.
@@ -56,7 +53,7 @@ pub struct Scene {
     /// The ConfigMap that they came from, if they did.
     pub statements_version: Option<StatementsVersion>,
     /// Worker 0, whether or not it responded.
-    pub worker: Option<worker_client::Target>,
+    pub worker: Option<client::Target>,
     /// The contents of the CA's Secret and of the worker's.
     pub secrets: Secrets,
     /// The StatefulSet's `managedFields`.
@@ -70,32 +67,24 @@ pub struct Scene {
     /// Objects that lack the job's current labels.
     pub(crate) relabels: Vec<Relabel>,
     /// All running workers.
-    pub(crate) targets: Vec<worker_client::Target>,
-    /// For `decide`.
-    pub(crate) workers: WorkerFacts,
+    pub(crate) targets: Vec<client::Target>,
 }
 
-impl std::fmt::Debug for Scene {
+impl std::fmt::Debug for Observation {
     /// Omits the Secrets: private keys must not reach logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Scene").field("observed", &self.observed).field("revision", &self.revision).finish_non_exhaustive()
+        f.debug_struct("Observation").field("observed", &self.observed).field("revision", &self.revision).finish_non_exhaustive()
     }
 }
 
 impl Context {
-    /// Reads the job's state from the cluster, as if its status had no `workers`.
-    pub async fn observe(&self, job: &Job, status: &StreamingJobStatus) -> Result<Scene, kube::Error> {
-        self.observe_with(job, status, WorkersStatus::default(), None).await
-    }
-
     /// Reads the job's state from the cluster.
-    pub(crate) async fn observe_with(
+    pub(crate) async fn observe_job(
         &self,
         job: &Job,
         status: &StreamingJobStatus,
-        mut workers: WorkersStatus,
         fresh_start_nonce: Option<String>,
-    ) -> Result<Scene, kube::Error> {
+    ) -> Result<Observation, kube::Error> {
         let now = self.now();
         let namespace = job.namespace.as_str();
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
@@ -111,7 +100,7 @@ impl Context {
                 let target = self.target(job, status, &text);
                 (Some(text), version, target)
             }
-            Err(trouble) => (None, None, Target::Missing(trouble)),
+            Err(problem) => (None, None, Target::Missing(problem)),
         };
         let mut foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
         // A StatefulSet with another owner is never touched, not even when the job is deleted.
@@ -120,7 +109,9 @@ impl Context {
         let set_fields = set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default();
         let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
         // The status may have been lost, or pruned by an outdated definition.
-        workers.count = workers.count.or_else(|| template.and_then(workers_of));
+        let template_workers = template.and_then(workers_of);
+        let mut workers = status.workers.clone();
+        workers.count = workers.count.or(template_workers);
         let count = worker_count(&workers);
         let runs_with_more = template.is_some_and(|template| beyond_restricted(template).is_some());
         let labels = JobLabels::new(&job.labels, self.current_image(job, status));
@@ -139,7 +130,7 @@ impl Context {
         for ordinal in absent(job, count, &facts).into_iter().filter(|_| set.is_some()) {
             match self.unlabelled_pod(job, ordinal, now).await? {
                 Some(Ok(stray)) => facts.push(stray),
-                Some(Err(trouble)) => foreign = both(foreign, Some(trouble)),
+                Some(Err(problem)) => foreign = both(foreign, Some(problem)),
                 None => {}
             }
         }
@@ -151,42 +142,45 @@ impl Context {
         if is_wanted
             && !is_steady
             && matches!(target, Target::Revision(_))
-            && let Some(trouble) = self.missing(job).await?
+            && let Some(problem) = self.missing(job).await?
         {
-            target = Target::Missing(trouble);
+            target = Target::Missing(problem);
         }
         let image = job.spec.image.clone().unwrap_or_else(|| self.options.default_image.clone());
-        let mut warnings = self.warnings(&job.uid);
+        let mut warnings = self.cache.passes.warnings(&job.uid);
         if let (Target::Revision(revision), Some(text)) = (&target, &statements) {
-            let input = self.template_input(job, &job.spec, text, revision, &image);
+            let input = self.render_input(job, &job.spec, text, revision, &image);
             let is_deployed = status.deployed.as_ref().is_some_and(|deployed| deployed.revision == *revision);
             if let Some(field) = beyond_restricted(&input.pod()).filter(|_| is_wanted && !self.options.allow_privileged_pods) {
                 if is_deployed || runs_with_more {
-                    warnings.push(Reason::new("PodNotRestricted", not_restricted(&field, "it goes on, as it did before")));
+                    warnings.push(Reason::new(
+                        "PodNotRestricted",
+                        not_restricted(&field, "the job keeps running because it was already deployed"),
+                    ));
                 } else {
-                    let text = not_restricted(&field, "leave it out, or have the operator allow it (--allow-privileged-pods)");
+                    let text = not_restricted(&field, "remove it, or run the operator with --allow-privileged-pods");
                     target = Target::Refused(Reason::new("ForbiddenTemplate", text));
                 }
             } else if is_wanted
                 && status.operation.is_none()
                 && facts.iter().any(|pod| pod.is_running && !pod.is_deleting)
                 && if is_deployed { is_restart_wanted } else { !needs_check(status, revision, &image) }
-                && let Some(trouble) = self.refusal_now(&input, &own).await?
+                && let Some(problem) = self.refusal_now(&input, &own).await?
             {
                 // Don't stop the running worker for one that can't start.
-                target = Target::Missing(trouble);
+                target = Target::Missing(problem);
             }
         }
-        self.ask_events(job, count, set.as_ref(), status, &mut facts, now).await?;
+        self.read_events(job, count, set.as_ref(), status, &mut facts, now).await?;
         let (mut secrets, foreign_secret, has_orphans) = self.secrets(job, labels, &mut relabels).await?;
         if workers.count.unwrap_or(job.spec.replicas) > 1 {
-            secrets.1 = secrets.1.filter(certificates::suits_peers);
+            secrets.1 = secrets.1.filter(certificates::is_valid_for_peers);
         }
         let has_orphans = has_orphans || is_orphaned;
         foreign = both(foreign, foreign_secret);
-        let asked = self.ask_workers(job, status, &facts, count, secrets.0.as_ref()).await;
-        let said = combine(&asked.replies, count);
-        let unsent_rows = self.unsent_rows(job, &facts, said.as_ref()).await;
+        let asked = self.query_workers(job, status, &facts, count, secrets.0.as_ref()).await;
+        let reported = combine(&asked.replies, count);
+        let unsent_rows = self.unsent_rows(job, &facts, reported.as_ref()).await;
         let check = match &target {
             Target::Revision(revision) if is_wanted && needs_check(status, revision, &image) => {
                 self.check(job, revision, &image, now).await?
@@ -197,39 +191,45 @@ impl Context {
         let claims = if job.spec.storage.is_some() { self.claims(job, count).await? } else { Vec::new() };
         let certificates_current = !certificates::is_due(secrets.0.as_ref(), secrets.1.as_ref(), now);
         if status.observed_generation != Some(job.generation) {
-            self.try_again(&job.uid);
+            self.cache.passes.try_again(&job.uid);
         }
-        let is_labelled = |claim: &ClaimFacts| claim.has_instance_label && !self.is_refused(&job.uid, &label_of(&claim.name));
+        let is_labelled =
+            |claim: &ClaimFacts| claim.has_instance_label && !self.cache.passes.is_refused(&job.uid, &label_of(&claim.name));
         let settings_current = match &statements {
             Some(text) if job.deleted_at.is_none() => {
-                let current = self.settings_are_current(job, status, &workers, text, &mut relabels).await?;
+                let current = self.settings_are_current(job, status, text, &mut relabels).await?;
                 foreign = both(foreign, current.1);
-                relabels.retain(|relabel| !self.is_refused(&job.uid, &relabel.about()));
+                relabels.retain(|relabel| !self.cache.passes.is_refused(&job.uid, &relabel.about()));
                 current.0 && certificates_current && !has_orphans && relabels.is_empty() && !claims.iter().any(is_labelled)
             }
             _ => true,
         };
+        let revision = statements.as_deref().map(|statements| revision(job, status, statements));
+        let definitions = self.definitions(job, status, revision.as_deref().zip(statements.as_deref())).await?;
         let observed = Observed {
             target,
             image,
             set,
             pods: facts,
             check,
-            worker: asked.summary(said.as_ref()),
-            checkpoints_completed: said.as_ref().and_then(|said| said.checkpoints_completed),
+            worker: asked.summary(reported.as_ref()),
+            replies: asked.replies,
+            unsent_rows,
+            template_workers,
+            definitions,
+            fresh_start_nonce,
+            checkpoints_completed: reported.as_ref().and_then(|reported| reported.checkpoints_completed),
             claims,
             revisions,
             settings_current,
             foreign,
             is_orphaned,
-            failure: self.failure(&job.uid),
+            failure: self.cache.passes.failure(&job.uid),
             warnings,
-            namespace_is_terminating: self.namespace_is_terminating(&job.uid),
+            namespace_is_terminating: self.cache.passes.namespace_is_terminating(&job.uid),
             token: self.leadership.token(),
         };
-        let revision = statements.as_deref().map(|statements| revision(job, status, statements));
-        let definitions = self.definitions(job, status, &workers, revision.as_deref().zip(statements.as_deref())).await?;
-        Ok(Scene {
+        Ok(Observation {
             observed,
             has_orphans,
             revision,
@@ -241,14 +241,6 @@ impl Context {
             claim_labels,
             relabels,
             targets: asked.targets.into_values().collect(),
-            workers: WorkerFacts {
-                status: workers,
-                replies: asked.replies,
-                combined: said,
-                unsent_rows,
-                definitions,
-                fresh_start_nonce,
-            },
         })
     }
 
@@ -257,7 +249,6 @@ impl Context {
         &self,
         job: &Job,
         status: &StreamingJobStatus,
-        workers: &WorkersStatus,
         manifest: Option<(&str, &str)>,
     ) -> Result<BTreeMap<String, String>, kube::Error> {
         let mut definitions = BTreeMap::new();
@@ -267,7 +258,7 @@ impl Context {
         definitions.extend(manifest.map(|(revision, text)| (revision.to_owned(), names::definition(&job.spec, text))));
         if let Some(revision) = status.deployed.as_ref().map(|deployed| &deployed.revision)
             && !definitions.contains_key(revision)
-            && workers.checkpointed.as_ref().is_none_or(|record| record.revision != *revision)
+            && status.workers.checkpointed.as_ref().is_none_or(|record| record.revision != *revision)
         {
             match self.read_revision(job, revision).await {
                 Ok((spec, text)) => drop(definitions.insert(revision.clone(), names::definition(&spec, &text))),
@@ -304,15 +295,15 @@ impl Context {
         }
         let revision = pod.annotations().get(REVISION_ANNOTATION).and_then(|revision| revision.rsplit_once('-'));
         if revision.is_none_or(|(of, _)| of != job.name) {
-            let text = format!("the pod {name} is there and belongs to nobody the operator knows: delete it, or rename the job");
+            let text = format!("pod {name} already exists and does not belong to this job: delete it, or rename the job");
             return Ok(Some(Err(Reason::new("NameConflict", text))));
         }
         let message = format!(
-            "the pod {name} has lost the labels {}: it runs on, unknown to its StatefulSet, which can make no other of that name; put them back, or delete the pod",
+            "pod {name} has lost the labels {}, so its StatefulSet can neither manage nor replace it: restore the labels, or delete the pod",
             names::selector_text(&job.name)
         );
-        let trouble = Some(Reason::new("NameConflict", message));
-        Ok(Some(Ok(PodFacts { is_ready: false, is_stray: true, trouble, ..facts })))
+        let problem = Some(Reason::new("NameConflict", message));
+        Ok(Some(Ok(PodFacts { is_ready: false, is_stray: true, problem, ..facts })))
     }
 
     /// The statements, inline or from the ConfigMap that the manifest names.
@@ -321,14 +312,12 @@ impl Context {
             return Ok(Ok((text.clone(), None)));
         }
         let Some(at) = &job.spec.sql.config_map_key_ref else {
-            return Ok(Err(Reason::new("ConfigMapMissing", "spec.sql names neither statements nor a ConfigMap")));
+            return Ok(Err(Reason::new("ConfigMapMissing", "spec.sql must set inline or configMapKeyRef")));
         };
         let map = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace).get_opt(&at.name).await?;
         let Some(map) = map else {
-            let text = format!(
-                "the ConfigMap {} of spec.sql.configMapKeyRef is not there: create it in the namespace {}",
-                at.name, job.namespace
-            );
+            let text =
+                format!("ConfigMap {} (spec.sql.configMapKeyRef) not found: create it in namespace {}", at.name, job.namespace);
             return Ok(Err(Reason::new("ConfigMapMissing", text)));
         };
         let version = map
@@ -346,7 +335,7 @@ impl Context {
         }
         let revision = revision(job, status, statements);
         let image = job.spec.image.as_deref().unwrap_or(&self.options.default_image);
-        match self.template_input(job, &job.spec, statements, &revision, image).config_map() {
+        match self.render_input(job, &job.spec, statements, &revision, image).config_map() {
             Ok(_) => Target::Revision(revision),
             Err(error @ crate::controller::render::RenderError::ForbiddenTemplate(_)) => {
                 Target::Refused(Reason::new("ForbiddenTemplate", error.to_string()))
@@ -356,10 +345,10 @@ impl Context {
     }
 
     /// The input for rendering the job's objects.
-    pub fn template_input<'a>(
+    pub(crate) fn render_input<'a>(
         &'a self,
         job: &'a Job,
-        spec: &'a tiderace_crds::StreamingJobSpec,
+        spec: &'a tiderace_crds::v1alpha1::StreamingJobSpec,
         statements: &'a str,
         revision: &'a str,
         image: &'a str,
@@ -381,25 +370,13 @@ impl Context {
         }
     }
 
-    #[doc(hidden)]
-    pub fn plan<'a>(
-        &'a self,
-        job: &'a Job,
-        spec: &'a tiderace_crds::StreamingJobSpec,
-        statements: &'a str,
-        revision: &'a str,
-        image: &'a str,
-    ) -> TemplateInput<'a> {
-        self.template_input(job, spec, statements, revision, image)
-    }
-
     /// Why the namespace would reject a worker that replaces `running`, if it would.
     async fn refusal_now(&self, input: &TemplateInput<'_>, running: &[&Pod]) -> Result<Option<Reason>, kube::Error> {
         let freed = preflight::amounts(running.iter().copied());
         match self.refusal(input, Some(&freed)).await {
-            Ok(trouble) => Ok(trouble),
+            Ok(problem) => Ok(problem),
             // The operator's own missing permissions are reported by the action that needs them.
-            Err(error) if error.trouble().is_some() => Ok(None),
+            Err(error) if error.rejection().is_some() => Ok(None),
             Err(ExecuteError::Kube { error, .. }) => Err(*error),
             Err(_) => Ok(None),
         }
@@ -416,13 +393,13 @@ impl Context {
             match read.get(at.name.as_str()).and_then(Option::as_ref) {
                 None => {
                     let text = format!(
-                        "the Secret {} that spec.sql.secretRefs.{name} names is not there: create it in the namespace {}",
+                        "Secret {} (spec.sql.secretRefs.{name}) not found: create it in namespace {}",
                         at.name, job.namespace
                     );
                     return Ok(Some(Reason::new("SecretMissing", text)));
                 }
                 Some(secret) if !secret.data.as_ref().is_some_and(|data| data.contains_key(&at.key)) => {
-                    let text = format!("the Secret {} that spec.sql.secretRefs.{name} names has no key {}", at.name, at.key);
+                    let text = format!("Secret {} (spec.sql.secretRefs.{name}) has no key {}", at.name, at.key);
                     return Ok(Some(Reason::new("SecretMissing", text)));
                 }
                 Some(_) => {}
@@ -433,7 +410,7 @@ impl Context {
             Ok(Some(_)) => Ok(None),
             Ok(None) => {
                 let text = format!(
-                    "the StorageClass {class} of spec.storage.storageClassName is not there: `kubectl get storageclass` lists those that are"
+                    "StorageClass {class} (spec.storage.storageClassName) not found: `kubectl get storageclass` lists the available ones"
                 );
                 Ok(Some(Reason::new("StorageClassMissing", text)))
             }
@@ -444,7 +421,7 @@ impl Context {
     }
 
     /// Reads events to learn why a pod is waiting, or why the StatefulSet can't create one.
-    async fn ask_events(
+    async fn read_events(
         &self,
         job: &Job,
         count: u32,
@@ -454,26 +431,27 @@ impl Context {
         now: Timestamp,
     ) -> Result<(), kube::Error> {
         let events = Api::<Event>::namespaced(self.client.clone(), &job.namespace);
-        let limit = SignedDuration::from_secs(QUIET_SECONDS);
-        for pod in pods.iter_mut().filter(|p| !p.is_running && !p.is_deleting && p.trouble.is_none() && !p.is_backing_off) {
+        let limit = SignedDuration::from_secs(EVENTS_AFTER_SECONDS);
+        for pod in pods.iter_mut().filter(|p| !p.is_running && !p.is_deleting && p.problem.is_none() && !p.is_backing_off) {
             if pod.created_at.is_some_and(|at| now.duration_since(at) > limit) && pod.restarts == 0 {
                 let of_pod = ListParams::default().fields(&format!("involvedObject.uid={}", pod.uid)).limit(50);
-                pod.trouble = pod_facts::trouble_of_events(&format!("the pod {}", pod.name), &events.list(&of_pod).await?.items);
+                pod.problem =
+                    pod_facts::problem_from_events(&format!("the pod {}", pod.name), &events.list(&of_pod).await?.items);
             }
         }
         let waits = status
             .operation
             .as_ref()
-            .is_some_and(|o| o.step == tiderace_crds::Step::Starting && now.duration_since(o.step_at.0) > limit);
+            .is_some_and(|o| o.step == tiderace_crds::v1alpha1::Step::Starting && now.duration_since(o.step_at.0) > limit);
         if let Some(set) = set.filter(|set| set.replicas > 0 && waits)
             && let Some(&ordinal) = absent(job, count, pods).first()
         {
             let of_set = ListParams::default().fields(&format!("involvedObject.uid={}", set.uid)).limit(50);
-            let trouble =
-                pod_facts::trouble_of_events(&format!("the StatefulSet {}", job.name), &events.list(&of_set).await?.items);
-            if trouble.is_some() {
+            let problem =
+                pod_facts::problem_from_events(&format!("the StatefulSet {}", job.name), &events.list(&of_set).await?.items);
+            if problem.is_some() {
                 // A placeholder for the pod that couldn't be created.
-                pods.push(PodFacts { name: names::pod(&job.name, ordinal), epoch: status.epoch, trouble, ..PodFacts::default() });
+                pods.push(PodFacts { name: names::pod(&job.name, ordinal), epoch: status.epoch, problem, ..PodFacts::default() });
             }
         }
         Ok(())
@@ -491,12 +469,12 @@ impl Context {
         let (ca, worker) = join(api.get_opt(&ca), api.get_opt(&worker)).await;
         let (ca, worker) = (ca?, worker?);
         let of_others = |secret: &Option<Secret>| foreign_metadata(&secret.as_ref()?.metadata, "Secret", &job.uid);
-        let trouble = both(of_others(&ca), of_others(&worker));
+        let problem = both(of_others(&ca), of_others(&worker));
         let has_orphans = [&ca, &worker].into_iter().flatten().any(|secret| is_orphan(&secret.metadata));
         let own = |secret: Option<Secret>| secret.filter(|s| foreign_metadata(&s.metadata, "Secret", &job.uid).is_none());
         let (ca, worker) = (own(ca), own(worker));
         relabels.extend([&ca, &worker].into_iter().flatten().filter_map(|s| relabel("v1", "Secret", &s.metadata, labels)));
-        Ok(((ca.map(contents), worker.map(contents)), trouble, has_orphans))
+        Ok(((ca.map(contents), worker.map(contents)), problem, has_orphans))
     }
 
     /// The claims that the job's workers use, by name: copies and others' volumes may carry the job's labels.
@@ -517,7 +495,7 @@ impl Context {
                 && let Some(why) = self.fixed_class(class).await?
             {
                 claim.is_fixed = true;
-                claim.trouble = Some(why);
+                claim.problem = Some(why);
             }
         }
         Ok(claims)
@@ -527,10 +505,8 @@ impl Context {
     async fn fixed_class(&self, name: &str) -> Result<Option<String>, kube::Error> {
         match Api::<StorageClass>::all(self.client.clone()).get_opt(name).await {
             Ok(Some(class)) if class.allow_volume_expansion == Some(true) => Ok(None),
-            Ok(Some(_)) => Ok(Some(format!(
-                "its StorageClass {name} doesn't let volumes grow (allowVolumeExpansion); storage.size can be set back"
-            ))),
-            Ok(None) => Ok(Some(format!("its StorageClass {name} is not there any more; storage.size can be set back"))),
+            Ok(Some(_)) => Ok(Some(format!("StorageClass {name} does not allow volume expansion; revert storage.size"))),
+            Ok(None) => Ok(Some(format!("StorageClass {name} no longer exists; revert storage.size"))),
             // A namespace-scoped operator can't read the class; the API server then rejects the claim's resize instead.
             Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
             Err(error) => Err(error),
@@ -552,7 +528,7 @@ pub(crate) fn both(one: Option<Reason>, other: Option<Reason>) -> Option<Reason>
 }
 
 fn not_restricted(field: &str, what: &str) -> String {
-    format!("spec.template lets pods do more than the Pod Security Standard restricted allows, by {field}: {what}")
+    format!("spec.template violates the restricted Pod Security Standard with {field}: {what}")
 }
 
 /// The text of a key of the ConfigMap that `spec.sql.configMapKeyRef` names.
@@ -562,11 +538,11 @@ fn text_of(map: ConfigMap, name: &str, key: &str) -> Result<String, Reason> {
     }
     let text = if map.binary_data.is_some_and(|data| data.contains_key(key)) {
         format!(
-            "the key {key} of the ConfigMap {name} is there as binary data: it is no UTF-8 text (PowerShell's > writes UTF-16); \
-             save the file as UTF-8 and make the ConfigMap anew"
+            "key {key} of ConfigMap {name} is binary data, not UTF-8 text (PowerShell's > writes UTF-16); \
+             save the file as UTF-8 and recreate the ConfigMap"
         )
     } else {
-        format!("the ConfigMap {name} of spec.sql.configMapKeyRef has no key {key}")
+        format!("ConfigMap {name} (spec.sql.configMapKeyRef) has no key {key}")
     };
     Err(Reason::new("ConfigMapMissing", text))
 }
@@ -590,8 +566,8 @@ mod tests {
             ..ConfigMap::default()
         };
         assert_eq!(text_of(map(), "statements", "a.sql"), Ok("SELECT 1".to_owned()));
-        let message = |key| text_of(map(), "statements", key).err().map(|trouble| trouble.message).unwrap_or_default();
-        assert!(message("b.sql").contains("key b.sql of the ConfigMap statements is there as binary data"));
+        let message = |key| text_of(map(), "statements", key).err().map(|problem| problem.message).unwrap_or_default();
+        assert!(message("b.sql").contains("key b.sql of ConfigMap statements is binary data"));
         assert!(message("c.sql").contains("has no key c.sql"));
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn claim_facts(job: &str, count: u32, claim: &PersistentVolumeClaim) 
     let bytes = |q: Option<&k8s_openapi::apimachinery::pkg::api::resource::Quantity>| q.and_then(|q| quantity::bytes(&q.0));
     let requests = claim.spec.as_ref().and_then(|s| s.resources.as_ref()).and_then(|r| r.requests.as_ref());
     let status = claim.status.as_ref();
-    let trouble = status.and_then(|s| s.conditions.as_ref()).into_iter().flatten().find_map(|c| {
+    let problem = status.and_then(|s| s.conditions.as_ref()).into_iter().flatten().find_map(|c| {
         matches!(c.type_.as_str(), "ControllerResizeError" | "NodeResizeError").then(|| c.message.clone().unwrap_or_default())
     });
     Some(ClaimFacts {
@@ -62,7 +62,7 @@ pub(crate) fn claim_facts(job: &str, count: u32, claim: &PersistentVolumeClaim) 
         has_instance_label: is_made_here && claim.labels().contains_key(INSTANCE_LABEL),
         requested_bytes: bytes(requests.and_then(|r| r.get("storage"))).unwrap_or_default(),
         capacity_bytes: bytes(status.and_then(|s| s.capacity.as_ref()).and_then(|c| c.get("storage"))),
-        trouble,
+        problem,
     })
 }
 

@@ -12,12 +12,12 @@ const SCHEDULING_SECONDS: i64 = 5;
 /// Seconds that a pod's termination may be overdue before this counts as a problem.
 const TERMINATING_SECONDS: i64 = 20;
 /// Reasons of warnings that don't explain why a pod doesn't start.
-const PASSING: [&str; 7] =
+const HARMLESS: [&str; 7] =
     ["Unhealthy", "ProbeWarning", "BackOff", "Preempted", "Evicted", "TaintManagerEviction", "NodeNotReady"];
 /// How many log lines are kept if a container reported no cause.
 const LAST_LINES: usize = 3;
 /// The size limit of a stored termination message.
-const LAST_WORDS_BYTES_MAX: usize = 2048;
+const MESSAGE_BYTES_MAX: usize = 2048;
 
 /// A worker's pod.
 #[must_use]
@@ -38,9 +38,9 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
         is_stray: false,
         is_running,
         restarts: container.map_or(0, |c| c.restart_count),
-        last_end: container.and_then(last_words),
+        last_end: container.and_then(termination_message),
         is_backing_off: container.and_then(waiting_reason) == Some("CrashLoopBackOff"),
-        trouble: trouble(pod, now),
+        problem: problem(pod, now),
         created_at: pod.metadata.creation_timestamp.as_ref().map(|t| t.0),
         restarted_at: pod.annotations().get(RESTARTED_ANNOTATION).cloned(),
         address: status.and_then(|s| s.pod_ip.clone()),
@@ -49,14 +49,14 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
 
 /// What keeps a pod from running, or from going away.
 #[must_use]
-pub fn trouble(pod: &Pod, now: Timestamp) -> Option<Reason> {
+pub fn problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
     let name = pod.name_any();
     if let Some(due) = &pod.metadata.deletion_timestamp {
         let node = pod.spec.as_ref().and_then(|s| s.node_name.clone()).unwrap_or_else(|| "no node".to_owned());
         let is_late = now > due.0 + SignedDuration::from_secs(TERMINATING_SECONDS);
         return is_late.then(|| {
             let message = format!(
-                "the pod {name} should be gone since {:.0}, and its node {node} doesn't say that it is: the job starts elsewhere once the node is back, is removed from the cluster, or has the taint node.kubernetes.io/out-of-service",
+                "pod {name} should have terminated at {:.0}, but node {node} has not confirmed it: the job restarts elsewhere once the node recovers, is removed from the cluster, or has the taint node.kubernetes.io/out-of-service",
                 due.0
             );
             Reason::new("PodNotTerminating", message)
@@ -73,11 +73,11 @@ pub fn trouble(pod: &Pod, now: Timestamp) -> Option<Reason> {
             | "InvalidImageName"
             | "ImageInspectError"
             | "RegistryUnavailable" => {
-                let text = format!("the image {image} of the pod {name} can't be pulled ({reason}): {message}");
+                let text = format!("cannot pull image {image} for pod {name} ({reason}): {message}");
                 return Some(Reason::new("ImagePullFailed", text));
             }
             "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => {
-                let text = format!("the container {} of the pod {name} can't start ({reason}): {message}", container.name);
+                let text = format!("container {} of pod {name} cannot start ({reason}): {message}", container.name);
                 return Some(Reason::new("ContainerCannotStart", text));
             }
             _ => {}
@@ -94,16 +94,17 @@ pub fn trouble(pod: &Pod, now: Timestamp) -> Option<Reason> {
         .iter()
         .any(|w| why.to_lowercase().contains(w));
     let reason = if is_volume { "VolumeNotBound" } else { "PodUnschedulable" };
-    Some(Reason::new(reason, format!("the pod {name} can't be scheduled: {why}")))
+    Some(Reason::new(reason, format!("pod {name} cannot be scheduled: {why}")))
 }
 
 /// The newest warning among a pod's events, for a pod that waits without saying why.
 #[must_use]
-pub fn trouble_of_events(name: &str, events: &[Event]) -> Option<Reason> {
+pub fn problem_from_events(name: &str, events: &[Event]) -> Option<Reason> {
     let time = |e: &Event| e.last_timestamp.as_ref().map(|t| t.0).or_else(|| e.event_time.as_ref().map(|t| t.0));
     // Failed probes and pod relocations don't keep a pod from starting.
-    let tells = |e: &&Event| e.type_.as_deref() == Some("Warning") && !e.reason.as_deref().is_some_and(|r| PASSING.contains(&r));
-    let newest = events.iter().filter(tells).max_by_key(|e| time(e))?;
+    let is_cause =
+        |e: &&Event| e.type_.as_deref() == Some("Warning") && !e.reason.as_deref().is_some_and(|r| HARMLESS.contains(&r));
+    let newest = events.iter().filter(is_cause).max_by_key(|e| time(e))?;
     let why = newest.message.clone().unwrap_or_default();
     let reason = match newest.reason.as_deref() {
         Some("FailedMount" | "FailedAttachVolume" | "FailedMapVolume") => "VolumeNotMounted",
@@ -127,7 +128,7 @@ fn waiting_reason(container: &ContainerStatus) -> Option<&str> {
 }
 
 /// How the container's last run ended: `exit 3: TR-2002: …`.
-fn last_words(container: &ContainerStatus) -> Option<String> {
+fn termination_message(container: &ContainerStatus) -> Option<String> {
     let ended = |state: &k8s_openapi::api::core::v1::ContainerState| state.terminated.clone();
     let end = container.state.as_ref().and_then(ended).or_else(|| container.last_state.as_ref().and_then(ended))?;
     let mut text = match (end.reason.as_deref(), end.signal) {
@@ -145,7 +146,7 @@ fn last_words(container: &ContainerStatus) -> Option<String> {
         let kept = if is_cause { &lines[..] } else { &lines[lines.len().saturating_sub(LAST_LINES)..] };
         text = format!("{text}: {}", kept.join("\n"));
     }
-    text.truncate(text.floor_char_boundary(LAST_WORDS_BYTES_MAX));
+    text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
     Some(text)
 }
 
@@ -197,11 +198,11 @@ mod tests {
             (unscheduled("pod has unbound immediate PersistentVolumeClaims"), Some("VolumeNotBound")),
             (json!({}), None),
         ] {
-            let found = trouble(&pod(json!({}), status.clone()), now());
+            let found = problem(&pod(json!({}), status.clone()), now());
             assert_eq!(found.map(|t| t.reason), reason, "{status}");
         }
         let fresh = pod(json!({"creationTimestamp": "2026-11-21T11:59:58Z"}), unscheduled("Insufficient cpu"));
-        assert_eq!(trouble(&fresh, now()), None, "a pod gets time to be scheduled");
+        assert_eq!(problem(&fresh, now()), None, "a pod gets time to be scheduled");
     }
 
     #[test]
@@ -212,14 +213,14 @@ mod tests {
             )
             .unwrap()
         };
-        assert_eq!(trouble_of_events("x", &[event("Unhealthy")]), None);
-        let reason = |reason| trouble_of_events("x", &[event("Unhealthy"), event(reason)]).unwrap().reason;
+        assert_eq!(problem_from_events("x", &[event("Unhealthy")]), None);
+        let reason = |reason| problem_from_events("x", &[event("Unhealthy"), event(reason)]).unwrap().reason;
         assert_eq!((reason("FailedMount"), reason("Failed")), ("VolumeNotMounted", "ContainerCannotStart"));
     }
 
     #[test]
     fn a_pod_that_does_not_go_names_its_node() {
-        let leaving = |at: &str| trouble(&pod(json!({"deletionTimestamp": at}), json!({})), now());
+        let leaving = |at: &str| problem(&pod(json!({"deletionTimestamp": at}), json!({})), now());
         assert_eq!(leaving("2026-11-21T11:59:50Z"), None);
         assert!(leaving("2026-11-21T11:59:30Z").unwrap().message.contains("node n1"));
     }

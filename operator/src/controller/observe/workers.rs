@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use tiderace_crds::StreamingJobStatus;
-use tiderace_crds::admin::{FullStatusReply, WorkerState};
+use tiderace_crds::admin::WorkerState;
+use tiderace_crds::admin::v1::StatusReply;
+use tiderace_crds::v1alpha1::StreamingJobStatus;
 
-use crate::cluster::permits::Places;
+use crate::cluster::permits::Permits;
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, PodFacts, Replies, Worker};
 use crate::controller::render::names;
@@ -26,9 +27,9 @@ pub(crate) struct Asked {
 
 impl Asked {
     /// The job's status, given the combination of the replies.
-    pub fn summary(&self, combined: Option<&FullStatusReply>) -> Worker {
+    pub fn summary(&self, combined: Option<&StatusReply>) -> Worker {
         match (combined, self.replies.values().find_map(|reply| reply.as_ref().err())) {
-            (Some(combined), _) => Worker::Status(combined.status.clone()),
+            (Some(combined), _) => Worker::Status(combined.clone()),
             (None, Some(error)) => Worker::Unreachable(error.clone()),
             (None, None) => Worker::None,
         }
@@ -41,7 +42,7 @@ fn address(pod: &PodFacts) -> Option<IpAddr> {
 
 impl Context {
     /// Calls the first `count` workers concurrently.
-    pub(crate) async fn ask_workers(
+    pub(crate) async fn query_workers(
         &self,
         job: &Job,
         status: &StreamingJobStatus,
@@ -63,8 +64,8 @@ impl Context {
             let server_name = names::server_name(&job.name, &job.namespace);
             asked.targets.insert(ordinal, Target { address, server_name, identity, token: self.leadership.token() });
         }
-        let calls: Vec<_> = asked.targets.values().map(|target| self.workers.full_status(target)).collect();
-        let replies = Places::leave(join_all(calls)).await.into_iter().map(|reply| reply.map_err(|error| error.to_string()));
+        let calls: Vec<_> = asked.targets.values().map(|target| self.worker_api().status(target)).collect();
+        let replies = Permits::leave(join_all(calls)).await.into_iter().map(|reply| reply.map_err(|error| error.to_string()));
         asked.replies.extend(asked.targets.keys().copied().zip(replies));
         asked
     }
@@ -74,14 +75,14 @@ impl Context {
         &self,
         job: &Job,
         pods: &[PodFacts],
-        said: Option<&FullStatusReply>,
+        reported: Option<&StatusReply>,
     ) -> BTreeMap<String, u64> {
-        if let Some(said) = said {
-            return if said.status.state == WorkerState::Running { BTreeMap::new() } else { said.unsent_rows.clone() };
+        if let Some(reported) = reported {
+            return if reported.state == WorkerState::Running { BTreeMap::new() } else { reported.unsent_rows.clone() };
         }
         // Foreground deletion removes the certificates first.
         let ending = pods.iter().filter(|pod| job.deleted_at.is_some() && pod.is_running && pod.is_deleting);
-        let calls: Vec<_> = ending.filter_map(address).map(|address| self.workers.unsent_rows(address)).collect();
+        let calls: Vec<_> = ending.filter_map(address).map(|address| self.worker_api().unsent_rows(address)).collect();
         let mut sums = BTreeMap::<String, u64>::new();
         for (sink, rows) in join_all(calls).await.into_iter().flatten().flatten() {
             let sum = sums.entry(sink).or_default();

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tiderace_crds::admin::{ADMIN_PORT, HEALTH_PORT, PEER_PORT};
-use tiderace_crds::{DesiredState, JobSpec, NetworkPolicyMode, StreamingJobSpec, WorkersStatus};
+use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, WorkersStatus};
 
 use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::names::{RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
@@ -36,9 +36,6 @@ pub(crate) const CHECKPOINT_MARKER_VERSION: u32 = 3;
 
 /// A ConfigMap may hold this many bytes in total; the rest is for the other key and the object itself.
 pub const CONFIG_MAP_BYTES_MAX: usize = 1 << 20;
-
-#[doc(hidden)]
-pub use self::TemplateInput as Plan;
 
 /// The input from which objects are rendered.
 #[derive(Clone, Copy, Debug)]
@@ -92,21 +89,21 @@ pub enum RenderError {
     ForbiddenTemplate(String),
     /// The manifest and its statements don't fit into a ConfigMap.
     #[error(
-        "the manifest and its statements have {bytes} bytes, and a ConfigMap may have {CONFIG_MAP_BYTES_MAX}: shorten the statements"
+        "the manifest and its statements are {bytes} bytes, but the limit for a ConfigMap is {CONFIG_MAP_BYTES_MAX}: shorten the statements"
     )]
     TooLarge {
         /// Their size.
         bytes: usize,
     },
     /// It couldn't be written as YAML.
-    #[error("the manifest can't be written as YAML: {0}")]
+    #[error("cannot serialize the manifest as YAML: {0}")]
     Unwritable(String),
 }
 
 impl TemplateInput<'_> {
     /// Objects that may change while workers run, in the order in which they are applied. `wanted` is the manifest as it is now.
     #[must_use]
-    pub fn settings(&self, wanted: &JobSpec) -> Vec<Value> {
+    pub fn settings(&self, wanted: &StreamingJobSpec) -> Vec<Value> {
         let mut objects = Vec::new();
         if wanted.service_account_name().is_none() {
             let account = self.object("v1", "ServiceAccount", self.job, json!({"automountServiceAccountToken": false}));
@@ -141,7 +138,7 @@ impl TemplateInput<'_> {
     ///
     /// The marker has a key for the definition that has had a checkpoint. A pod mounts the key of its own definition as an
     /// optional file, which therefore appears without a restart; the revision's ConfigMap is immutable and cannot hold it.
-    pub(crate) fn settings_with_marker(&self, wanted: &JobSpec, workers: &WorkersStatus) -> Vec<Value> {
+    pub(crate) fn settings_with_marker(&self, wanted: &StreamingJobSpec, workers: &WorkersStatus) -> Vec<Value> {
         let mut objects = self.settings(wanted);
         if workers.checkpointed.is_some() || (workers.fresh_start_nonce.is_some() && wanted.storage.is_some()) {
             let data: BTreeMap<&str, &str> = workers.checkpointed.iter().map(|c| (c.definition.as_str(), "true")).collect();
@@ -152,7 +149,7 @@ impl TemplateInput<'_> {
 
     /// The revision's ConfigMap: the manifest that the worker reads, and from which the operator renders the revision again.
     pub fn config_map(&self) -> Result<Value, RenderError> {
-        if let Some(reason) = self.spec.template.as_ref().and_then(pod::forbidden) {
+        if let Some(reason) = self.spec.pod_template().as_ref().and_then(pod::forbidden) {
             return Err(RenderError::ForbiddenTemplate(reason));
         }
         let manifest = json!({
@@ -358,12 +355,6 @@ pub(crate) fn owner_reference(job: &str, uid: &str) -> Value {
     })
 }
 
-/// Whether workers are wanted at all.
-#[must_use]
-pub fn is_wanted(spec: &StreamingJobSpec) -> bool {
-    spec.state == DesiredState::Running
-}
-
 /// The items of a revision's ConfigMap that pods mount.
 fn job_files(spec: &StreamingJobSpec) -> Value {
     let mut items = vec![json!({"key": "job.yaml", "path": "job.yaml"})];
@@ -376,11 +367,11 @@ fn job_files(spec: &StreamingJobSpec) -> Value {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use tiderace_crds::Manifest;
+    use tiderace_crds::v1alpha1::Manifest;
 
     use super::*;
 
-    fn spec(json: Value) -> JobSpec {
+    fn spec(json: Value) -> StreamingJobSpec {
         serde_json::from_value(json).unwrap()
     }
 
@@ -420,7 +411,7 @@ mod tests {
         Scale { epoch: 7, replicas: 1, claim_size: None, renderer_version: RENDERER_VERSION }
     }
 
-    fn full() -> JobSpec {
+    fn full() -> StreamingJobSpec {
         spec(json!({
             "sql": {"inline": "SELECT 1\nFROM t", "secretRefs": {"kafka_pw": {"name": "kafka", "key": "password"}}},
             "image": "tiderace:1", "imagePullSecrets": [{"name": "regcred"}],
@@ -567,7 +558,7 @@ mod tests {
         let empty = json!({"spec": {"volumes": [], "containers": [{"name": "worker", "env": [], "volumeMounts": []}]}});
         let with = spec(json!({"sql": {"inline": "SELECT 1"}, "template": empty}));
         let without = spec(json!({"sql": {"inline": "SELECT 1"}}));
-        let pod = |spec: &JobSpec| plan(spec).stateful_set(scale())["spec"]["template"].clone();
+        let pod = |spec: &StreamingJobSpec| plan(spec).stateful_set(scale())["spec"]["template"].clone();
         assert_eq!(pod(&with), pod(&without));
     }
 
@@ -586,7 +577,7 @@ mod tests {
             (json!({"spec": {"restartPolicy": "Never"}}), "restartPolicy"),
             (json!({"metadata": {"labels": {"tiderace.dev/job": "other"}}}), "tiderace.dev/job"),
             (json!({"metadata": {"labels": null}}), "metadata.labels"),
-            (json!({"spec": null}), "spec away"),
+            (json!({"spec": null}), "remove spec"),
             (json!({"spec": {"containers": [{"name": "worker", "env": null}]}}), "env"),
             (json!({"spec": {"containers": [{"name": "worker", "volumeMounts": null}]}}), "volumeMounts"),
             (
@@ -616,7 +607,7 @@ mod tests {
     fn the_operators_settings_fill_in_what_a_manifest_leaves_out() {
         let plain = spec(json!({"sql": {"inline": "SELECT 1"}, "monitoring": {"podMonitor": true}}));
         let (secrets, labels) = (["regcred".to_owned()], BTreeMap::from([("release".to_owned(), "prometheus".to_owned())]));
-        let set = |spec: &JobSpec| TemplateInput { image_pull_secrets: &secrets, ..plan(spec) }.stateful_set(scale());
+        let set = |spec: &StreamingJobSpec| TemplateInput { image_pull_secrets: &secrets, ..plan(spec) }.stateful_set(scale());
         let pulled_with = |set: Value| set["spec"]["template"]["spec"]["imagePullSecrets"].clone();
         assert_eq!(pulled_with(set(&plain)), json!([{"name": "regcred"}]));
         assert_eq!(pulled_with(set(&spec(json!({"sql": {}, "imagePullSecrets": [{"name": "own"}]})))), json!([{"name": "own"}]));

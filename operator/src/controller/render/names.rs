@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use tiderace_crds::{Sql, StreamingJobSpec};
+use tiderace_crds::v1alpha1::{Sql, Storage, StreamingJobSpec};
 
 use tiderace_crds::quantity;
 
@@ -152,12 +152,6 @@ pub fn ca_secret(job: &str) -> String {
     format!("{job}-ca")
 }
 
-#[doc(hidden)]
-#[must_use]
-pub fn authority_secret(job: &str) -> String {
-    ca_secret(job)
-}
-
 /// The Secret with the worker's certificate, which the worker mounts.
 #[must_use]
 pub fn worker_secret(job: &str) -> String {
@@ -182,24 +176,23 @@ pub fn server_name(job: &str, namespace: &str) -> String {
 /// The size of the volume is not among them, as a volume grows without a restart; neither is the operator's default image, as a new default
 /// restarts nothing.
 #[must_use]
-pub fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
-    StreamingJobSpec {
-        state: tiderace_crds::DesiredState::Running,
-        storage: spec.storage.clone().map(|mut storage| {
-            storage.size = smallest_size();
-            storage.retention = tiderace_crds::Retention::Retain;
-            storage
-        }),
-        upgrade: None,
-        restart_policy: None,
-        active_deadline_seconds: None,
-        ttl_seconds_after_finished: None,
-        deletion: None,
-        network_policy: None,
-        pod_disruption_budget: None,
-        monitoring: None,
-        ..spec.clone()
-    }
+pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
+    // Fields are listed one by one, so that a new one changes no revision unless it is added here.
+    let mut worker = StreamingJobSpec::new(spec.sql.clone());
+    worker.image.clone_from(&spec.image);
+    worker.image_pull_secrets.clone_from(&spec.image_pull_secrets);
+    worker.replicas = spec.replicas;
+    worker.config.clone_from(&spec.config);
+    worker.resources.clone_from(&spec.resources);
+    worker.max_parallelism = spec.max_parallelism;
+    worker.storage = spec.storage.as_ref().map(|wanted| {
+        let mut storage = Storage::new(smallest_size());
+        storage.storage_class_name.clone_from(&wanted.storage_class_name);
+        storage
+    });
+    worker.seccomp.clone_from(&spec.seccomp);
+    worker.template = spec.pod_template();
+    worker
 }
 
 fn smallest_size() -> tiderace_crds::MemorySize {
@@ -208,7 +201,7 @@ fn smallest_size() -> tiderace_crds::MemorySize {
 
 /// The name of the ConfigMap of these parts: `JOB-0123456789`.
 #[must_use]
-pub fn revision(job: &str, spec: &StreamingJobSpec, statements: &str) -> String {
+pub(crate) fn revision(job: &str, spec: &StreamingJobSpec, statements: &str) -> String {
     revision_of(job, &hashed_parts(spec), statements)
 }
 
@@ -246,7 +239,7 @@ fn revision_of(job: &str, parts: &Value, statements: &str) -> String {
 
 /// The revisions of all equivalent spellings of a spec: `1024Mi` for `1Gi`, a default written out or left out.
 #[must_use]
-pub fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &str) -> Vec<String> {
+pub(crate) fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &str) -> Vec<String> {
     let parts = hashed_parts(spec);
     let resources = spec.resources.clone().unwrap_or_default();
     let cpus = match resources.cpu.map(|cpu| cpu.to_string()) {
@@ -420,7 +413,7 @@ mod tests {
     #[test]
     fn fields_that_came_later_count_as_what_they_stand_for() {
         let name = |value: Value| {
-            let spec: tiderace_crds::JobSpec = serde_json::from_value(value).unwrap();
+            let spec: StreamingJobSpec = serde_json::from_value(value).unwrap();
             revision("orders", &spec, "SELECT 1")
         };
         let plain = name(json!({"sql": {"inline": "SELECT 1"}}));

@@ -131,7 +131,7 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32) -> Va
     if spec.replicas > 1 {
         add_peers(&mut base, plan);
     }
-    let mut template = match &spec.template {
+    let mut template = match &spec.pod_template() {
         Some(over) => merge(base, over),
         None => base,
     };
@@ -282,13 +282,10 @@ pub(super) fn check_labels(job: &str) -> Value {
 #[must_use]
 pub(super) fn forbidden(template: &Value) -> Option<String> {
     let refuse =
-        |field: &str| Some(format!("spec.template may not set {field}: the operator does, from other fields of the job"));
+        |field: &str| Some(format!("spec.template cannot set {field}: the operator derives it from other fields of the job"));
     for part in ["/metadata", "/metadata/labels", "/spec", "/spec/containers", "/spec/volumes"] {
         if template.pointer(part).is_some_and(Value::is_null) {
-            return Some(format!(
-                "spec.template may not take {} away: a worker needs what the operator puts there",
-                part[1..].replace('/', ".")
-            ));
+            return Some(format!("spec.template cannot remove {}: the worker needs it", part[1..].replace('/', ".")));
         }
     }
     if let Some(labels) = template.pointer("/metadata/labels").and_then(Value::as_object) {
@@ -308,7 +305,7 @@ pub(super) fn forbidden(template: &Value) -> Option<String> {
         let Some(items) = value.as_array() else { return Some(format!("spec.template.spec.{list} must be a list")) };
         for item in items {
             let Some(name) = item["name"].as_str() else {
-                return Some(format!("spec.template.spec.{list}: every item must have a name, as they are merged by it"));
+                return Some(format!("spec.template.spec.{list}: every item must have a name, because items are merged by name"));
             };
             if !owned.contains(&name) {
                 continue;
@@ -320,7 +317,7 @@ pub(super) fn forbidden(template: &Value) -> Option<String> {
                 return refuse(&format!("{field} of the container {name}"));
             }
             if let Some(field) = ["env", "volumeMounts"].iter().find(|field| item.get(**field).is_some_and(Value::is_null)) {
-                return Some(format!("spec.template may not take {field} of the container {name} away: the operator needs it"));
+                return Some(format!("spec.template cannot remove {field} of the container {name}: the worker needs it"));
             }
             let mounts = item["volumeMounts"].as_array().cloned().unwrap_or_default();
             if mounts.iter().any(|mount| mount["name"].is_null()) {

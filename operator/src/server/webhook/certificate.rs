@@ -86,7 +86,7 @@ impl Source {
         if let Some(configuration) = configuration
             && let Err(error) = publish(context, configuration, &contents).await
         {
-            tracing::warn!(%error, configuration, "the webhook's CA can't be written into its configuration");
+            tracing::warn!(%error, configuration, "cannot write the CA to the webhook configuration");
         }
         let get = |key: &str| contents.get(key).cloned().with_context(|| format!("the Secret {name} has no {key}"));
         Ok((get("tls.crt")?, get("tls.key")?))

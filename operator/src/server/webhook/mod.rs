@@ -48,7 +48,7 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
             listener::serve(listener, Some(served), router, ("webhook", Limits::default()), &metrics, ended).await
         };
         if let Err(error) = server.await {
-            tracing::error!(%error, %address, "the webhook can't be served");
+            tracing::error!(%error, %address, "cannot serve the webhook");
         }
     });
     tokio::spawn(async move {
@@ -64,10 +64,10 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
                         config.reload_from_config(new);
                         current = certificate;
                     }
-                    Err(error) => tracing::warn!(%error, "the webhook's new certificate can't be used"),
+                    Err(error) => tracing::warn!(%error, "cannot use the webhook's new certificate"),
                 },
                 Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "the webhook's certificate can't be read"),
+                Err(error) => tracing::warn!(%error, "cannot read the webhook's certificate"),
             }
         }
     });

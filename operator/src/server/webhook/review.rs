@@ -9,8 +9,8 @@ use axum::extract::{Query, State};
 use kube::core::DynamicObject;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
 use serde::Deserialize;
-use tiderace_crds::JobSpec;
-use tiderace_crds::admin::PlanCheckReply;
+use tiderace_crds::admin::v1::PlanCheckReply;
+use tiderace_crds::v1alpha1::StreamingJobSpec;
 
 use crate::controller::context::Context;
 use crate::controller::decide;
@@ -30,7 +30,7 @@ pub(super) struct Parameters {
 
 impl Parameters {
     /// How long the plan may take, so that the answer still arrives.
-    fn patience(&self) -> Duration {
+    fn time_limit(&self) -> Duration {
         let given = self.timeout.as_deref().and_then(seconds).filter(|seconds| (0.1..=60.0).contains(seconds));
         given.map_or(ANSWER_TIME, Duration::from_secs_f64).mul_f64(0.8)
     }
@@ -62,7 +62,7 @@ pub(super) async fn validate(
         Err(error) => return Json(AdmissionResponse::invalid(error.to_string()).into_review()),
     };
     let mut response = AdmissionResponse::from(&request);
-    match judge(&context, &request, parameters.patience()).await {
+    match review_job(&context, &request, parameters.time_limit()).await {
         Verdict::Good => context.metrics.count_verdict("allowed"),
         Verdict::Unknown(why) => {
             context.metrics.count_verdict("unknown");
@@ -76,9 +76,9 @@ pub(super) async fn validate(
     Json(response.into_review())
 }
 
-pub(super) async fn judge(context: &Context, request: &AdmissionRequest<DynamicObject>, patience: Duration) -> Verdict {
+pub(super) async fn review_job(context: &Context, request: &AdmissionRequest<DynamicObject>, time_limit: Duration) -> Verdict {
     let Some(object) = &request.object else { return Verdict::Good };
-    let spec: JobSpec = match serde_json::from_value(object.data["spec"].clone()) {
+    let spec = match StreamingJobSpec::from_json(&object.data["spec"]) {
         Ok(spec) => spec,
         Err(error) => return Verdict::Bad(format!("spec: {error}")),
     };
@@ -102,17 +102,17 @@ pub(super) async fn judge(context: &Context, request: &AdmissionRequest<DynamicO
         restart_nonce: None,
         spec,
     };
-    let Some(plan) = plan_request(&job, &statements) else { return Verdict::Good };
-    let unknown = "the statements were not checked yet, as no planner answered in time: see the condition PlanValid";
-    match tokio::time::timeout(patience, context.workers.check_plan_by(planner, &plan)).await {
+    let plan = plan_request(&job, &statements);
+    let unknown = "the SQL was not checked because the planner did not respond in time: see the PlanValid condition";
+    match tokio::time::timeout(time_limit, context.worker_api().check_plan_by(planner, &plan)).await {
         Ok(Ok(reply)) if reply.valid => Verdict::Good,
         Ok(Ok(reply)) => refusal(&reply, is_same_image),
         Ok(Err(error)) => {
-            tracing::warn!(%error, "the planner didn't answer");
+            tracing::warn!(%error, "the planner request failed");
             Verdict::Unknown(unknown.to_owned())
         }
         Err(_) => {
-            tracing::warn!(seconds = patience.as_secs_f64(), "the planner didn't answer within the API server's patience");
+            tracing::warn!(seconds = time_limit.as_secs_f64(), "the planner did not respond within the admission timeout");
             Verdict::Unknown(unknown.to_owned())
         }
     }
@@ -124,7 +124,7 @@ fn refusal(reply: &PlanCheckReply, is_same_image: bool) -> Verdict {
         return Verdict::Bad(text);
     }
     Verdict::Unknown(format!(
-        "the planner of this cluster (version {}) refuses it, the job's own image may not: {text}",
+        "the cluster's planner (version {}) rejects this job, but the job's own image may accept it: {text}",
         reply.engine_version
     ))
 }
@@ -144,7 +144,7 @@ mod tests {
             (Some("0s"), 4000),
         ] {
             let parameters = Parameters { timeout: given.map(ToOwned::to_owned) };
-            assert_eq!(parameters.patience(), Duration::from_millis(patience_ms), "{given:?}");
+            assert_eq!(parameters.time_limit(), Duration::from_millis(patience_ms), "{given:?}");
         }
     }
 }

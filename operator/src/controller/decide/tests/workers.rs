@@ -1,14 +1,12 @@
 //! Single decisions about a job with three workers. Whole histories are in the integration tests.
 
-use tiderace_crds::admin::FullStatusReply;
-
 use super::world::status_reply;
 use super::*;
 
 /// A running job with three workers, and what they answer.
 struct Three {
     world: World,
-    facts: WorkerFacts,
+    replies: Replies,
 }
 
 impl Three {
@@ -18,7 +16,7 @@ impl Three {
         world.set.as_mut().unwrap().replicas = 3;
         let pod = world.pods[0].clone();
         world.pods = (0..3).map(|n| PodFacts { name: format!("orders-{n}"), uid: format!("pod-{n}"), ..pod.clone() }).collect();
-        let mut three = Self { world, facts: WorkerFacts::default() };
+        let mut three = Self { world, replies: Replies::new() };
         three.answer([WorkerState::Running; 3]);
         three.pass();
         three.world.expect(Phase::Running, "True", "Running");
@@ -26,8 +24,8 @@ impl Three {
     }
 
     fn answer(&mut self, states: [WorkerState; 3]) {
-        let reply = |state| Ok(FullStatusReply::new(status_reply(self.world.status.epoch, state), Vec::new()));
-        self.facts.replies = (0..).zip(states.map(reply)).collect();
+        let reply = |state| Ok(status_reply(self.world.status.epoch, state));
+        self.replies = (0..).zip(states.map(reply)).collect();
     }
 
     /// Makes a worker report others as missing since `since`.
@@ -36,17 +34,16 @@ impl Three {
         self.reply(by).cluster = serde_json::from_value(json!({"ordinal": by, "workers": peers})).unwrap();
     }
 
-    fn reply(&mut self, ordinal: u32) -> &mut FullStatusReply {
-        self.facts.replies.get_mut(&ordinal).unwrap().as_mut().unwrap()
+    fn reply(&mut self, ordinal: u32) -> &mut StatusReply {
+        self.replies.get_mut(&ordinal).unwrap().as_mut().unwrap()
     }
 
     fn pass(&mut self) -> Decision {
-        self.facts.combined = combine(&self.facts.replies, 3);
-        let worker = self.facts.combined.clone().map_or(Worker::None, |said| Worker::Status(said.status));
-        let observed = Observed { worker, ..self.world.observed() };
-        let (decision, workers) = decide_with(&self.world.job, &self.world.status, &observed, &self.facts, self.world.now);
+        let worker = combine(&self.replies, 3).map_or(Worker::None, Worker::Status);
+        let observed = Observed { worker, replies: self.replies.clone(), ..self.world.observed() };
+        let decision = decide(&self.world.job, &self.world.status, &observed, self.world.now);
         self.world.check_invariants(&decision);
-        (self.world.status, self.facts.status) = (decision.status.clone(), workers.status);
+        self.world.status = decision.status.clone();
         self.world.now += SignedDuration::from_secs(1);
         decision
     }
@@ -64,10 +61,10 @@ fn ready_pods_are_not_enough() {
 #[test]
 fn rows_are_summed_only_when_all_workers_answer() {
     let mut three = Three::new();
-    three.reply(1).status.lag_ms = Some(9_000);
+    three.reply(1).lag_ms = Some(9_000);
     three.pass();
     assert_eq!((three.world.status.rows.unwrap().read, three.world.status.lag.unwrap().seconds), (30, 9));
-    three.facts.replies.insert(2, Err("timeout".into()));
+    three.replies.insert(2, Err("timeout".into()));
     three.pass();
     assert_eq!(three.world.status.rows.unwrap().read, 30);
 }
@@ -95,7 +92,7 @@ fn a_stop_ends_when_the_last_worker_has_stopped() {
     three.world.change(json!({"state": "Suspended"}));
     assert!(matches!(three.pass().actions[..], [Action::StopWorker { .. }]));
     three.answer([WorkerState::Stopped, WorkerState::Stopped, WorkerState::Draining]);
-    three.reply(2).status.operation_id = Some("suspend".into());
+    three.reply(2).operation_id = Some("suspend".into());
     assert!(three.pass().actions.is_empty());
     three.answer([WorkerState::Stopped; 3]);
     assert!(matches!(three.pass().actions[..], [Action::ScaleDown { .. }]));

@@ -1,5 +1,8 @@
 //! A simulated cluster: how the API server, the StatefulSet controller, the kubelet and the worker react to decisions.
 
+use tiderace_crds::admin::Problem;
+use tiderace_crds::v1alpha1::{MemorySize, StreamingJobSpec};
+
 use super::*;
 
 /// A cluster with one job: what the API server, the StatefulSet controller, the kubelet and the worker would do.
@@ -31,7 +34,7 @@ pub(super) struct World {
     /// Revisions whose ConfigMaps exist.
     pub(super) stored: BTreeSet<String>,
     pub(super) log: Vec<String>,
-    pub(super) happenings: Vec<crate::controller::decide::Event>,
+    pub(super) events: Vec<crate::controller::decide::Event>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +48,7 @@ pub(super) fn start() -> Timestamp {
     "2026-11-21T12:00:00Z".parse().unwrap()
 }
 
-pub(super) fn spec(value: Value) -> JobSpec {
+pub(super) fn spec(value: Value) -> StreamingJobSpec {
     let mut base = json!({"sql": {"inline": "SELECT 1"}});
     for (key, value) in value.as_object().unwrap() {
         base[key] = value.clone();
@@ -88,7 +91,7 @@ impl World {
             revision: "orders-a".into(),
             stored: BTreeSet::new(),
             log: Vec::new(),
-            happenings: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -110,6 +113,11 @@ impl World {
             pods: self.pods.clone(),
             check: self.check.clone(),
             worker,
+            replies: Replies::new(),
+            unsent_rows: Default::default(),
+            template_workers: None,
+            definitions: Default::default(),
+            fresh_start_nonce: None,
             checkpoints_completed: self.checkpoints,
             claims: self.claims.clone(),
             revisions: Some(self.stored.clone()),
@@ -135,7 +143,7 @@ impl World {
             return decision;
         }
         self.status = decision.status.clone();
-        self.happenings.extend(decision.happenings.clone());
+        self.events.extend(decision.events.clone());
         for action in decision.actions.iter().take(acts - 1) {
             self.log.push(format!("{action:?}"));
             self.act(action);
@@ -263,13 +271,9 @@ impl World {
                     column: Some(8),
                 }]
             };
-            self.check = Check::Done(PlanCheckReply {
-                valid: self.plan_is_good,
-                plan_hash: self.plan_is_good.then(|| "sha256:1".into()),
-                engine_version: "0.1.0".into(),
-                errors,
-                warnings: vec![],
-            });
+            let mut reply = PlanCheckReply::new(self.plan_is_good, "0.1.0");
+            (reply.plan_hash, reply.errors) = (self.plan_is_good.then(|| "sha256:1".into()), errors);
+            self.check = Check::Done(reply);
         }
         let replicas = self.set.as_ref().map_or(0, |set| set.replicas);
         if !self.node_is_lost {
@@ -313,7 +317,7 @@ impl World {
                         pod.is_running = true;
                         pod.is_ready = true;
                         pod.is_backing_off = false;
-                        pod.trouble = None;
+                        pod.problem = None;
                     }
                     PodFate::CrashLoop => {
                         pod.is_ready = false;
@@ -322,7 +326,7 @@ impl World {
                         if pod.restarts == 0 { pod.restarts = 1 } else { pod.is_backing_off = true }
                     }
                     PodFate::Unschedulable if pod.is_running => {}
-                    PodFate::Unschedulable => pod.trouble = Some(Reason::new("PodUnschedulable", "Insufficient cpu")),
+                    PodFate::Unschedulable => pod.problem = Some(Reason::new("PodUnschedulable", "Insufficient cpu")),
                 }
             }
         }
@@ -375,8 +379,8 @@ impl World {
         assert_eq!(self.status.observed_generation, Some(self.job.generation));
     }
 
-    pub(super) fn told(&self, reason: &str) -> usize {
-        self.happenings.iter().filter(|h| h.reason == reason).count()
+    pub(super) fn event_count(&self, reason: &str) -> usize {
+        self.events.iter().filter(|h| h.reason == reason).count()
     }
 }
 
