@@ -1,4 +1,4 @@
-# A base for kustomize: the operator of all namespaces, as `kubectl apply -f deploy/tiderace.yaml` installs it.
+# A kustomize base with the cluster-wide operator, as `kubectl apply -f deploy/tiderace.yaml` installs it.
 #
 #   resources: [https://github.com/tiderace/tiderace//deploy?ref=v0.2.0]
 #   images:

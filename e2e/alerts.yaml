@@ -1,4 +1,4 @@
-# `promtool test rules e2e/alerts.yaml`: alerts fire for jobs that are there and need somebody, and for no others.
+# `promtool test rules e2e/alerts.yaml`: alerts fire for existing jobs that need attention, and for no others.
 rule_files: [../charts/tiderace/files/alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -16,9 +16,9 @@ tests:
           - exp_labels: {severity: warning, job_namespace: shop, job_name: sick}
             exp_annotations:
               summary: "StreamingJob shop/sick has not been ready for ten minutes"
-              description: It is neither running, nor suspended as asked, nor finished.
+              description: The job is not in its desired state (running, suspended or finished).
               runbook: kubectl tiderace -n shop status sick
-  - name: who has read all there is isn't behind; who reads old rows is, and so is who can't go on
+  - name: an idle source does not lag; a slow or blocked one does
     interval: 1m
     input_series:
       - {series: 'tiderace_lag_seconds{namespace="shop", pod="quiet-0", kind="source"}', values: "1000+60x30"}
@@ -63,3 +63,13 @@ tests:
           - {labels: '{alertname="TideraceRunsInterrupted", pod="sick-0"}', value: 1}
           - {labels: '{alertname="TideraceCheckpointOverdue", pod="sick-0"}', value: 1}
           - {labels: '{alertname="TideraceCheckpointsFail", pod="sick-0"}', value: 1}
+  - name: a stalled job fires after a minute
+    interval: 1m
+    input_series:
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="broken", type="Stalled"}', values: "1x5"}
+      - {series: 'tiderace_operator_job_condition{job_namespace="shop", job_name="healthy", type="Stalled"}', values: "0x5"}
+    promql_expr_test:
+      - expr: count by (job_name) (ALERTS{alertname="TideraceJobStalled", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{job_name="broken"}', value: 1}

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: tiderace-crds
-description: The resource definitions of Tiderace, StreamingJob among them
+description: The CustomResourceDefinitions of Tiderace, including StreamingJob
 type: application
 version: 0.2.0
 appVersion: 0.2.0

@@ -1,5 +1,5 @@
-# Keep the definitions (and with them every StreamingJob) when this chart is uninstalled.
+# Keep the CRDs, and so every StreamingJob, when this chart is uninstalled.
 keep: true
-# Further annotations and labels of the definitions.
+# Extra annotations and labels for the CRDs.
 annotations: {}
 labels: {}

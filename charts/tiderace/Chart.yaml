@@ -1,6 +1,6 @@
 apiVersion: v2
 name: tiderace
-description: The operator of Tiderace, streaming SQL on Kubernetes
+description: The operator for Tiderace, streaming SQL on Kubernetes
 type: application
 version: 0.2.0
 appVersion: 0.2.0

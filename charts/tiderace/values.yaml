@@ -1,32 +1,32 @@
-# Images. A digest wins over a tag; an empty tag is the chart's appVersion.
+# Images. A digest takes precedence over a tag; an empty tag means the chart's appVersion.
 image:
   repository: ghcr.io/tiderace/tiderace-operator
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
-# What workers run where a job names no image of its own.
+# Default image for jobs that do not set spec.image.
 workerImage:
   repository: ghcr.io/tiderace/tiderace
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
-# For the operator's and the planner's pods; those of jobs have jobs.imagePullSecrets.
+# Pull secrets for the operator and planner pods. For jobs, see jobs.imagePullSecrets.
 imagePullSecrets: []
 
-# What holds for all jobs.
+# Settings for all jobs.
 jobs:
-  # Let pods of jobs do more than the Pod Security Standard "restricted" allows, where their namespace does: host paths and networks, privileged containers,
-  # other users. Who may write StreamingJobs may then use all of it.
+  # Allow job pods to violate the "restricted" Pod Security Standard if their namespace permits it: host paths, host network,
+  # privileged containers, other users. Anyone who can create a StreamingJob can then use these.
   allowPrivilegedPods: false
-  # Secrets, in each namespace with jobs, by which the images of jobs are pulled that name none of their own.
+  # Default pull secrets for jobs. The Secrets must exist in each job's namespace.
   imagePullSecrets: []
-  # Labels of the PodMonitors of jobs: a Prometheus of kube-prometheus-stack takes only those with its release, as {release: prometheus}.
+  # Labels for the jobs' PodMonitors. kube-prometheus-stack selects only those with its release label, such as {release: prometheus}.
   podMonitorLabels: {}
 
-# Two replicas: one leads, the other takes over within 15 s (about 2 s after an orderly stop).
+# One replica is the leader; another takes over within 15 s (about 2 s after a graceful shutdown).
 replicas: 2
 
-# Namespaces whose jobs are looked after. Empty: all, with a ClusterRole. Else Roles in exactly these, and nothing that is cluster-wide.
+# Namespaces to watch. If empty, all are watched with a ClusterRole; otherwise each gets a Role, and nothing is cluster-wide.
 watchNamespaces: []
 
 serviceAccount:
@@ -35,18 +35,18 @@ serviceAccount:
   annotations: {}
 rbac:
   create: true
-  # Let the roles view, edit and admin of the cluster read (and edit, admin: change) StreamingJobs. Cluster-wide mode only.
+  # Aggregate StreamingJob permissions into the default roles: read for view, write for edit and admin. Cluster-wide mode only.
   aggregate: true
 
-# No limit of CPU: an operator that is throttled loses its Lease.
+# No CPU limit: a throttled operator can lose its Lease.
 resources:
   requests: {cpu: 50m, memory: 64Mi, ephemeral-storage: 32Mi}
   limits: {memory: 256Mi, ephemeral-storage: 256Mi}
 
 logFormat: json
-# Filter of log lines, as RUST_LOG: "info", "tiderace_operator=debug".
+# Log filter in RUST_LOG syntax: "info", "tiderace_operator=debug".
 logLevel: info
-# Further environment variables of the operator.
+# Extra environment variables for the operator.
 env: []
 
 podAnnotations: {}
@@ -60,14 +60,14 @@ priorityClassName: ""
 podDisruptionBudget:
   enabled: true
 
-# Errors in the SQL on `kubectl apply`, with line and column. The webhook asks a planner; when neither answers, the job is admitted and the operator
-# says the same in its status. Needs a ValidatingWebhookConfiguration, which is cluster-wide.
+# Reports SQL errors at `kubectl apply`, with line and column. If the webhook or its planner is unavailable, the job is admitted
+# and the errors appear in its status. Needs a ValidatingWebhookConfiguration, which is cluster-wide.
 webhook:
   enabled: false
   timeoutSeconds: 5
-  # Namespaces the webhook is asked for; empty: all but kube-system.
+  # Namespaces that the webhook applies to; if empty, all except kube-system.
   namespaceSelector: {}
-  # Who makes the certificate: "operator", or "cert-manager" with this issuer.
+  # Who issues the certificate: "operator", or "cert-manager" with issuerRef.
   certificates: operator
   issuerRef: {}
 planner:
@@ -86,7 +86,7 @@ monitoring:
   prometheusRule:
     enabled: false
     labels: {}
-    # Rules to leave out, by name.
+    # Names of rules to disable.
     disabled: []
   # Dashboards as ConfigMaps that Grafana's sidecar finds by this label.
   dashboards:
@@ -95,12 +95,12 @@ monitoring:
     labelValue: "1"
     annotations: {}
 
-# Spans of what is done, OTLP over HTTP (plain: a collector that is near), as http://HOST:PORT.
+# OTLP/HTTP collector for spans, as http://HOST:PORT. The connection is not encrypted, so use one inside the cluster.
 tracing:
   endpoint: ""
-  # Give the endpoint to workers too, when they are next started.
+  # Also export workers' spans, from their next start.
   workers: true
 
 networkPolicy:
-  # What of the operator can be reached: metrics and probes, and the webhook.
+  # Restrict ingress to the operator to its metrics, probes and webhook.
   enabled: true

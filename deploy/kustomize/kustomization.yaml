@@ -1,4 +1,4 @@
-# A component for kustomizations that have a StreamingJob: names that kustomize generates, prefixes and images reach into its spec.
+# A kustomize component that applies generated names, name prefixes and image overrides to a StreamingJob's spec.
 #
 #   components: [https://github.com/tiderace/tiderace//deploy/kustomize?ref=v0.2.0]
 apiVersion: kustomize.config.k8s.io/v1alpha1

@@ -1,4 +1,4 @@
-# Where a StreamingJob names other objects, and its image. Secrets of the map spec.sql.secretRefs can't be found by a path: use the list spec.sql.secrets.
+# The fields of a StreamingJob that refer to other objects or to an image. Paths cannot address the map spec.sql.secretRefs: use the list spec.sql.secrets.
 nameReference:
   - kind: ConfigMap
     fieldSpecs:

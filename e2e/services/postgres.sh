@@ -5,6 +5,7 @@
 #   postgres.sh sql [DATABASE]      psql as the superuser; reads SQL from standard input
 #
 #   TIDERACE_PG_PORT   25432
+#   TIDERACE_PG_VERSION  a version such as 18 or 15.5, installed from conda-forge by micromamba
 #   TIDERACE_PG_BIN    a folder with postgres, initdb and psql, to use instead of Debian's
 #
 # Users, all with password 'tiderace' (scram-sha-256): 'tiderace' is a superuser and owns database
@@ -19,15 +20,34 @@ PORT=${TIDERACE_PG_PORT:-25432}
 DATA=$STATE/data
 VERBS='sql [DATABASE]'
 
+# Tests give each server its own home, and share the download.
+CONDA=${TIDERACE_PG_VERSION:+${TIDERACE_E2E_DIST:-${XDG_CACHE_HOME:-$HOME/.cache}/tiderace-e2e/dist}/postgres-$TIDERACE_PG_VERSION}
+
 _bin() {
   local d
+  if [ -n "$CONDA" ]; then echo "$CONDA/bin"; return; fi
   for d in "${TIDERACE_PG_BIN:-}" /usr/lib/postgresql/{18,17,16,15,14}/bin; do
     if [ -x "$d/postgres" ] && [ -x "$d/initdb" ]; then echo "$d"; return; fi
   done
   return 1
 }
 
-do_install() { _bin >/dev/null || { e2e_apt pg_ctlcluster postgresql; }; need openssl; }
+do_install() {
+  need openssl
+  if [ -z "$CONDA" ]; then _bin >/dev/null || e2e_apt pg_ctlcluster postgresql; return; fi
+  [ "$(id -u)" != 0 ] || id postgres >/dev/null 2>&1 || e2e_apt pg_ctlcluster postgresql
+  [ ! -e "$CONDA/.complete" ] || return 0
+  need micromamba 'TIDERACE_PG_VERSION needs it'
+  mkdir -p "${CONDA%/*}"
+  (
+    flock -w 900 8
+    [ ! -e "$CONDA/.complete" ] || exit 0
+    say "installing PostgreSQL $TIDERACE_PG_VERSION"
+    rm -rf "$CONDA"
+    micromamba create -q -y -p "$CONDA" --override-channels -c conda-forge "postgresql=$TIDERACE_PG_VERSION" >&2
+    touch "$CONDA/.complete"
+  ) 8>"$CONDA.lock"
+}
 
 # AS: how to run a command as the server's account.
 _as() {
@@ -38,7 +58,7 @@ _as() {
   chown postgres: "$STATE"
   # Not 'test -w': access(2) leaves capabilities out of account.
   # shellcheck disable=SC2016 # $1 is the inner shell's
-  local probe=(sh -c 'touch "$1/.probe" && rm "$1/.probe"' sh "$STATE")
+  local probe=(sh -c 'touch "$1/.probe" && rm "$1/.probe" && ls "$2" >/dev/null' sh "$STATE" "$(_bin)")
   if ! "${AS[@]}" "${probe[@]}" 2>/dev/null; then
     AS+=(--inh-caps +dac_read_search --ambient-caps +dac_read_search)
     "${AS[@]}" "${probe[@]}" || die "account 'postgres' cannot reach $STATE: set TIDERACE_E2E_HOME to a path it can reach"
@@ -78,7 +98,10 @@ EOF
   e2e_spawn "${AS[@]}" "$bin/postgres" -D "$DATA" -p "$PORT"
   e2e_wait _sql -d postgres -c 'select 1'
   if [ ! -e "$DATA/.users" ]; then
-    _sql -d postgres -c "create database tiderace" -c "create role cdc login replication password 'tiderace' in role pg_read_all_data" >/dev/null
+    _sql -d postgres -c "create database tiderace" -c "create role cdc login replication password 'tiderace'" >/dev/null
+    # The role pg_read_all_data came with version 14.
+    _sql -d postgres -c "grant pg_read_all_data to cdc" 2>/dev/null ||
+      _sql -d tiderace -c "alter default privileges grant select on tables to cdc"
     touch "$DATA/.users"
   fi
 }

@@ -39,7 +39,7 @@ const STEADY: Duration = secs(60);
 
 /// The measurements.
 #[derive(Debug, serde::Serialize)]
-pub struct Figures {
+pub struct Measurements {
     /// Jobs.
     pub jobs: usize,
     /// From the first `apply` until the last is Ready.
@@ -95,23 +95,23 @@ impl ResolvesServerCert for Certificates {
 type Workers = Arc<Mutex<HashMap<Ipv4Addr, (String, u64)>>>;
 
 /// Runs the benchmark and prints the results.
-pub async fn run(jobs: usize) -> Result<Figures> {
+pub async fn run(jobs: usize) -> Result<Measurements> {
     let cluster = Cluster::up(0).await?;
-    let figures = measure(&cluster, jobs).await;
+    let measurements = measure(&cluster, jobs).await;
     Cluster::down()?;
-    let figures = figures?;
-    println!("{} jobs, one operator ({})", figures.jobs, if cfg!(debug_assertions) { "not optimized" } else { "release" });
-    println!("  all ready after         {:8.1} s", figures.all_ready_s);
-    println!("  memory, steady          {:8.1} MiB", figures.memory_mib);
-    println!("  CPU, steady             {:8.2} % of a core", figures.steady_cpu_percent);
-    println!("  writes, steady          {:8.2} a second, the Lease's included", figures.steady_writes_per_s);
-    println!("  writes of a resync      {:8.0}", figures.resync_writes);
-    println!("  resync                  {:8.1} s", figures.resync_s);
-    println!("  a change is seen after  {:8} ms, at worst {} ms", figures.reaction_ms.0, figures.reaction_ms.1);
-    Ok(figures)
+    let measurements = measurements?;
+    println!("{} jobs, one operator ({})", measurements.jobs, if cfg!(debug_assertions) { "not optimized" } else { "release" });
+    println!("  all ready after         {:8.1} s", measurements.all_ready_s);
+    println!("  memory, steady          {:8.1} MiB", measurements.memory_mib);
+    println!("  CPU, steady             {:8.2} % of a core", measurements.steady_cpu_percent);
+    println!("  writes, steady          {:8.2} a second, the Lease's included", measurements.steady_writes_per_s);
+    println!("  writes of a resync      {:8.0}", measurements.resync_writes);
+    println!("  resync                  {:8.1} s", measurements.resync_s);
+    println!("  a change is seen after  {:8} ms, at worst {} ms", measurements.reaction_ms.0, measurements.reaction_ms.1);
+    Ok(measurements)
 }
 
-async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
+async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
     cluster.kubectl(&["apply", "--server-side", "-f", &cluster.root().join("crds/yaml").display().to_string()]).await?;
     cluster.kubectl(&["create", "namespace", NAMESPACE]).await?;
     until("the definitions are served", secs(30), async || {
@@ -123,10 +123,10 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
     let workers = Workers::default();
     let certificates = Arc::new(Certificates::default());
     let helpers = [
-        tokio::task::spawn_local(log_end("kubelet", play_kubelet(cluster.client(), workers.clone()))),
+        tokio::task::spawn_local(log_end("kubelet", simulate_kubelet(cluster.client(), workers.clone()))),
         tokio::task::spawn_local(log_end("certificates", follow_certificates(cluster.client(), certificates.clone()))),
-        tokio::task::spawn_local(log_end("workers", play_workers(certificates, workers))),
-        tokio::task::spawn_local(log_end("probes", play_probes())),
+        tokio::task::spawn_local(log_end("workers", simulate_workers(certificates, workers))),
+        tokio::task::spawn_local(log_end("probes", simulate_probes())),
     ];
     let outcome = async {
         let operator = start_operator(cluster).await?;
@@ -138,7 +138,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
 
         // Let the work left over from the last job starts finish first.
         let mut before = writes().await?;
-        until("the operator comes to rest", secs(120), async || {
+        until("the operator is idle", secs(120), async || {
             tokio::time::sleep(secs(5)).await; // an interval that is measured, not a wait for something
             let now = writes().await?;
             let rate = (now - before) / 5.0;
@@ -161,7 +161,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
         drop(operator);
         let _operator = start_operator(cluster).await?;
         let start = Instant::now();
-        until("the new operator has looked at every job", secs(180), async || {
+        until("the new operator has reconciled every job", secs(180), async || {
             let passes = metric_sum("tiderace_operator_reconcile_total", "StreamingJob").await?;
             ensure!(passes >= jobs as f64, "{passes} passes");
             Ok(())
@@ -169,7 +169,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Figures> {
         .await?;
         let resync_s = start.elapsed().as_secs_f64();
         let resync_writes = writes().await?;
-        anyhow::Ok(Figures {
+        anyhow::Ok(Measurements {
             jobs,
             all_ready_s,
             memory_mib: memory / f64::from(1 << 20),
@@ -194,7 +194,7 @@ async fn log_end(what: &str, task: impl Future<Output = Result<()>>) {
 }
 
 async fn start_operator(cluster: &Cluster) -> Result<Process> {
-    let programs = std::env::current_exe()?.parent().context("this program is in no folder")?.to_path_buf();
+    let programs = std::env::current_exe()?.parent().context("the executable has no parent directory")?.to_path_buf();
     let log = std::fs::File::create(cache()?.join("bench-operator.log"))?;
     let kubeconfig = cluster.run(&["kubeconfig"]).await?;
     let operator = Command::new(programs.join("tiderace-operator"))
@@ -205,7 +205,7 @@ async fn start_operator(cluster: &Cluster) -> Result<Process> {
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()
-        .context("the operator can't be started")?;
+        .context("cannot start the operator")?;
     let operator = Process(operator);
     until("the operator leads", secs(60), async || {
         let text = http_get("127.0.0.1", HEALTH_PORT, "/metrics").await?;
@@ -295,7 +295,7 @@ async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
             if job.pointer("/status/observedGeneration").and_then(Value::as_i64) == generation {
                 break;
             }
-            ensure!(start.elapsed() < secs(60), "{name} isn't acted on");
+            ensure!(start.elapsed() < secs(60), "{name} was not reconciled");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         times.push(start.elapsed().as_millis());
@@ -305,7 +305,7 @@ async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
 }
 
 /// Simulates the kubelet: marks workers ready and plan checks succeeded, and removes deleted pods.
-async fn play_kubelet(client: Client, workers: Workers) -> Result<()> {
+async fn simulate_kubelet(client: Client, workers: Workers) -> Result<()> {
     let pods: Api<Pod> = Api::namespaced(client, NAMESPACE);
     let stream = watcher(pods.clone(), watcher::Config::default()).default_backoff().applied_objects();
     // Uids of the pods that have an address; a watch event may predate the assignment.
@@ -315,7 +315,7 @@ async fn play_kubelet(client: Client, workers: Workers) -> Result<()> {
             let (pods, workers, seen) = (pods.clone(), workers.clone(), &seen);
             async move {
                 match pod {
-                    Ok(pod) => tend(&pods, &workers, seen, &pod).await,
+                    Ok(pod) => update_pod(&pods, &workers, seen, &pod).await,
                     Err(error) => eprintln!("bench: watching pods: {error}"),
                 }
             }
@@ -324,7 +324,7 @@ async fn play_kubelet(client: Client, workers: Workers) -> Result<()> {
     Ok(())
 }
 
-async fn tend(pods: &Api<Pod>, workers: &Workers, seen: &RefCell<HashSet<String>>, pod: &Pod) {
+async fn update_pod(pods: &Api<Pod>, workers: &Workers, seen: &RefCell<HashSet<String>>, pod: &Pod) {
     let name = pod.name_any();
     if pod.metadata.deletion_timestamp.is_some() {
         let now = kube::api::DeleteParams { grace_period_seconds: Some(0), ..kube::api::DeleteParams::default() };
@@ -400,7 +400,7 @@ async fn follow_certificates(client: Client, certificates: Arc<Certificates>) ->
 }
 
 /// Responds as the worker of the pod that owns the address. Clients aren't authenticated: only the operator is measured.
-async fn play_workers(certificates: Arc<Certificates>, workers: Workers) -> Result<()> {
+async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> Result<()> {
     let mut config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
@@ -433,7 +433,7 @@ async fn play_workers(certificates: Arc<Certificates>, workers: Workers) -> Resu
 }
 
 /// Simulates a running worker's plain port: `/readyz`, and `/metrics` with increasing row counts.
-async fn play_probes() -> Result<()> {
+async fn simulate_probes() -> Result<()> {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, WORKER_HEALTH_PORT)).await?;
     loop {
         let (mut stream, _) = listener.accept().await?;

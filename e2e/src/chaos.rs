@@ -15,21 +15,21 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::install;
 use crate::job::{API_VERSION, Job, endless, manifest, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 const JOBS: usize = 4;
 /// Interval between scans of the process table.
-const LOOK: Duration = Duration::from_millis(150);
+const SCAN_INTERVAL: Duration = Duration::from_millis(150);
 /// Maximum duration of a node outage.
 const NODE_AWAY: Duration = secs(45);
 /// Time allowed for the cluster and jobs to converge at the end.
-const CALM: Duration = secs(300);
+const CONVERGE_MAX: Duration = secs(300);
 
 /// A seeded random number generator: SplitMix64 (Steele, Lea, Flood 2014).
-struct Chance(u64);
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -51,9 +51,9 @@ enum Wanted {
     Gone,
 }
 
-struct Storm {
-    space: Space,
-    chance: Chance,
+struct Chaos {
+    ns: Namespace,
+    rng: Rng,
     wanted: Vec<Wanted>,
     /// The node that is down, since when, and how to restore it.
     away: Option<(String, Instant, &'static str)>,
@@ -64,69 +64,68 @@ struct Storm {
 /// Runs the chaos test for the given duration; returns an error if a check fails.
 pub async fn run(cluster: &Cluster, minutes: u64, seed: u64) -> Result<()> {
     println!("chaos: {minutes} minutes, --seed {seed}");
-    let space = Space::create(cluster, "storm").await?;
-    let chance = Chance(seed);
-    let mut storm = Storm {
-        space: space.clone(),
-        chance,
-        wanted: vec![Wanted::Gone; JOBS],
-        away: None,
-        next_first: 1,
-        start: Instant::now(),
-    };
-    let watch = Rc::new(Watch::default());
-    let watching = tokio::task::spawn_local(Rc::clone(&watch).go_on());
-    let outcome = storm.rage(secs(minutes * 60), &watch).await;
-    let back = storm.bring_node_back().await;
-    let calm = match (outcome, back) {
-        (Ok(()), Ok(())) => storm.calm().await,
+    let ns = Namespace::create(cluster, "chaos").await?;
+    let rng = Rng(seed);
+    let mut chaos =
+        Chaos { ns: ns.clone(), rng, wanted: vec![Wanted::Gone; JOBS], away: None, next_first: 1, start: Instant::now() };
+    let monitor = Rc::new(Monitor::default());
+    let monitoring = tokio::task::spawn_local(Rc::clone(&monitor).scan_forever());
+    let outcome = chaos.inject_faults(secs(minutes * 60), &monitor).await;
+    let back = chaos.bring_node_back().await;
+    let converge = match (outcome, back) {
+        (Ok(()), Ok(())) => chaos.converge().await,
         (Err(error), _) | (_, Err(error)) => Err(error),
     };
-    watching.abort();
-    watch.verdict()?;
-    if let Err(error) = calm {
-        println!("{}", crate::dump::summary(&space).await);
-        if let Ok(folder) = crate::dump::write(&space).await {
+    monitoring.abort();
+    monitor.verdict()?;
+    if let Err(error) = converge {
+        println!("{}", crate::dump::summary(&ns).await);
+        if let Ok(folder) = crate::dump::write(&ns).await {
             println!("chaos: more in {}", folder.display());
         }
         return Err(error.context(format!("chaos with --seed {seed}")));
     }
-    println!("chaos: {} looks at processes, no job had two workers; all jobs are as they should be", watch.looks.get());
-    space.delete().await
+    println!("chaos: no job had two workers in {} process scans; all jobs are in their desired state", monitor.scans.get());
+    ns.delete().await
 }
 
 /// Scans the process table, identifying workers by program and pod name.
 #[derive(Default)]
-struct Watch {
-    looks: Cell<u64>,
-    wrong: RefCell<Vec<String>>,
+struct Monitor {
+    scans: Cell<u64>,
+    violations: RefCell<Vec<String>>,
 }
 
-impl Watch {
-    async fn go_on(self: Rc<Self>) {
+impl Monitor {
+    async fn scan_forever(self: Rc<Self>) {
         loop {
             match workers() {
                 Ok(found) => {
-                    self.looks.set(self.looks.get() + 1);
+                    self.scans.set(self.scans.get() + 1);
                     for (pod, pids) in found.iter().filter(|(_, pids)| pids.len() > 1) {
                         // A scan can race with one process exiting and the next starting, so rescan before reporting.
                         let again = workers().ok().and_then(|found| found.get(pod).cloned()).unwrap_or_default();
                         let both: Vec<_> = pids.iter().filter(|pid| again.contains(pid)).collect();
                         if both.len() > 1 {
-                            self.wrong.borrow_mut().push(format!("{pod} has the processes {both:?}"));
+                            self.violations.borrow_mut().push(format!("{pod} has the processes {both:?}"));
                         }
                     }
                 }
-                Err(error) => self.wrong.borrow_mut().push(format!("processes can't be looked at: {error:#}")),
+                Err(error) => self.violations.borrow_mut().push(format!("cannot scan the processes: {error:#}")),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SCAN_INTERVAL).await;
         }
     }
 
     fn verdict(&self) -> Result<()> {
-        let wrong = self.wrong.borrow();
-        ensure!(wrong.is_empty(), "{} times a job had two workers: {:?}", wrong.len(), wrong.iter().take(5).collect::<Vec<_>>());
-        ensure!(self.looks.get() > 0, "nobody looked");
+        let violations = self.violations.borrow();
+        ensure!(
+            violations.is_empty(),
+            "{} times a job had two workers: {:?}",
+            violations.len(),
+            violations.iter().take(5).collect::<Vec<_>>()
+        );
+        ensure!(self.scans.get() > 0, "the processes were never scanned");
         Ok(())
     }
 }
@@ -144,27 +143,27 @@ fn workers() -> Result<BTreeMap<String, Vec<u32>>> {
         }
         let environment = read("environ");
         let name = environment.split(|b| *b == 0).find_map(|line| line.strip_prefix(b"HOSTNAME="));
-        if let Some(name) = name.map(|n| String::from_utf8_lossy(n).into_owned()).filter(|name| name.starts_with("storm-")) {
+        if let Some(name) = name.map(|n| String::from_utf8_lossy(n).into_owned()).filter(|name| name.starts_with("chaos-")) {
             found.entry(name).or_default().push(pid);
         }
     }
     Ok(found)
 }
 
-impl Storm {
+impl Chaos {
     fn name(at: usize) -> String {
-        format!("storm-{at}")
+        format!("chaos-{at}")
     }
 
     fn job(&self, at: usize) -> Job {
-        Job::named(&self.space, &Self::name(at))
+        Job::named(&self.ns, &Self::name(at))
     }
 
-    fn say(&self, what: &str) {
+    fn log(&self, what: &str) {
         println!("{:7.1} s  {what}", self.start.elapsed().as_secs_f64());
     }
 
-    async fn rage(&mut self, time: Duration, watch: &Watch) -> Result<()> {
+    async fn inject_faults(&mut self, time: Duration, monitor: &Monitor) -> Result<()> {
         for at in 0..JOBS {
             self.make(at).await?;
         }
@@ -172,8 +171,8 @@ impl Storm {
             if self.away.as_ref().is_some_and(|(_, since, _)| since.elapsed() > NODE_AWAY) {
                 self.bring_node_back().await?;
             }
-            let at = self.chance.below(JOBS);
-            match self.chance.below(20) {
+            let at = self.rng.below(JOBS);
+            match self.rng.below(20) {
                 0..=4 => self.change(at).await?,
                 5 | 6 => self.toggle(at).await?,
                 7 => self.remove(at).await?,
@@ -185,8 +184,8 @@ impl Storm {
                 17 => self.kill_containerd().await?,
                 _ => self.delete_owned(at).await,
             }
-            watch.verdict()?;
-            let pause = Duration::from_millis(500 + self.chance.next() % 5000);
+            monitor.verdict()?;
+            let pause = Duration::from_millis(500 + self.rng.next() % 5000);
             tokio::time::sleep(pause).await;
         }
         Ok(())
@@ -200,12 +199,12 @@ impl Storm {
     async fn make(&mut self, at: usize) -> Result<()> {
         let first = self.next_first;
         self.next_first += 1_000_000;
-        self.say(&format!("{} is made, from {first} on", Self::name(at)));
+        self.log(&format!("{} is created, counting from {first}", Self::name(at)));
         let mut manifest = manifest(&Self::name(at), &endless(first));
         if at % 2 == 1 {
             manifest = with(manifest, "/deletion", json!({"timeoutSeconds": 10}));
         }
-        self.user("a job is applied", async || self.space.apply(&manifest).await.map(drop)).await?;
+        self.user("a job is applied", async || self.ns.apply(&manifest).await.map(drop)).await?;
         self.wanted[at] = Wanted::Running(first);
         Ok(())
     }
@@ -213,14 +212,14 @@ impl Storm {
     async fn change(&mut self, at: usize) -> Result<()> {
         if self.wanted[at] == Wanted::Gone {
             // A job that is still terminating can't accept a new manifest.
-            return match self.space.api(API_VERSION, "StreamingJob").get_opt(&Self::name(at)).await {
+            return match self.ns.api(API_VERSION, "StreamingJob").get_opt(&Self::name(at)).await {
                 Ok(None) => self.make(at).await,
                 Ok(Some(_)) | Err(_) => Ok(()),
             };
         }
         let first = self.next_first;
         self.next_first += 1_000_000;
-        self.say(&format!("{} counts from {first} on", Self::name(at)));
+        self.log(&format!("{} counts from {first} on", Self::name(at)));
         let job = self.job(at);
         self.user("a job is changed", async || job.patch(json!({"sql": {"inline": endless(first)}})).await.map(drop)).await?;
         self.wanted[at] = match self.wanted[at] {
@@ -236,7 +235,7 @@ impl Storm {
             Wanted::Suspended(first) => ("Running", Wanted::Running(first)),
             Wanted::Gone => return Ok(()),
         };
-        self.say(&format!("{} is to be {state}", Self::name(at)));
+        self.log(&format!("{} is to be {state}", Self::name(at)));
         let job = self.job(at);
         self.user("a job's state is changed", async || job.patch(json!({"state": state})).await.map(drop)).await?;
         self.wanted[at] = wanted;
@@ -247,8 +246,8 @@ impl Storm {
         if self.wanted[at] == Wanted::Gone {
             return Ok(());
         }
-        self.say(&format!("{} is deleted", Self::name(at)));
-        let api = self.space.api(API_VERSION, "StreamingJob");
+        self.log(&format!("{} is deleted", Self::name(at)));
+        let api = self.ns.api(API_VERSION, "StreamingJob");
         self.user("a job is deleted", async || match api.delete(&Self::name(at), &DeleteParams::default()).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
@@ -262,15 +261,15 @@ impl Storm {
     /// Fault injection isn't retried: the target may not exist.
     fn tried(&self, what: &str, outcome: Result<()>) {
         match outcome {
-            Ok(()) => self.say(what),
-            Err(_) => self.say(&format!("({what}: nothing there)")),
+            Ok(()) => self.log(what),
+            Err(_) => self.log(&format!("({what}: no target)")),
         }
     }
 
     async fn kill_worker(&mut self, at: usize) {
         let outcome = async {
             let uid = self.job(at).worker().await?.uid().context("no uid")?;
-            self.space.cluster().kill_in_pod(&uid, "tiderace")
+            self.ns.cluster().kill_in_pod(&uid, "tiderace")
         }
         .await;
         self.tried(&format!("the worker of {} is killed", Self::name(at)), outcome);
@@ -283,8 +282,8 @@ impl Storm {
 
     async fn kill_operator(&mut self) {
         let outcome = async {
-            let leader = install::leader(self.space.cluster()).await?;
-            self.space.cluster().kill_in_pod(&leader.uid().context("no uid")?, "tiderace-operat")
+            let leader = install::leader(self.ns.cluster()).await?;
+            self.ns.cluster().kill_in_pod(&leader.uid().context("no uid")?, "tiderace-operat")
         }
         .await;
         self.tried("the leading operator is killed", outcome);
@@ -292,10 +291,10 @@ impl Storm {
 
     async fn kill_component(&mut self) -> Result<()> {
         let all = ["kube-apiserver", "kube-apiserver", "kube-controller", "kube-scheduler", "etcd"];
-        let which = all[self.chance.below(all.len())];
-        self.say(&format!("{which} is killed"));
+        let which = all[self.rng.below(all.len())];
+        self.log(&format!("{which} is killed"));
         // The kernel truncates process names to 15 characters. The process may already have exited.
-        let _ = self.space.cluster().on_node("control", &["pkill", "-KILL", "-f", &format!("^[^ ]*{which}")]).await;
+        let _ = self.ns.cluster().on_node("control", &["pkill", "-KILL", "-f", &format!("^[^ ]*{which}")]).await;
         Ok(())
     }
 
@@ -304,34 +303,34 @@ impl Storm {
             return self.bring_node_back().await;
         }
         let nodes: Vec<String> =
-            match Api::<k8s_openapi::api::core::v1::Node>::all(self.space.client()).list(&Default::default()).await {
+            match Api::<k8s_openapi::api::core::v1::Node>::all(self.ns.client()).list(&Default::default()).await {
                 Ok(nodes) => nodes.items.iter().map(ResourceExt::name_any).collect(),
                 Err(_) => return Ok(()),
             };
         ensure!(!nodes.is_empty(), "there are no nodes");
-        let node = nodes[self.chance.below(nodes.len())].clone();
-        let (verb, back) = if self.chance.below(2) == 0 { ("kill", "start") } else { ("partition", "heal") };
-        self.say(&format!("node {verb} {node}"));
-        self.space.cluster().run(&["node", verb, &node]).await?;
+        let node = nodes[self.rng.below(nodes.len())].clone();
+        let (verb, back) = if self.rng.below(2) == 0 { ("kill", "start") } else { ("partition", "heal") };
+        self.log(&format!("node {verb} {node}"));
+        self.ns.cluster().run(&["node", verb, &node]).await?;
         self.away = Some((node, Instant::now(), back));
         Ok(())
     }
 
     async fn bring_node_back(&mut self) -> Result<()> {
         let Some((node, _, back)) = self.away.take() else { return Ok(()) };
-        self.say(&format!("node {back} {node}"));
-        let cluster = self.space.cluster().clone();
+        self.log(&format!("node {back} {node}"));
+        let cluster = self.ns.cluster().clone();
         // It needs the API server, which may have been killed just now.
         until(format!("node {back} {node}"), secs(120), async || cluster.run(&["node", back, &node]).await.map(drop)).await
     }
 
     async fn kill_containerd(&mut self) -> Result<()> {
-        let node = format!("node-{}", 1 + self.chance.below(3));
+        let node = format!("node-{}", 1 + self.rng.below(3));
         if self.away.as_ref().is_some_and(|(away, ..)| *away == node) {
             return Ok(());
         }
-        self.say(&format!("containerd of {node} is killed"));
-        let _ = self.space.cluster().on_node(&node, &["pkill", "-KILL", "-x", "containerd"]).await;
+        self.log(&format!("containerd of {node} is killed"));
+        let _ = self.ns.cluster().on_node(&node, &["pkill", "-KILL", "-x", "containerd"]).await;
         Ok(())
     }
 
@@ -345,16 +344,16 @@ impl Storm {
             ("apps/v1", "StatefulSet", name.clone()),
             ("v1", "ServiceAccount", name.clone()),
         ];
-        let (api_version, kind, object) = &kinds[self.chance.below(kinds.len())];
-        let outcome = self.space.delete_object(api_version, kind, object).await;
+        let (api_version, kind, object) = &kinds[self.rng.below(kinds.len())];
+        let outcome = self.ns.delete_object(api_version, kind, object).await;
         self.tried(&format!("the {kind} {object} is deleted"), outcome);
     }
 
     /// Ends all faults and waits for every job to match its manifest.
-    async fn calm(&mut self) -> Result<()> {
-        self.say("calm");
-        let cluster = self.space.cluster().clone();
-        until("the API server answers and an operator leads", CALM, async || {
+    async fn converge(&mut self) -> Result<()> {
+        self.log("waiting for convergence");
+        let cluster = self.ns.cluster().clone();
+        until("the API server answers and an operator leads", CONVERGE_MAX, async || {
             let ready = install::operator_pods(&cluster).await?;
             ensure!(!ready.is_empty(), "no operator");
             install::leader(&cluster).await.map(drop)
@@ -364,7 +363,9 @@ impl Storm {
             let (job, wanted) = (self.job(at), self.wanted[at]);
             match wanted {
                 Wanted::Running(first) => {
-                    job.ready_within("Running", CALM).await.with_context(|| format!("{} is to be {wanted:?}", Self::name(at)))?;
+                    job.ready_within("Running", CONVERGE_MAX)
+                        .await
+                        .with_context(|| format!("{} is to be {wanted:?}", Self::name(at)))?;
                     let numbers = job.row(first).await?;
                     if let Some(old) = numbers.iter().find(|n| **n < first || **n >= first + 1_000_000) {
                         bail!("{} wrote {old}, and counts from {first} on", Self::name(at));
@@ -372,14 +373,14 @@ impl Storm {
                     ensure!(job.pods().await?.len() == 1, "{} has {} pods", Self::name(at), job.pods().await?.len());
                 }
                 Wanted::Suspended(_) => {
-                    job.ready_within("Suspended", CALM)
+                    job.ready_within("Suspended", CONVERGE_MAX)
                         .await
                         .with_context(|| format!("{} is to be {wanted:?}", Self::name(at)))?;
                     ensure!(job.pods().await?.is_empty(), "{} is suspended and has pods", Self::name(at));
                 }
-                Wanted::Gone => job.gone(CALM).await?,
+                Wanted::Gone => job.gone(CONVERGE_MAX).await?,
             }
-            self.say(&format!("{} is {wanted:?}, as it should be", Self::name(at)));
+            self.log(&format!("{} is {wanted:?}, as expected", Self::name(at)));
         }
         Ok(())
     }
@@ -390,10 +391,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_the_same_storm() {
+    fn a_seed_gives_the_same_faults() {
         let numbers = |seed| {
-            let mut chance = Chance(seed);
-            (0..50).map(|_| chance.below(20)).collect::<Vec<_>>()
+            let mut rng = Rng(seed);
+            (0..50).map(|_| rng.below(20)).collect::<Vec<_>>()
         };
         assert_eq!(numbers(7), numbers(7));
         assert_ne!(numbers(7), numbers(8));

@@ -13,7 +13,7 @@ use crate::install::OPERATOR_NAMESPACE;
 pub const RENDERED: &str = "deploy/tiderace.yaml";
 
 const HEAD: &str = "# Tiderace without Helm: kubectl apply --server-side -f deploy/tiderace.yaml\n\
-    # Generated from charts/ with their default values; `make update` writes it anew.\n";
+    # Generated from charts/ with their default values; run `make update` to regenerate it.\n";
 
 /// The expected contents of [`RENDERED`].
 pub fn rendered(root: &Path) -> Result<String> {
@@ -45,7 +45,7 @@ pub fn check_rendered(root: &Path, update: bool) -> Result<()> {
         std::fs::write(&path, &wanted)?;
     }
     let found = std::fs::read_to_string(&path).unwrap_or_default();
-    ensure!(found == wanted, "{RENDERED} is not what the charts say: make update");
+    ensure!(found == wanted, "{RENDERED} is out of date: run `make update`");
     Ok(())
 }
 

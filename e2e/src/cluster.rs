@@ -43,13 +43,13 @@ pub fn output_with_input(command: &mut Command, input: &str) -> Result<String> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| format!("{command:?} can't be started"))?;
+        .with_context(|| format!("cannot start {command:?}"))?;
     let mut stdin = child.stdin.take().context("no stdin")?;
     let text = input.to_owned();
     // Write from a separate thread: a program that prints before reading all its input would deadlock with us.
     let writer = std::thread::spawn(move || stdin.write_all(text.as_bytes()));
     let done = child.wait_with_output()?;
-    let _ = writer.join(); // a program that doesn't read its input to the end says so itself, or doesn't mind
+    let _ = writer.join(); // a program that doesn't read its input to the end reports that itself if it matters
     ensure!(
         done.status.success(),
         "{command:?} ended with {}: {}{}",
@@ -72,7 +72,7 @@ pub fn obstacle() -> Option<String> {
     // A process of root can read what only root may.
     let root = std::fs::metadata("/proc/self").map(|m| std::os::unix::fs::MetadataExt::uid(&m) == 0).unwrap_or_default();
     if !root {
-        return Some("it needs root: namespaces, mounts and cgroups are made".into());
+        return Some("root is required to create namespaces, mounts and cgroups".into());
     }
     if !in_path("go") {
         return Some("Go 1.26 is missing: https://go.dev/dl".into());
@@ -102,7 +102,7 @@ impl Cluster {
     /// Starts a cluster with the given number of nodes, or only its missing parts.
     pub async fn up(nodes: usize) -> Result<Self> {
         let root = checkout();
-        output(&mut tidecluster(&root, &["up", "--nodes", &nodes.to_string()])).context("the cluster can't be started")?;
+        output(&mut tidecluster(&root, &["up", "--nodes", &nodes.to_string()])).context("cannot start the cluster")?;
         Self::connect().await
     }
 

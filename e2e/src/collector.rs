@@ -69,7 +69,7 @@ impl Drop for Collector {
 impl Collector {
     /// Listens on an address of this machine, on a port of its own.
     pub async fn start(address: &str) -> Result<Self> {
-        let listener = TcpListener::bind((address, 0)).await.with_context(|| format!("{address} can't be listened on"))?;
+        let listener = TcpListener::bind((address, 0)).await.with_context(|| format!("cannot listen on {address}"))?;
         let address = listener.local_addr()?;
         let received = Rc::<RefCell<Received>>::default();
         let to = Rc::clone(&received);

@@ -10,14 +10,14 @@ use kube::api::{Api, ListParams, LogParams};
 
 use crate::cluster::{Cluster, cache};
 use crate::install::OPERATOR_NAMESPACE;
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 
 /// How many lines of a log go into a dump.
 const LOG_LINES_MAX: i64 = 2000;
 
 /// Dumps the scenario's namespace and the operator's log to a folder outside the checkout, and returns its path.
-pub async fn write(space: &Space) -> Result<PathBuf> {
-    let folder = cache()?.join("failures").join(space.name());
+pub async fn write(ns: &Namespace) -> Result<PathBuf> {
+    let folder = cache()?.join("failures").join(ns.name());
     if folder.exists() {
         std::fs::remove_dir_all(&folder)?;
     }
@@ -29,15 +29,15 @@ pub async fn write(space: &Space) -> Result<PathBuf> {
     ] {
         let name = kinds.split([',', '.']).next().unwrap_or(kinds);
         let text =
-            said(space.cluster().kubectl(&["-n", space.name(), "get", kinds, "-o", "yaml", "--show-managed-fields=false"]).await);
+            text_of(ns.cluster().kubectl(&["-n", ns.name(), "get", kinds, "-o", "yaml", "--show-managed-fields=false"]).await);
         std::fs::write(folder.join(format!("{name}.yaml")), text)?;
     }
-    let events = said(space.cluster().kubectl(&["-n", space.name(), "events"]).await);
+    let events = text_of(ns.cluster().kubectl(&["-n", ns.name(), "events"]).await);
     std::fs::write(folder.join("events.txt"), events)?;
-    let nodes = said(space.cluster().kubectl(&["get", "nodes,pv", "-o", "wide"]).await);
+    let nodes = text_of(ns.cluster().kubectl(&["get", "nodes,pv", "-o", "wide"]).await);
     std::fs::write(folder.join("nodes.txt"), nodes)?;
-    for namespace in [space.name(), OPERATOR_NAMESPACE] {
-        for (name, log) in logs(space.cluster(), namespace).await {
+    for namespace in [ns.name(), OPERATOR_NAMESPACE] {
+        for (name, log) in logs(ns.cluster(), namespace).await {
             std::fs::write(folder.join(format!("{namespace}.{name}.log")), log)?;
         }
     }
@@ -45,13 +45,13 @@ pub async fn write(space: &Space) -> Result<PathBuf> {
 }
 
 /// Summarizes the namespace's jobs for the terminal.
-pub async fn summary(space: &Space) -> String {
+pub async fn summary(ns: &Namespace) -> String {
     let mut text = String::new();
     for what in [&["get", "streamingjobs,pods", "-o", "wide"][..], &["events"]] {
-        let out = said(space.cluster().kubectl(&[&["-n", space.name()], what].concat()).await);
+        let out = text_of(ns.cluster().kubectl(&[&["-n", ns.name()], what].concat()).await);
         let lines: Vec<_> = out.lines().collect();
         for line in &lines[lines.len().saturating_sub(25)..] {
-            let _ = writeln!(text, "    {line}"); // a String takes all
+            let _ = writeln!(text, "    {line}"); // writing to a String cannot fail
         }
     }
     text
@@ -74,6 +74,6 @@ async fn logs(cluster: &Cluster, namespace: &str) -> Vec<(String, String)> {
 }
 
 /// A command's output or error.
-fn said(outcome: Result<String>) -> String {
+fn text_of(outcome: Result<String>) -> String {
     outcome.unwrap_or_else(|error| format!("{error:#}\n"))
 }

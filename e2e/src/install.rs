@@ -29,7 +29,7 @@ pub const NEXT_TAG: &str = "e2e-next";
 
 /// Builds the worker and operator images from this build's binaries and loads them on all nodes.
 pub async fn load_images(cluster: &Cluster) -> Result<()> {
-    let programs = std::env::current_exe()?.parent().context("this program is in no folder")?.to_path_buf();
+    let programs = std::env::current_exe()?.parent().context("the executable has no parent directory")?.to_path_buf();
     let archives = tokio::task::spawn_blocking(move || build_images(&programs)).await??;
     let mut arguments = vec!["image".to_owned(), "load".to_owned()];
     arguments.extend(archives.iter().map(|a| a.display().to_string()));

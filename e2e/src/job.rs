@@ -9,7 +9,7 @@ use kube::api::{Api, DeleteParams, ListParams, LogParams};
 use serde_json::{Value, json};
 use tiderace_crds::admin::HEALTH_PORT;
 
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// Group and version of StreamingJob.
@@ -23,7 +23,7 @@ pub const READY: Duration = secs(90);
 /// A handle to a named job.
 #[derive(Clone)]
 pub struct Job {
-    space: Space,
+    ns: Namespace,
     name: String,
 }
 
@@ -84,16 +84,16 @@ pub fn with(mut manifest: Value, pointer: &str, value: Value) -> Value {
 
 impl Job {
     /// Applies a manifest.
-    pub async fn apply(space: &Space, manifest: &Value) -> Result<Self> {
+    pub async fn apply(ns: &Namespace, manifest: &Value) -> Result<Self> {
         let name = manifest.pointer("/metadata/name").and_then(Value::as_str).context("the manifest has no name")?.to_owned();
-        space.apply(manifest).await?;
-        Ok(Self { space: space.clone(), name })
+        ns.apply(manifest).await?;
+        Ok(Self { ns: ns.clone(), name })
     }
 
     /// The job of that name.
     #[must_use]
-    pub fn named(space: &Space, name: &str) -> Self {
-        Self { space: space.clone(), name: name.to_owned() }
+    pub fn named(ns: &Namespace, name: &str) -> Self {
+        Self { ns: ns.clone(), name: name.to_owned() }
     }
 
     /// Its name.
@@ -104,23 +104,23 @@ impl Job {
 
     /// Fetches the job from the API server.
     pub async fn get(&self) -> Result<Value> {
-        self.space.get(API_VERSION, KIND, &self.name).await
+        self.ns.get(API_VERSION, KIND, &self.name).await
     }
 
     /// Applies a merge patch to the spec.
     pub async fn patch(&self, spec: Value) -> Result<Value> {
-        self.space.merge(API_VERSION, KIND, &self.name, &json!({"spec": spec})).await
+        self.ns.merge(API_VERSION, KIND, &self.name, &json!({"spec": spec})).await
     }
 
     /// Requests the job's deletion.
     pub async fn delete(&self) -> Result<()> {
-        self.space.delete_object(API_VERSION, KIND, &self.name).await
+        self.ns.delete_object(API_VERSION, KIND, &self.name).await
     }
 
     /// Waits until the job and everything it owned are gone; volume claims may remain.
     pub async fn gone(&self, within: Duration) -> Result<()> {
         until(format!("the job {} is gone", self.name), within, async || {
-            let left = self.space.api(API_VERSION, KIND).get_opt(&self.name).await?;
+            let left = self.ns.api(API_VERSION, KIND).get_opt(&self.name).await?;
             ensure!(left.is_none(), "it is there: {}", serde_json::to_string(&left)?);
             Ok(())
         })
@@ -134,7 +134,7 @@ impl Job {
                 ("v1", "Secret"),
                 ("v1", "ServiceAccount"),
             ] {
-                let left = self.space.list(api_version, kind, &self.label()).await?;
+                let left = self.ns.list(api_version, kind, &self.label()).await?;
                 ensure!(left.is_empty(), "{} {kind} left", left.len());
             }
             Ok(())
@@ -187,7 +187,7 @@ impl Job {
 
     /// Its pods that are not being deleted.
     pub async fn pods(&self) -> Result<Vec<Pod>> {
-        let pods = Api::<Pod>::namespaced(self.space.client(), self.space.name());
+        let pods = Api::<Pod>::namespaced(self.ns.client(), self.ns.name());
         let list = pods.list(&ListParams::default().labels(&self.label())).await?;
         Ok(list.items.into_iter().filter(|p| p.metadata.deletion_timestamp.is_none() && is_worker(p)).collect())
     }
@@ -202,7 +202,7 @@ impl Job {
     /// Deletes its worker's pod.
     pub async fn delete_pod(&self) -> Result<Pod> {
         let pod = self.worker().await?;
-        Api::<Pod>::namespaced(self.space.client(), self.space.name()).delete(&pod.name_any(), &DeleteParams::default()).await?;
+        Api::<Pod>::namespaced(self.ns.client(), self.ns.name()).delete(&pod.name_any(), &DeleteParams::default()).await?;
         Ok(pod)
     }
 
@@ -210,7 +210,7 @@ impl Job {
     pub async fn log(&self) -> Result<String> {
         let pods = self.pods().await?;
         let pod = pods.last().with_context(|| format!("the job {} has no pod", self.name))?;
-        let api = Api::<Pod>::namespaced(self.space.client(), self.space.name());
+        let api = Api::<Pod>::namespaced(self.ns.client(), self.ns.name());
         Ok(api.logs(&pod.name_any(), &LogParams::default()).await?)
     }
 
@@ -230,7 +230,7 @@ impl Job {
     }
 
     /// Waits for the worker to write new rows, which shows that it is alive.
-    pub async fn writes_on(&self) -> Result<()> {
+    pub async fn keeps_writing(&self) -> Result<()> {
         let before = self.numbers().await.unwrap_or_default().last().copied();
         until(format!("the job {} goes on writing rows", self.name), READY, async || {
             let now = self.numbers().await?.last().copied();
@@ -265,14 +265,14 @@ impl Job {
     /// Runs `tiderace` in the worker's container, like `kubectl exec`, and returns its output.
     pub async fn exec(&self, arguments: &[&str]) -> Result<String> {
         let pod = self.worker().await?.name_any();
-        let program = ["-n", self.space.name(), "exec", &pod, "-c", "worker", "--", "tiderace"];
-        self.space.cluster().kubectl(&[&program, arguments].concat()).await
+        let program = ["-n", self.ns.name(), "exec", &pod, "-c", "worker", "--", "tiderace"];
+        self.ns.cluster().kubectl(&[&program, arguments].concat()).await
     }
 
     /// The job's status according to kstatus.
     pub async fn kstatus(&self) -> Result<String> {
         let job = self.get().await?;
-        kstatus(&self.space, &job).await
+        kstatus(&self.ns, &job).await
     }
 }
 
@@ -282,8 +282,8 @@ fn is_worker(pod: &Pod) -> bool {
 }
 
 /// How kstatus, the library of Flux and Helm, sees an object: `Current`, `InProgress`, `Failed`, `Terminating`.
-pub async fn kstatus(space: &Space, object: &Value) -> Result<String> {
-    let program = space.cluster().root().join("e2e/kstatus/kstatus"); // builds itself where need be
+pub async fn kstatus(ns: &Namespace, object: &Value) -> Result<String> {
+    let program = ns.cluster().root().join("e2e/kstatus/kstatus"); // builds itself where need be
     let input = object.to_string();
     let verdict =
         tokio::task::spawn_blocking(move || crate::cluster::output_with_input(&mut std::process::Command::new(program), &input))

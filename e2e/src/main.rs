@@ -11,11 +11,11 @@ use tiderace_e2e::{bench, chaos, charts, install, runner, scenarios};
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    command: Order,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Order {
+enum Command {
     /// Run scenarios on a local cluster.
     Run {
         /// Run only scenarios whose name contains one of these.
@@ -82,23 +82,23 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run(order: Order) -> Result<ExitCode> {
-    match order {
-        Order::List => {
+async fn run(command: Command) -> Result<ExitCode> {
+    match command {
+        Command::List => {
             for scenario in scenarios::ALL {
                 let alone = if scenario.alone { "  (alone)" } else { "" };
                 let core = if runner::CORE.contains(&scenario.name) { "  (core)" } else { "" };
                 println!("{}{alone}{core}", scenario.name);
             }
         }
-        Order::Down => Cluster::down()?,
-        Order::Bench { jobs } => {
+        Command::Down => Cluster::down()?,
+        Command::Bench { jobs } => {
             if let Some(code) = skipped() {
                 return Ok(code);
             }
             bench::run(jobs).await?;
         }
-        Order::Chaos { minutes, seed, nodes, keep } => {
+        Command::Chaos { minutes, seed, nodes, keep } => {
             if let Some(code) = skipped() {
                 return Ok(code);
             }
@@ -108,14 +108,14 @@ async fn run(order: Order) -> Result<ExitCode> {
             }
             outcome?;
         }
-        Order::Render => charts::check_rendered(&cluster::checkout(), std::env::var_os("UPDATE").is_some())?,
-        Order::Up { nodes } => {
+        Command::Render => charts::check_rendered(&cluster::checkout(), std::env::var_os("UPDATE").is_some())?,
+        Command::Up { nodes } => {
             if let Some(code) = skipped() {
                 return Ok(code);
             }
             up(nodes).await?;
         }
-        Order::Run { filters, core, nodes, parallel, keep } => {
+        Command::Run { filters, core, nodes, parallel, keep } => {
             if let Some(code) = skipped() {
                 return Ok(code);
             }

@@ -1,7 +1,7 @@
 //! A namespace for one scenario, and objects in it.
 
 use anyhow::{Context, Result, ensure};
-use k8s_openapi::api::core::v1::{Event, Namespace};
+use k8s_openapi::api::core::v1::{Event, Namespace as NamespaceObject, Pod};
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
@@ -14,16 +14,16 @@ pub const MANAGER: &str = "e2e";
 
 /// A namespace under the "restricted" Pod Security Standard, made for one scenario.
 #[derive(Clone)]
-pub struct Space {
+pub struct Namespace {
     cluster: Cluster,
     name: String,
 }
 
-impl Space {
+impl Namespace {
     /// Creates the namespace, first deleting any left by an earlier run.
     pub async fn create(cluster: &Cluster, scenario: &str) -> Result<Self> {
         let name = format!("e2e-{}", scenario.replace('_', "-"));
-        let namespaces: Api<Namespace> = Api::all(cluster.client());
+        let namespaces: Api<NamespaceObject> = Api::all(cluster.client());
         if namespaces.get_opt(&name).await?.is_some() {
             delete_namespace(cluster, &name).await?;
         }
@@ -32,16 +32,37 @@ impl Space {
             "metadata": {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted", "tiderace.dev/e2e": "true"}},
         });
         namespaces.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&namespace)).await?;
-        let space = Self { cluster: cluster.clone(), name };
+        let ns = Self { cluster: cluster.clone(), name };
         // Pods are refused until the namespace has its ServiceAccount.
-        until("the namespace's default ServiceAccount", secs(30), async || space.get("v1", "ServiceAccount", "default").await)
+        until("the namespace's default ServiceAccount", secs(30), async || ns.get("v1", "ServiceAccount", "default").await)
             .await?;
-        Ok(space)
+        Ok(ns)
     }
 
     /// Deletes the namespace and waits until it is gone.
     pub async fn delete(&self) -> Result<()> {
         delete_namespace(&self.cluster, &self.name).await
+    }
+
+    /// Begins deleting the namespace.
+    pub async fn begin_delete(&self) -> Result<()> {
+        begin_delete(&self.cluster, &self.name).await
+    }
+
+    /// Waits until no job or pod is left to compete with another scenario. The namespace itself takes longer.
+    pub async fn until_empty(&self) -> Result<()> {
+        until(format!("the namespace {} is empty", self.name), secs(120), async || {
+            let jobs = self.api(crate::job::API_VERSION, "StreamingJob").list_metadata(&ListParams::default()).await?;
+            let pods = Api::<Pod>::namespaced(self.client(), &self.name).list_metadata(&ListParams::default()).await?;
+            ensure!(
+                jobs.items.is_empty() && pods.items.is_empty(),
+                "it has {} jobs and {} pods",
+                jobs.items.len(),
+                pods.items.len()
+            );
+            Ok(())
+        })
+        .await
     }
 
     /// The namespace's name.
@@ -144,12 +165,19 @@ pub fn resource(api_version: &str, kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
 }
 
+async fn begin_delete(cluster: &Cluster, name: &str) -> Result<()> {
+    match Api::<NamespaceObject>::all(cluster.client()).delete(name, &DeleteParams::default()).await {
+        Ok(_) => Ok(()),
+        // It is gone, or already terminating.
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Deletes a namespace and waits until it is gone.
 pub async fn delete_namespace(cluster: &Cluster, name: &str) -> Result<()> {
-    let namespaces: Api<Namespace> = Api::all(cluster.client());
-    if namespaces.get_opt(name).await?.is_some() {
-        namespaces.delete(name, &DeleteParams::default()).await?;
-    }
+    begin_delete(cluster, name).await?;
+    let namespaces: Api<NamespaceObject> = Api::all(cluster.client());
     until(format!("the namespace {name} is gone"), secs(120), async || {
         let left = namespaces.get_opt(name).await?;
         ensure!(left.is_none(), "it has {:?}", left.and_then(|n| n.status).and_then(|s| s.conditions));

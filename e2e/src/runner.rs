@@ -8,7 +8,7 @@ use futures::stream::{self, StreamExt as _};
 
 use crate::cluster::Cluster;
 use crate::dump;
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::secs;
 
 /// Time limit for one scenario.
@@ -39,7 +39,7 @@ pub struct Scenario {
     /// Whether it disrupts shared components: the operator, a node, the API server.
     pub alone: bool,
     /// The test body.
-    pub run: fn(Space) -> LocalBoxFuture<'static, Result<()>>,
+    pub run: fn(Namespace) -> LocalBoxFuture<'static, Result<()>>,
 }
 
 /// What to run, and how.
@@ -56,6 +56,20 @@ pub struct Plan {
 struct Outcome {
     name: &'static str,
     error: Option<String>,
+    /// The namespace of a scenario that passed, which is being deleted.
+    terminating: Option<Namespace>,
+}
+
+impl Outcome {
+    /// Waits for a stage of the namespace's deletion; the scenario fails if it is not reached.
+    async fn wait(&mut self, stage: impl AsyncFnOnce(&Namespace) -> Result<()>) {
+        if let Some(ns) = &self.terminating
+            && let Err(error) = stage(ns).await
+        {
+            println!("FAILED  {:<40} cleanup\n    {error:#}", self.name);
+            (self.error, self.terminating) = (Some(format!("{error:#}")), None);
+        }
+    }
 }
 
 /// The scenarios that the filters choose.
@@ -67,15 +81,24 @@ pub fn chosen<'a>(scenarios: &'a [Scenario], filters: &'a [String]) -> impl Iter
 pub async fn run(cluster: &Cluster, scenarios: &[Scenario], plan: &Plan) -> Result<()> {
     let start = Instant::now();
     let (alone, shared): (Vec<_>, Vec<_>) = chosen(scenarios, &plan.filters).partition(|s| s.alone);
-    let mut outcomes: Vec<_> =
+    let mut outcomes: Vec<Outcome> =
         stream::iter(shared).map(|s| run_one(cluster, s, plan.keep)).buffer_unordered(plan.parallel.max(1)).collect().await;
+    let mut emptied = 0;
     for scenario in alone {
+        for outcome in &mut outcomes[emptied..] {
+            outcome.wait(async |ns| ns.until_empty().await).await;
+        }
+        emptied = outcomes.len();
         outcomes.push(run_one(cluster, scenario, plan.keep).await);
+    }
+    // A namespace takes several seconds to go even when it is empty, so that is awaited only once.
+    for outcome in &mut outcomes {
+        outcome.wait(async |ns| ns.delete().await).await;
     }
     let failed: Vec<_> = outcomes.iter().filter(|o| o.error.is_some()).collect();
     println!("\ne2e: {} passed, {} failed, {} s", outcomes.len() - failed.len(), failed.len(), start.elapsed().as_secs());
     for outcome in &failed {
-        println!("  FAILED {}: {}", outcome.name, first_words(outcome.error.as_deref().unwrap_or_default()));
+        println!("  FAILED {}: {}", outcome.name, first_line(outcome.error.as_deref().unwrap_or_default()));
     }
     if outcomes.is_empty() {
         return Err(anyhow!("no scenario matches the filters"));
@@ -84,26 +107,27 @@ pub async fn run(cluster: &Cluster, scenarios: &[Scenario], plan: &Plan) -> Resu
 }
 
 /// Shortens an error for the summary; it was printed in full earlier.
-fn first_words(error: &str) -> String {
+fn first_line(error: &str) -> String {
     const CHARACTERS_MAX: usize = 160;
     error.lines().next().unwrap_or_default().chars().take(CHARACTERS_MAX).collect()
 }
 
 async fn run_one(cluster: &Cluster, scenario: Scenario, keep: bool) -> Outcome {
     let start = Instant::now();
-    let error = attempt(cluster, scenario, keep).await.err().map(|e| format!("{e:#}"));
+    let result = attempt(cluster, scenario, keep).await;
+    let error = result.as_ref().err().map(|e| format!("{e:#}"));
     let took = start.elapsed();
     match &error {
         None => println!("ok      {:<40} {:5.1} s", scenario.name, took.as_secs_f64()),
         Some(error) => println!("FAILED  {:<40} {:5.1} s\n    {error}", scenario.name, took.as_secs_f64()),
     }
-    Outcome { name: scenario.name, error }
+    Outcome { name: scenario.name, error, terminating: result.ok() }
 }
 
-async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<()> {
-    let space = Space::create(cluster, scenario.name).await?;
+async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<Namespace> {
+    let ns = Namespace::create(cluster, scenario.name).await?;
     // Use a separate task so that a panic fails only this scenario.
-    let task = tokio::task::spawn_local((scenario.run)(space.clone()));
+    let task = tokio::task::spawn_local((scenario.run)(ns.clone()));
     let abort = task.abort_handle();
     let outcome = match tokio::time::timeout(SCENARIO_MAX, task).await {
         Ok(Ok(outcome)) => outcome,
@@ -114,16 +138,16 @@ async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<()
         }
     };
     match outcome {
-        Ok(()) => space.delete().await,
+        Ok(()) => ns.begin_delete().await.map(|()| ns),
         Err(error) => {
-            println!("--- {}:\n{}", scenario.name, dump::summary(&space).await);
-            match dump::write(&space).await {
+            println!("--- {}:\n{}", scenario.name, dump::summary(&ns).await);
+            match dump::write(&ns).await {
                 Ok(folder) => println!("--- {}: more in {}", scenario.name, folder.display()),
                 Err(error) => println!("--- {}: the dump failed: {error:#}", scenario.name),
             }
             if !keep {
                 // The scenario's own error takes precedence.
-                let _ = space.delete().await;
+                let _ = ns.delete().await;
             }
             Err(error)
         }

@@ -23,44 +23,44 @@ mod workers;
 /// A scenario that can run concurrently with others.
 macro_rules! shared {
     ($module:ident :: $function:ident) => {
-        Scenario { name: stringify!($function), alone: false, run: |space| Box::pin($module::$function(space)) }
+        Scenario { name: stringify!($function), alone: false, run: |ns| Box::pin($module::$function(ns)) }
     };
 }
 
 /// A scenario that has the cluster to itself.
 macro_rules! alone {
     ($module:ident :: $function:ident) => {
-        Scenario { name: stringify!($function), alone: true, run: |space| Box::pin($module::$function(space)) }
+        Scenario { name: stringify!($function), alone: true, run: |ns| Box::pin($module::$function(ns)) }
     };
 }
 
 /// All scenarios, longest first, so that concurrent ones finish at about the same time.
 pub const ALL: &[Scenario] = &[
     shared!(faults::failing_job_uses_up_its_restarts),
-    shared!(observability::dashboards_and_alerts_tell_the_truth),
+    shared!(observability::dashboards_and_alerts_match_the_metrics),
     shared!(faults::missing_storage_class),
     shared!(faults::bad_image),
-    shared!(kept::orphaned_job_is_taken_up_again),
-    shared!(kept::change_taken_back_goes_on),
+    shared!(kept::orphaned_job_is_adopted),
+    shared!(kept::reverted_change_resumes),
     shared!(kept::reapplied_job_runs),
-    shared!(kept::labelled_things_of_others_stay),
+    shared!(kept::foreign_labelled_objects_are_kept),
     shared!(kept::two_changes_within_a_second),
     shared!(kept::output_of_a_finished_job_stays),
     shared!(obstacles::volume_that_cannot_grow),
     shared!(obstacles::missing_kind_stops_nothing),
     shared!(obstacles::check_fits_where_the_worker_does),
     shared!(obstacles::accounts_of_jobs),
-    shared!(obstacles::metrics_of_a_deleted_job_go),
+    shared!(obstacles::metrics_of_a_deleted_job_are_removed),
     shared!(life::example_writes_rows),
     shared!(life::suspend_and_resume),
     shared!(life::bounded_job_finishes),
-    shared!(life::finished_job_goes_after_its_time),
+    shared!(life::finished_job_is_deleted_after_its_ttl),
     shared!(life::deadline_ends_a_job),
     shared!(life::deleted_in_each_state),
     shared!(changes::changed_sql_replaces_the_worker),
     shared!(changes::bad_sql_leaves_the_old_running),
     shared!(changes::webhook_refuses_bad_sql),
-    shared!(changes::what_is_not_there_yet_is_refused),
+    shared!(changes::unsupported_specs_are_refused),
     shared!(changes::other_managers),
     shared!(faults::killed_worker_comes_back),
     shared!(faults::exceptions_outlive_the_process),
@@ -93,6 +93,7 @@ pub const ALL: &[Scenario] = &[
     alone!(chaos::node_drained),
     alone!(chaos::node_killed),
     alone!(chaos::node_partitioned),
+    alone!(workers::five_workers),
     alone!(workers::worker_cut_off),
     // Its volumes tie four pods to their nodes, which other scenarios could fill.
     alone!(workers::state_lost),

@@ -1,4 +1,4 @@
-# Generated from crds/src/streaming_job.rs; `UPDATE=1 cargo test -p tiderace-crds` writes it anew.
+# Generated from crds/src/streaming_job.rs; run `make update` to regenerate it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -60,18 +60,17 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "A streaming SQL job: its statements and what they may use."
+        description: "A streaming SQL job: its statements and its resources."
         properties:
           spec:
-            description: |-
-              What runs, and with what.
-
-              Each field says whether it changes what `tiderace run` does on a laptop, or only what a cluster does with the job.
+            description: >-
+              The desired state of a job. Fields marked "Cluster only" have no effect on
+              `tiderace run`.
             properties:
               activeDeadlineSeconds:
                 description: >-
-                  Seconds after its start at which a job that hasn't finished is stopped and
-                  counts as failed. Only in a cluster.
+                  Maximum run time in seconds. A job that has not finished by then is stopped and
+                  marked as failed. Cluster only.
                 format: int64
                 maximum: 315360000.0
                 minimum: 1.0
@@ -81,36 +80,36 @@ spec:
                 additionalProperties:
                   maxLength: 1024
                   type: string
-                description: "Settings of the engine, as SET would make them: `engine.tick: 100ms`."
+                description: "Engine settings, as with SET. For example `engine.tick: 100ms`."
                 maxProperties: 64
                 type: object
               deletion:
-                description: What happens when the job is deleted. Only in a cluster.
+                description: How the job is stopped when it is deleted. Cluster only.
                 nullable: true
                 properties:
                   timeoutSeconds:
                     default: 60
-                    description: >-
-                      Seconds that the worker gets to bring what it took in to the sinks. Then the
-                      job goes, whatever the worker does.
+                    description: "Drain timeout in seconds: how long the workers may flush rows to the sinks before the job is removed."
                     format: int64
                     maximum: 3600.0
                     minimum: 0.0
                     type: integer
                 type: object
               image:
-                description: The worker's image; the operator's default when left out. Only in a cluster.
+                description: >-
+                  Container image of the workers. Defaults to the operator's default image.
+                  Cluster only.
                 maxLength: 512
                 minLength: 1
                 nullable: true
                 type: string
               imagePullSecrets:
-                description: Secrets in the job's namespace that the image is pulled with. Only in a cluster.
+                description: Secrets in the job's namespace for pulling the image. Cluster only.
                 items:
-                  description: The name of an object in the job's namespace.
+                  description: A reference to an object in the job's namespace.
                   properties:
                     name:
-                      description: The name.
+                      description: Name of the object.
                       maxLength: 253
                       minLength: 1
                       type: string
@@ -122,8 +121,8 @@ spec:
               maxParallelism:
                 default: 256
                 description: >-
-                  Into how many partitions the state is cut; fixed when the job is created. More
-                  cores than this can't be used.
+                  Number of partitions of the state, and so the most cores that the job can use.
+                  Cannot be changed.
                 format: int32
                 maximum: 32768.0
                 minimum: 1.0
@@ -132,50 +131,50 @@ spec:
                 - message: "maxParallelism can't change: the state is cut by it"
                   rule: self == oldSelf
               monitoring:
-                description: Objects for Prometheus. Only in a cluster.
+                description: Prometheus monitoring. Cluster only.
                 nullable: true
                 properties:
                   podMonitor:
                     default: false
-                    description: >-
-                      Whether a PodMonitor of the Prometheus operator is made. Its definition must be
-                      in the cluster.
+                    description: Whether to create a PodMonitor. Requires the CRD of the Prometheus Operator.
                     type: boolean
                   podMonitorLabels:
                     additionalProperties:
                       maxLength: 63
                       type: string
-                    description: "Labels of the PodMonitor, beside the operator's: a Prometheus often takes only those with a certain one, such as `release: prometheus`."
+                    description: |-
+                      Additional labels for the PodMonitor. Prometheus often selects only those with a certain label, such as `release:
+                      prometheus`.
                     maxProperties: 32
                     type: object
                 type: object
               networkPolicy:
-                description: Who may open connections to the worker. Only in a cluster.
+                description: NetworkPolicy for the worker pods. Cluster only.
                 nullable: true
                 properties:
                   mode:
                     default: Restricted
-                    description: Whether there is a NetworkPolicy.
+                    description: Whether to create a NetworkPolicy.
                     enum:
                     - Restricted
                     - Disabled
                     type: string
                 type: object
               podDisruptionBudget:
-                description: Whether a PodDisruptionBudget stands over the workers. Only in a cluster.
+                description: PodDisruptionBudget for the worker pods. Cluster only.
                 nullable: true
                 properties:
                   enabled:
                     default: true
                     description: >-
-                      Whether there is one. It lets one worker go at a time, so a drain of a node is
-                      never blocked by a healthy job.
+                      Whether to create one. It allows one worker to be unavailable, so a healthy job
+                      never blocks a node drain.
                     type: boolean
                 type: object
               podTtlSecondsAfterFinished:
                 description: |-
-                  Seconds for which the pod of a finished job stays, idle, so that its log and the files in it can be read; 600 when left out. With 0 it goes at once.
-                  Only in a cluster.
+                  Seconds for which the pod of a finished job is kept, so that its log and files can be read. Defaults to 600; 0 removes the
+                  pod at once. Cluster only.
                 format: int64
                 maximum: 31536000.0
                 minimum: 0.0
@@ -183,9 +182,9 @@ spec:
                 type: integer
               replicas:
                 default: 1
-                description: >-
-                  The number of workers, 1 to 32. More than one requires `storage`. It cannot
-                  change once the job is deployed. Only in a cluster.
+                description: |-
+                  Number of workers, from 1 to 32. More than one requires `storage`. Cannot be changed once the job is deployed. Cluster
+                  only.
                 format: int32
                 maximum: 1024.0
                 minimum: 0.0
@@ -194,11 +193,11 @@ spec:
                 - message: "replicas must be 1 or more: a job is stopped by `state: Suspended`"
                   rule: self >= 1
               resources:
-                description: Cores and memory of each worker.
+                description: CPU cores and memory of each worker.
                 nullable: true
                 properties:
                   cpu:
-                    description: Pinned cores, a whole number; in a cluster 1 when left out.
+                    description: Number of cores, an integer. Defaults to 1 in a cluster.
                     maxLength: 4
                     maximum: 1024.0
                     minimum: 1.0
@@ -207,8 +206,8 @@ spec:
                     x-kubernetes-int-or-string: true
                   memory:
                     description: |-
-                      `8Gi`, `512Mi`. For `tiderace run` the bound on the state in memory; in a cluster the memory of the worker's container, at least 128Mi, 1Gi when left out,
-                      of which the state gets a part.
+                      An amount such as `8Gi` or `512Mi`. For `tiderace run`, the limit on state in memory. In a cluster, the memory of the
+                      worker's container, part of which holds state: at least 128Mi, and 1Gi by default.
                     maxLength: 24
                     minimum: 1.0
                     nullable: true
@@ -219,15 +218,13 @@ spec:
                 - message: "cpu must be whole cores, such as 2: each is a thread of its own"
                   rule: "!has(self.cpu) || quantity(string(self.cpu)).isInteger()"
               restartPolicy:
-                description: >-
-                  How often, and how soon, a worker that failed is started again. Only in a
-                  cluster.
+                description: How often and how soon a failed worker is restarted. Cluster only.
                 nullable: true
                 properties:
                   initialBackoffSeconds:
                     default: 5
                     description: >-
-                      Seconds of waiting before the restart that follows an immediate one; doubled
+                      Delay in seconds before the second restart; the first is immediate. Doubles
                       with each failure in the window.
                     format: int64
                     maximum: 3600.0
@@ -235,7 +232,7 @@ spec:
                     type: integer
                   maxBackoffSeconds:
                     default: 300
-                    description: The longest wait.
+                    description: Maximum delay in seconds before a restart.
                     format: int64
                     maximum: 3600.0
                     minimum: 1.0
@@ -243,15 +240,15 @@ spec:
                   maxRestarts:
                     default: 10
                     description: |-
-                      That many failures within windowSeconds are mended by a restart; with the next one the job stays down until the manifest changes or a
-                      restart is asked for.
+                      Maximum restarts within windowSeconds. After one more failure the job stays down until the manifest changes or a restart
+                      is requested.
                     format: int64
                     maximum: 100.0
                     minimum: 0.0
                     type: integer
                   windowSeconds:
                     default: 600
-                    description: Seconds for which a failure counts.
+                    description: Length in seconds of the window in which failures are counted.
                     format: int64
                     maximum: 86400.0
                     minimum: 1.0
@@ -262,14 +259,14 @@ spec:
                   rule: self.initialBackoffSeconds <= self.maxBackoffSeconds
               seccomp:
                 description: >-
-                  The pod's seccomp profile; the container runtime's default when left out. Only
-                  in a cluster.
+                  Seccomp profile of the pods. Defaults to the container runtime's profile.
+                  Cluster only.
                 nullable: true
                 properties:
                   localhostProfile:
                     description: |-
-                      A profile in the kubelet's seccomp folder on every node, such as one that allows io_uring: `profiles/tiderace-io-uring.json`. Where the
-                      file is missing no worker starts.
+                      Path of a profile in the kubelet's seccomp directory, such as `profiles/tiderace-io-uring.json`, which allows io_uring.
+                      Workers cannot start on a node that lacks the file.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -278,21 +275,23 @@ spec:
                 type: object
               serviceAccount:
                 description: >-
-                  The account that the job's pods run as; one that the operator makes, without
-                  any rights, when left out. Only in a cluster.
+                  ServiceAccount of the job's pods. By default the operator creates one without
+                  permissions. Cluster only.
                 nullable: true
                 properties:
                   annotations:
                     additionalProperties:
                       maxLength: 2048
                       type: string
-                    description: "Annotations of the account that the operator makes: the role of a cloud, for instance."
+                    description: >-
+                      Annotations for the ServiceAccount that the operator creates, such as a cloud
+                      role.
                     maxProperties: 32
                     type: object
                   name:
                     description: >-
-                      An account of yours in the job's namespace. No pod gets its token unless
-                      `template` mounts one.
+                      Name of an existing ServiceAccount in the job's namespace. Its token is mounted
+                      only if `template` asks for it.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -302,19 +301,19 @@ spec:
                 - message: "annotations are for the account that the operator makes: put them on the one that name stands for yourself"
                   rule: "!has(self.name) || !has(self.annotations)"
               sql:
-                description: The statements.
+                description: The job's SQL statements.
                 properties:
                   configMapKeyRef:
-                    description: A key of a ConfigMap in the job's namespace.
+                    description: The key of a ConfigMap in the job's namespace that holds the SQL text.
                     nullable: true
                     properties:
                       key:
-                        description: The key in its data.
+                        description: The key to select.
                         maxLength: 253
                         minLength: 1
                         type: string
                       name:
-                        description: The ConfigMap's name.
+                        description: Name of the ConfigMap.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -323,7 +322,7 @@ spec:
                     - name
                     type: object
                   inline:
-                    description: The statements themselves.
+                    description: The SQL text.
                     maxLength: 524288
                     minLength: 1
                     nullable: true
@@ -333,12 +332,12 @@ spec:
                       description: A key of a Secret.
                       properties:
                         key:
-                          description: The key in its data.
+                          description: The key to select.
                           maxLength: 253
                           minLength: 1
                           type: string
                         name:
-                          description: The Secret's name.
+                          description: Name of the Secret.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -347,8 +346,8 @@ spec:
                       - name
                       type: object
                     description: |-
-                      For each secret that the statements name (`SECRET 'kafka_pw'`): a key of a Secret in the job's namespace. In a cluster its value is
-                      mounted into the worker and stands in no other object.
+                      Maps each secret name in the statements (`SECRET 'kafka_pw'`) to a key of a Secret in the job's namespace. The value is
+                      mounted into the workers and copied to no other object.
                     maxProperties: 32
                     type: object
                     x-kubernetes-validations:
@@ -356,13 +355,13 @@ spec:
                       rule: self.all(name, name.matches('^[A-Za-z_][A-Za-z0-9_.-]{0,62}$'))
                   secrets:
                     description: >-
-                      The same as a list, for tools that find the names of Secrets by their paths, as
-                      Kustomize does.
+                      The same as secretRefs, but as a list, for tools such as Kustomize that rewrite
+                      Secret names by path.
                     items:
-                      description: A secret that the statements name, and where its value is.
+                      description: A secret name in the statements, and the Secret that holds its value.
                       properties:
                         key:
-                          description: The key in its data.
+                          description: The key to select.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -375,7 +374,7 @@ spec:
                           - message: "secrets: a name must begin with a letter or '_' and consist of at most 63 letters, digits, '_', '-' and '.'"
                             rule: self.matches('^[A-Za-z_][A-Za-z0-9_.-]{0,62}$')
                         secret:
-                          description: The Secret's name.
+                          description: Name of the Secret.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -398,31 +397,33 @@ spec:
               state:
                 default: Running
                 description: >-
-                  Whether the job runs. A suspended job keeps its objects and volumes, and has no
-                  pod. Only in a cluster.
+                  Whether the job runs. A suspended job has no pods, but keeps its other objects
+                  and its volumes. Cluster only.
                 enum:
                 - Running
                 - Suspended
                 type: string
               storage:
-                description: The worker's volume; an emptyDir when left out. Only in a cluster.
+                description: A persistent volume for each worker. Defaults to an emptyDir. Cluster only.
                 nullable: true
                 properties:
                   retention:
                     default: Retain
-                    description: What becomes of the volumes when the job is deleted.
+                    description: What happens to the volumes when the job is deleted.
                     enum:
                     - Retain
                     - Delete
                     type: string
                   size:
-                    description: "Size of the volume. A volume only grows: one that has more stays as it is, so a size that its class can't give may be taken back."
+                    description: >-
+                      Size of each volume. Volumes never shrink, but a size that the StorageClass
+                      cannot provide can be reverted.
                     maxLength: 24
                     minimum: 1.0
                     pattern: ^[0-9]{1,15}([.][0-9]{1,3})?(k|Ki|M|Mi|G|Gi|T|Ti)?$
                     x-kubernetes-int-or-string: true
                   storageClassName:
-                    description: The StorageClass; the cluster's default when left out.
+                    description: Name of the StorageClass. Defaults to the cluster's default class.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -438,23 +439,23 @@ spec:
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName)
               template:
                 description: |-
-                  A PodTemplateSpec that is merged over the operator's: maps by key, lists of named things by name. It can't change what the operator
-                  needs to run the job (the worker's image, command, ports, resources, and the mounts of its own volumes). Only in a cluster.
+                  A PodTemplateSpec that is merged over the operator's: maps by key, and lists of named items by name. It cannot override
+                  the worker's image, command, ports, resources, or the mounts of the operator's volumes. Cluster only.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               ttlSecondsAfterFinished:
-                description: Seconds after its end at which a finished job is deleted. Only in a cluster.
+                description: Seconds after which a finished job is deleted. Cluster only.
                 format: int64
                 maximum: 315360000.0
                 minimum: 0.0
                 nullable: true
                 type: integer
               upgrade:
-                description: How a changed job replaces the running one. Only in a cluster.
+                description: How a changed job replaces the running one. Cluster only.
                 nullable: true
                 properties:
                   mode:
-                    description: What the new job begins with; Stateless when left out.
+                    description: Which state the changed job starts from. Defaults to Stateless.
                     enum:
                     - Savepoint
                     - LastState
@@ -462,16 +463,18 @@ spec:
                     type: string
                   progressDeadlineSeconds:
                     default: 600
-                    description: >-
-                      Seconds within which a start must lead to a ready worker; after that the
-                      condition Stalled says what holds it up. It is still tried.
+                    description: |-
+                      Seconds within which the workers must become ready. After that the Stalled condition reports the cause, and the operator
+                      keeps trying.
                     format: int64
                     maximum: 86400.0
                     minimum: 10.0
                     type: integer
                   rollback:
                     default: Never
-                    description: What happens when a changed job isn't ready within progressDeadlineSeconds.
+                    description: >-
+                      Whether to roll back a changed job that is not ready within
+                      progressDeadlineSeconds.
                     enum:
                     - Automatic
                     - Never
@@ -490,7 +493,7 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: What the operator found and did.
+            description: The observed state of the job.
             nullable: true
             properties:
               checking:
@@ -499,8 +502,8 @@ spec:
                 type: string
               conditions:
                 description: >-
-                  Ready, Running and PlanValid always; Reconciling and Stalled only while they
-                  are True.
+                  Ready, Running and PlanValid are always present. The others, such as
+                  Reconciling and Stalled, are present only while True.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -551,56 +554,56 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               deployed:
-                description: What was started last.
+                description: The most recently started revision.
                 nullable: true
                 properties:
                   at:
-                    description: When it was ordered.
+                    description: When this epoch was started.
                     format: date-time
                     type: string
                   engineVersion:
-                    description: Version of the engine, as its worker said.
+                    description: Version of the engine, as reported by the worker.
                     nullable: true
                     type: string
                   epoch:
-                    description: Its deploy epoch.
+                    description: The deploy epoch.
                     format: int64
                     minimum: 0.0
                     type: integer
                   generation:
-                    description: Generation of the manifest it was made from.
+                    description: Generation of the manifest that was deployed.
                     format: int64
                     type: integer
                   image:
-                    description: The image, the operator's default put in.
+                    description: The image, with the operator's default applied.
                     type: string
                   planHash:
-                    description: SHA-256 of the plan, as its worker said.
+                    description: SHA-256 of the plan, as reported by the worker.
                     nullable: true
                     type: string
                   rendererVersion:
-                    description: >-
-                      Which version of the operator's templates its objects were made by; it stays
-                      while the job isn't changed, so that a new operator restarts nothing.
+                    description: |-
+                      Version of the operator's templates that rendered the job's objects. It changes only with the job, so upgrading the
+                      operator restarts nothing.
                     format: int64
                     minimum: 0.0
                     type: integer
                   revision:
-                    description: Name of the ConfigMap with the manifest that the worker reads.
+                    description: Name of the ConfigMap with the manifest that the workers read.
                     type: string
                   startedAt:
-                    description: >-
-                      When the first worker of this run was ordered; a restart doesn't set it anew, a
-                      change and a resume do. `activeDeadlineSeconds` counts from here.
+                    description: |-
+                      When this run was started. A change or a resume resets it, a restart after a failure does not. `activeDeadlineSeconds`
+                      counts from here.
                     format: date-time
                     type: string
                   suspended:
                     default: false
-                    description: Whether it was suspended since.
+                    description: Whether the job has been suspended since.
                     type: boolean
                   wasReady:
                     default: false
-                    description: Whether its worker was ready in this epoch.
+                    description: Whether the workers have been ready in this epoch.
                     type: boolean
                 required:
                 - at
@@ -613,7 +616,7 @@ spec:
                 type: object
               epoch:
                 default: 0
-                description: The highest deploy epoch that was ever ordered. It never goes back.
+                description: The highest deploy epoch so far. It never decreases.
                 format: int64
                 minimum: 0.0
                 type: integer
@@ -622,61 +625,61 @@ spec:
                 nullable: true
                 properties:
                   seconds:
-                    description: Seconds between the newest event time that was read and the clock.
+                    description: Seconds between the latest event time that was read and the current time.
                     format: int64
                     type: integer
                 required:
                 - seconds
                 type: object
               observedGeneration:
-                description: The generation of the manifest that the rest of the status speaks of.
+                description: The generation of the manifest that this status describes.
                 format: int64
                 nullable: true
                 type: integer
               operation:
-                description: What is being done. Written before anything is done.
+                description: The operation in progress. It is recorded before any action is taken.
                 nullable: true
                 properties:
                   attempts:
                     default: 0
-                    description: How often the step failed.
+                    description: Number of failed attempts.
                     format: int64
                     minimum: 0.0
                     type: integer
                   fromEpoch:
-                    description: The epoch that ends.
+                    description: The epoch being stopped.
                     format: int64
                     minimum: 0.0
                     type: integer
                   id:
-                    description: "Its name in every order to a worker: orders that carry the same one are the same."
+                    description: Identifies the operation in requests to workers, which makes them idempotent.
                     type: string
                   image:
-                    description: The image of that revision, the operator's default put in.
+                    description: The image of that revision, with the operator's default applied.
                     nullable: true
                     type: string
                   lastError:
-                    description: What went wrong last.
+                    description: The most recent error.
                     nullable: true
                     type: string
                   reason:
-                    description: Why it is done, for people.
+                    description: Why the operation was started.
                     nullable: true
                     type: string
                   rendererVersion:
                     description: >-
-                      The version of the operator's templates that the objects are made by, where it
-                      starts workers.
+                      Version of the operator's templates to render with, if the operation starts
+                      workers.
                     format: int64
                     minimum: 0.0
                     nullable: true
                     type: integer
                   startedAt:
-                    description: When it began.
+                    description: When the operation began.
                     format: date-time
                     type: string
                   step:
-                    description: How far it is.
+                    description: The current step.
                     enum:
                     - Draining
                     - Stopping
@@ -687,30 +690,30 @@ spec:
                     - DeletingVolumes
                     type: string
                   stepAt:
-                    description: When the step began.
+                    description: When the current step began.
                     format: date-time
                     type: string
                   targetGeneration:
-                    description: The generation it brings about.
+                    description: The generation being rolled out.
                     format: int64
                     type: integer
                   targetRevision:
-                    description: The revision it brings about, where it starts workers.
+                    description: The revision being rolled out, if the operation starts workers.
                     nullable: true
                     type: string
                   toEpoch:
-                    description: The epoch that begins; the same as `fromEpoch` where none does.
+                    description: The epoch being started. Equal to `fromEpoch` if there is none.
                     format: int64
                     minimum: 0.0
                     type: integer
                   token:
                     default: 0
-                    description: "Fencing token of the operator that began it: how often the lease had changed hands."
+                    description: "Fencing token of the operator that began the operation: the transition count of its Lease."
                     format: int64
                     minimum: 0.0
                     type: integer
                   type:
-                    description: What.
+                    description: The type of the operation.
                     enum:
                     - Deploy
                     - Upgrade
@@ -733,11 +736,11 @@ spec:
                 - type
                 type: object
               outcome:
-                description: How the deployed job ended, when it did.
+                description: How the deployed job ended, if it has.
                 nullable: true
                 properties:
                   at:
-                    description: When.
+                    description: When the job ended.
                     format: date-time
                     type: string
                   generation:
@@ -745,16 +748,16 @@ spec:
                     format: int64
                     type: integer
                   kind:
-                    description: How.
+                    description: Whether the job finished or failed.
                     enum:
                     - Finished
                     - Failed
                     type: string
                   message:
-                    description: For people.
+                    description: A human-readable explanation.
                     type: string
                   reason:
-                    description: "`Finished`, `RestartsExhausted`, `DeadlineExceeded`, `StateLost`."
+                    description: One of `Finished`, `RestartsExhausted`, `DeadlineExceeded` and `StateLost`.
                     type: string
                 required:
                 - at
@@ -764,7 +767,7 @@ spec:
                 - reason
                 type: object
               phase:
-                description: A summary of where a job is in its life.
+                description: A summary of the job's lifecycle state.
                 enum:
                 - Pending
                 - Starting
@@ -779,18 +782,18 @@ spec:
                 nullable: true
                 type: string
               plan:
-                description: What planning the newest manifest said.
+                description: The result of the latest plan check.
                 nullable: true
                 properties:
                   engineVersion:
-                    description: Version of the engine that planned.
+                    description: Version of the engine that checked the plan.
                     nullable: true
                     type: string
                   image:
-                    description: The image that planned it.
+                    description: The image that checked it.
                     type: string
                   message:
-                    description: "Why not: a code, a place and a sentence for each of the first errors."
+                    description: The first errors, each with its code, position and message.
                     nullable: true
                     type: string
                   planHash:
@@ -798,14 +801,14 @@ spec:
                     nullable: true
                     type: string
                   reason:
-                    description: "One word for why not: `PlanInvalid`, or `RolledBack` where it planned and didn't come up."
+                    description: "Why it cannot run: `PlanInvalid`, or `RolledBack` if the plan was valid but the job did not become ready."
                     nullable: true
                     type: string
                   revision:
-                    description: The revision that was planned.
+                    description: The revision that was checked.
                     type: string
                   valid:
-                    description: Whether it can be run.
+                    description: Whether the revision can run.
                     type: boolean
                 required:
                 - image
@@ -814,53 +817,53 @@ spec:
                 type: object
               readyReplicas:
                 default: 0
-                description: Pods that are ready.
+                description: Number of ready worker pods.
                 format: int32
                 type: integer
               replicas:
                 default: 0
-                description: Pods there are.
+                description: Number of worker pods.
                 format: int32
                 type: integer
               restartNonce:
-                description: The value of the annotation `tiderace.dev/restart` that was last acted on.
+                description: The last value of the annotation `tiderace.dev/restart` that was handled.
                 nullable: true
                 type: string
               restarts:
-                description: Failures of workers.
+                description: Worker failures.
                 nullable: true
                 properties:
                   backoffUntil:
-                    description: Until when the next start waits.
+                    description: Earliest time of the next start.
                     format: date-time
                     nullable: true
                     type: string
                   count:
                     default: 0
-                    description: All since the job was created.
+                    description: Number of failures since the job was created.
                     format: int64
                     minimum: 0.0
                     type: integer
                   lastReason:
-                    description: "Why the last one: what the worker said as it ended, or what became of its pod."
+                    description: "Cause of the last failure: the worker's termination message, or what happened to its pod."
                     nullable: true
                     type: string
                   lastTime:
-                    description: When.
+                    description: Time of the last failure.
                     format: date-time
                     nullable: true
                     type: string
                   podRestarts:
                     default: 0
-                    description: How many of them are in `count`.
+                    description: Number of that pod's container restarts that are included in `count`.
                     format: int32
                     type: integer
                   podUid:
-                    description: The pod whose container restarts are counted.
+                    description: UID of the pod whose container restarts are counted.
                     nullable: true
                     type: string
                   window:
-                    description: Their times, the newest last.
+                    description: The times of those failures, oldest first.
                     items:
                       description: >-
                         Time is a wrapper around time.Time which supports correct marshaling to YAML
@@ -871,27 +874,27 @@ spec:
                     type: array
                   windowCount:
                     default: 0
-                    description: "Those that the restart policy counts: within its window, since the job was last changed."
+                    description: "Number of failures that count against the restart policy: those within its window and since the last change to the job."
                     format: int64
                     minimum: 0.0
                     type: integer
                 type: object
               rows:
-                description: Rows of the running epoch, as its worker last said.
+                description: Row counts of the current epoch, as last reported by the workers.
                 nullable: true
                 properties:
                   dropped:
-                    description: Dropped, for whatever cause.
+                    description: Rows dropped for any reason.
                     format: int64
                     minimum: 0.0
                     type: integer
                   read:
-                    description: Taken in.
+                    description: Rows read from sources.
                     format: int64
                     minimum: 0.0
                     type: integer
                   written:
-                    description: Given to sinks.
+                    description: Rows written to sinks.
                     format: int64
                     minimum: 0.0
                     type: integer
@@ -901,15 +904,15 @@ spec:
                 - written
                 type: object
               selector:
-                description: Selects the job's workers, as text.
+                description: Label selector of the worker pods.
                 nullable: true
                 type: string
               stableImage:
-                description: The image that this revision ran with.
+                description: The image of stableRevision.
                 nullable: true
                 type: string
               stableRevision:
-                description: "The revision that was last seen ready: what a rollback returns to."
+                description: The last revision that ran successfully. A rollback returns to it.
                 nullable: true
                 type: string
               workers:
@@ -922,7 +925,7 @@ spec:
                     nullable: true
                     properties:
                       claimUids:
-                        description: The uids of the volume claims that held the checkpoint, by ordinal.
+                        description: UIDs of the volume claims that held the checkpoint, by ordinal.
                         items:
                           type: string
                         type: array
@@ -962,11 +965,11 @@ spec:
                       description: One worker of several.
                       properties:
                         claimUid:
-                          description: The uid of its volume claim.
+                          description: UID of its volume claim.
                           nullable: true
                           type: string
                         missingSince:
-                          description: Since when it has been missing.
+                          description: When it went missing.
                           format: date-time
                           nullable: true
                           type: string
@@ -976,13 +979,13 @@ spec:
                           format: int32
                           type: integer
                         podUid:
-                          description: The uid of its pod.
+                          description: UID of its pod.
                           nullable: true
                           type: string
                         recentFailures:
                           default: 0
                           description: >-
-                            Its failures since rows last flowed. Workers that fail together count as one
+                            Its failures since the job last ran. Workers that fail together count as one
                             failure of the job.
                           format: int64
                           minimum: 0.0

@@ -1,4 +1,4 @@
-# Generated from crds/src/streaming_snapshot.rs; `UPDATE=1 cargo test -p tiderace-crds` writes it anew.
+# Generated from crds/src/streaming_snapshot.rs; run `make update` to regenerate it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -32,16 +32,18 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "A snapshot of a streaming job's state. Snapshots are not yet available: each object says so in its conditions."
+        description: >-
+          A snapshot of a streaming job's state. Snapshots are not yet supported, which
+          each object reports in its conditions.
         properties:
           spec:
-            description: Which job a snapshot is of. It can't change.
+            description: The job to take a snapshot of. Cannot be changed.
             properties:
               jobRef:
-                description: The job, in the same namespace.
+                description: The StreamingJob, in the same namespace.
                 properties:
                   name:
-                    description: The name.
+                    description: Name of the object.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -57,11 +59,11 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: What the operator says of a snapshot.
+            description: The observed state of the snapshot.
             nullable: true
             properties:
               conditions:
-                description: Complete; Stalled while nothing can be done.
+                description: Complete, and Stalled while the snapshot cannot be taken.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -112,7 +114,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation that the rest of the status speaks of.
+                description: The generation that this status describes.
                 format: int64
                 nullable: true
                 type: integer

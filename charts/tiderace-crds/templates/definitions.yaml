@@ -1,4 +1,4 @@
-{{- /* The files are those of crds/yaml; they are templates' data, not a crds/ folder, so that an upgrade of the chart upgrades them. */ -}}
+{{- /* The files are copies of crds/yaml. They are rendered as templates, because Helm never upgrades a crds/ folder. */ -}}
 {{- range $path, $_ := .Files.Glob "files/*.yaml" }}
 {{- $definition := $.Files.Get $path | fromYaml }}
 {{- $annotations := merge (dict) $.Values.annotations }}

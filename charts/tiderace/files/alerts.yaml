@@ -1,4 +1,4 @@
-# Alert rules of the chart; `groups:` as Prometheus reads it. Every metric here exists in what operator and workers export: a test asks them.
+# The chart's alert rules, in Prometheus's rule file format. A test checks that the operator or the workers export every metric used here.
 groups:
   - name: tiderace-operator
     rules:
@@ -7,9 +7,9 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No operator leads
-          description: For two minutes no Tiderace operator has held the lease. Jobs run on, and no change of a StreamingJob is acted on.
-          runbook: "kubectl get lease,pods -A -l app.kubernetes.io/name=tiderace; then the operator's log"
+          summary: No Tiderace operator is the leader
+          description: No operator has held the lease for two minutes. Jobs keep running, but changes to StreamingJobs are not applied.
+          runbook: "kubectl get lease,pods -A -l app.kubernetes.io/name=tiderace; then check the operator's log"
       - alert: TideraceOperatorReconcileErrors
         expr: sum by (kind, reason) (rate(tiderace_operator_reconcile_errors_total[10m])) > 0.1
         for: 10m
@@ -25,9 +25,9 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} needs somebody"
-          description: Its condition Stalled is True; the operator can't go on by itself.
-          runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the message of the condition says what to do"
+          summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} is stalled"
+          description: The job's Stalled condition is True; it needs intervention.
+          runbook: "kubectl -n {{ $labels.job_namespace }} describe streamingjob {{ $labels.job_name }}: the condition's message says what to do"
       - alert: TideraceJobNotReady
         # A deletion that hangs is Stalled.
         expr: >-
@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "StreamingJob {{ $labels.job_namespace }}/{{ $labels.job_name }} has not been ready for ten minutes"
-          description: It is neither running, nor suspended as asked, nor finished.
+          description: The job is not in its desired state (running, suspended or finished).
           runbook: "kubectl tiderace -n {{ $labels.job_namespace }} status {{ $labels.job_name }}"
       - alert: TideraceJobRestarts
         expr: sum by (job_namespace, job_name) (increase(tiderace_operator_job_restarts_total[30m])) >= 3
@@ -47,7 +47,7 @@ groups:
           description: "Its worker was restarted {{ $value | humanize }} times within half an hour."
           runbook: "kubectl tiderace -n {{ $labels.job_namespace }} status {{ $labels.job_name }} shows the last errors"
       - alert: TideraceJobLag
-        # Who has nothing to do is not behind: rows come in, or wait.
+        # An idle source is not behind, so this requires rows to be arriving or queued.
         expr: >-
           max by (namespace, pod) (tiderace_lag_seconds{kind="source"}) > 300
           and (sum by (namespace, pod) (rate(tiderace_rows_in_total[5m])) > 0 or sum by (namespace, pod) (tiderace_queue_bytes) > 0)
@@ -56,23 +56,23 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} is five minutes behind"
           description: "A source of the worker reads rows that are {{ $value | humanizeDuration }} old by their event time."
-          runbook: "kubectl tiderace top shows whether its cores are busy; give it more, or look at the source"
+          runbook: "kubectl tiderace top shows whether its cores are busy; add cores, or check the source"
       - alert: TideraceJobDropsRows
         expr: sum by (namespace, pod, node, cause) (rate(tiderace_rows_dropped_total[10m])) > 0
         for: 10m
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} drops rows ({{ $labels.cause }})"
-          description: "Node {{ $labels.node }} drops {{ $value | humanize }} rows a second for the cause {{ $labels.cause }}."
-          runbook: "A code of errors has a page: tiderace error {{ $labels.cause }}. LATE DATA TO and on_error = dead_letter keep such rows."
+          description: "Node {{ $labels.node }} drops {{ $value | humanize }} rows per second (cause: {{ $labels.cause }})."
+          runbook: "For an error code, run: tiderace error {{ $labels.cause }}. LATE DATA TO and on_error = dead_letter keep such rows."
       - alert: TideraceWorkerStateNearBudget
         expr: max by (namespace, pod, core) (tiderace_state_bytes / tiderace_state_budget_bytes) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} is nearly out of memory for state"
-          description: "Core {{ $labels.core }} uses {{ $value | humanizePercentage }} of what its state may hold; at the bound the job fails with TR-2009."
-          runbook: Raise spec.resources.memory, or bound the state (tiderace explain says what keeps it).
+          description: "Core {{ $labels.core }} uses {{ $value | humanizePercentage }} of its state budget; at the limit the job fails with TR-2009."
+          runbook: Raise spec.resources.memory, or bound the state (tiderace explain shows which nodes hold it).
   - name: tiderace-workers
     rules:
       - alert: TideraceWorkerMissing
@@ -81,7 +81,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} cannot reach another worker"
-          description: A job needs all its workers, so no rows flow until the missing one is back.
+          description: A job needs all its workers, so it processes no rows until the missing one returns.
           runbook: The job's condition WorkerMissing names the worker; check its pod, its node and port 8444 between the pods.
       - alert: TideraceRaftNoLeader
         expr: >-

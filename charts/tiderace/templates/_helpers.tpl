@@ -6,7 +6,7 @@
 {{- define "tiderace.planner" -}}{{ include "tiderace.name" . }}-planner{{- end }}
 {{- define "tiderace.webhook" -}}{{ include "tiderace.name" . }}-webhook{{- end }}
 
-{{/* What a selector may name: it never changes. */}}
+{{/* Selector labels, which must never change. */}}
 {{- define "tiderace.selector" -}}
 app.kubernetes.io/name: tiderace
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -29,7 +29,7 @@ app.kubernetes.io/part-of: tiderace
 {{- if .Values.serviceAccount.create }}{{ .Values.serviceAccount.name | default (include "tiderace.operator" .) }}{{ else }}{{ .Values.serviceAccount.name | default "default" }}{{ end }}
 {{- end }}
 
-{{/* What the "restricted" Pod Security Standard asks of a pod, and a bit more. */}}
+{{/* A security context that meets the "restricted" Pod Security Standard. */}}
 {{- define "tiderace.podSecurity" -}}
 runAsNonRoot: true
 runAsUser: 65532
@@ -43,9 +43,9 @@ capabilities: {drop: [ALL]}
 {{- end }}
 
 {{/*
-Refuses a second operator for the same jobs: two that don't share a Lease would both act. Releases that watch different namespaces may stand side
-by side. Helm sees what is there only when it installs or upgrades (`helm template` and Argo CD don't), and in all namespaces only for who may make
-cluster-wide roles; others are shown their release's own namespace.
+Refuses a second operator for the same jobs: two that don't share a Lease would both act. Releases that watch different namespaces can
+coexist. Lookups work only on install and upgrade (not in `helm template` or Argo CD). They cover all namespaces only if the chart creates
+cluster-wide roles, and otherwise only the release's own.
 */}}
 {{- define "tiderace.alone" -}}
 {{- $own := .Values.watchNamespaces }}
@@ -61,12 +61,12 @@ cluster-wide roles; others are shown their release's own namespace.
 {{- end }}
 {{- $other := printf "the operator %s in the namespace %s" .metadata.name .metadata.namespace }}
 {{- if not $theirs }}
-{{- fail (printf "%s watches all namespaces already, and two operators must not act on the same jobs: upgrade that release, or narrow it with watchNamespaces" $other) }}
+{{- fail (printf "%s already watches all namespaces, and two operators must not manage the same jobs: upgrade that release, or narrow it with watchNamespaces" $other) }}
 {{- else if not $own }}
-{{- fail (printf "%s watches some namespaces already (%s), and two operators must not act on the same jobs: set watchNamespaces to others, or uninstall it" $other (join ", " $theirs)) }}
+{{- fail (printf "%s already watches some namespaces (%s), and two operators must not manage the same jobs: set watchNamespaces to other namespaces, or uninstall it" $other (join ", " $theirs)) }}
 {{- else }}
 {{- range $own }}
-{{- if has . $theirs }}{{ fail (printf "%s watches the namespace %s already, and two operators must not act on the same jobs: leave it out of watchNamespaces" $other .) }}{{ end }}
+{{- if has . $theirs }}{{ fail (printf "%s already watches the namespace %s, and two operators must not manage the same jobs: remove it from watchNamespaces" $other .) }}{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -74,8 +74,8 @@ cluster-wide roles; others are shown their release's own namespace.
 {{- end }}
 
 {{/*
-Jobs without an image of their own that run another than the default, a line each. Asked only where whoever installs may see jobs for certain: nobody can
-give the operator rights that they don't have.
+Lists jobs without spec.image that do not run the default image. Looks only where the installing user can certainly list jobs: nobody can
+grant the operator permissions that they lack.
 */}}
 {{- define "tiderace.olderJobs" -}}
 {{- if and .Values.rbac.create (.Capabilities.APIVersions.Has "tiderace.dev/v1alpha1/StreamingJob") }}

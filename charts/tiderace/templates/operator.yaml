@@ -163,7 +163,7 @@ spec:
       app.kubernetes.io/component: operator
   policyTypes: [Ingress]
   ingress:
-    # Metrics: from anywhere in the cluster; they hold names of jobs and no data.
+    # Metrics are open to the whole cluster; they contain job names, but no data.
     - ports:
         - {port: health}
         {{- if .Values.webhook.enabled }}

@@ -4,7 +4,7 @@
 {{- $name := include "tiderace.operator" . }}
 {{- $labels := include "tiderace.labels" . }}
 {{- $subjects := printf "- kind: ServiceAccount\n  name: %s\n  namespace: %s" (include "tiderace.serviceAccount" .) .Release.Namespace }}
-# The operator's own namespace: its Lease and, where it makes one, the webhook's certificate.
+# Permissions in the operator's own namespace: its Lease and the webhook's certificate.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

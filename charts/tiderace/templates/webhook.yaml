@@ -1,6 +1,6 @@
 {{- if .Values.webhook.enabled }}
 {{- if .Values.watchNamespaces }}
-{{- fail "webhook.enabled needs rights over the whole cluster (a ValidatingWebhookConfiguration), which watchNamespaces is there to avoid: set one of them" }}
+{{- fail "webhook.enabled cannot be combined with watchNamespaces, because a ValidatingWebhookConfiguration is cluster-wide: set only one of them" }}
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -36,7 +36,7 @@ webhooks:
     timeoutSeconds: {{ .Values.webhook.timeoutSeconds }}
     matchPolicy: Equivalent
     clientConfig:
-      # The operator that makes its own certificate writes caBundle here.
+      # The operator writes caBundle here if it issues the certificate itself.
       service:
         name: {{ include "tiderace.webhook" . }}
         namespace: {{ .Release.Namespace }}
@@ -49,7 +49,7 @@ webhooks:
         resources: [streamingjobs]
         scope: Namespaced
     matchConditions:
-      # Neither the operator's own writes (finalizers) nor changes of labels alone need a plan.
+      # Skip updates that leave the spec unchanged, such as those of finalizers and labels.
       - name: spec-changed
         expression: oldObject == null || object.spec != oldObject.spec
       - name: not-being-deleted
@@ -149,7 +149,7 @@ spec:
       app.kubernetes.io/component: planner
 {{- end }}
 ---
-# The planner reads SQL of every namespace and answers to the operator alone.
+# The planner sees SQL from every namespace, so only the operator may connect to it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -5,12 +5,12 @@ use serde_json::json;
 
 use crate::install::WEBHOOK_LABEL;
 use crate::job::{API_VERSION, Job, condition, endless, manifest, settled, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// New SQL replaces the worker, and two workers never write at once.
-pub async fn changed_sql_replaces_the_worker(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &manifest("changes", &endless(1))).await?;
+pub async fn changed_sql_replaces_the_worker(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &manifest("changes", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
     let before = job.get().await?;
@@ -32,8 +32,8 @@ pub async fn changed_sql_replaces_the_worker(space: Space) -> Result<()> {
 }
 
 /// Statements that can't be planned change nothing but the status.
-pub async fn bad_sql_leaves_the_old_running(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &manifest("careful", &endless(1))).await?;
+pub async fn bad_sql_leaves_the_old_running(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &manifest("careful", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
     let before = job.incarnation().await?;
@@ -44,8 +44,8 @@ pub async fn bad_sql_leaves_the_old_running(space: Space) -> Result<()> {
     let running = condition(&stalled, "Running").context("no condition Running")?;
     ensure!(running.status == "True", "the old statements should run on: {running:?}");
     ensure!(job.kstatus().await? == "Failed", "kstatus says {}", job.kstatus().await?);
-    space.event("careful", &["PlanInvalid"], "TR-").await?;
-    job.writes_on().await?;
+    ns.event("careful", &["PlanInvalid"], "TR-").await?;
+    job.keeps_writing().await?;
     ensure!(job.incarnation().await? == before, "the pod was touched: {:?}, was {before:?}", job.incarnation().await?);
 
     // Revert to the running SQL: healthy, and still the same pod.
@@ -62,15 +62,15 @@ pub async fn bad_sql_leaves_the_old_running(space: Space) -> Result<()> {
 }
 
 /// The webhook reports an error and its location at `kubectl apply`.
-pub async fn webhook_refuses_bad_sql(space: Space) -> Result<()> {
-    let namespaces = kube::Api::<k8s_openapi::api::core::v1::Namespace>::all(space.client());
+pub async fn webhook_refuses_bad_sql(ns: Namespace) -> Result<()> {
+    let namespaces = kube::Api::<k8s_openapi::api::core::v1::Namespace>::all(ns.client());
     let label = json!({"metadata": {"labels": {WEBHOOK_LABEL: "yes"}}});
-    namespaces.patch(space.name(), &kube::api::PatchParams::default(), &kube::api::Patch::Merge(&label)).await?;
+    namespaces.patch(ns.name(), &kube::api::PatchParams::default(), &kube::api::Patch::Merge(&label)).await?;
     let bad = manifest("typo", "CREATE TABLE numbers (n BIGINT) WITH (connector = 'datagen');\nSELECT nope FROM numbers;");
     // failurePolicy is Ignore, so invalid jobs are admitted, but only until the webhook's certificate has propagated.
-    let refusal = until("the webhook refuses a bad job", secs(60), async || match space.apply(&bad).await {
+    let refusal = until("the webhook refuses a bad job", secs(120), async || match ns.apply(&bad).await {
         Ok(_) => {
-            space.delete_object(API_VERSION, "StreamingJob", "typo").await?;
+            ns.delete_object(API_VERSION, "StreamingJob", "typo").await?;
             anyhow::bail!("it was admitted")
         }
         Err(error) => Ok(format!("{error:#}")),
@@ -78,25 +78,25 @@ pub async fn webhook_refuses_bad_sql(space: Space) -> Result<()> {
     .await?;
     ensure!(refusal.contains("TR-1002"), "the refusal has no code: {refusal}");
     ensure!(refusal.contains("line 2"), "the refusal names no line: {refusal}");
-    Job::apply(&space, &manifest("right", &endless(1))).await?.ready("Running").await?;
+    Job::apply(&ns, &manifest("right", &endless(1))).await?.ready("Running").await?;
     Ok(())
 }
 
 /// What cannot run is rejected rather than ignored: several workers without volumes, stateful upgrades.
-pub async fn what_is_not_there_yet_is_refused(space: Space) -> Result<()> {
+pub async fn unsupported_specs_are_refused(ns: Namespace) -> Result<()> {
     for (name, pointer, value, word) in
         [("wide", "/replicas", json!(2), "replicas"), ("stateful", "/upgrade/mode", json!("Savepoint"), "Savepoint")]
     {
-        match space.apply(&with(manifest(name, &endless(1)), pointer, value)).await {
+        match ns.apply(&with(manifest(name, &endless(1)), pointer, value)).await {
             // The schema or a rule may refuse it already.
             Err(error) => ensure!(format!("{error:#}").contains(word), "{name}: {error:#}"),
             Ok(_) => {
-                let job = Job::named(&space, name);
+                let job = Job::named(&ns, name);
                 let stalled = job.stalled(&["PlanInvalid"], word).await?;
                 let plan = condition(&stalled, "PlanValid").context("no condition PlanValid")?;
                 ensure!(plan.status == "False", "{name}: PlanValid is {plan:?}");
                 ensure!(job.pods().await?.is_empty(), "{name} has pods");
-                space.event(name, &["PlanInvalid"], word).await?;
+                ns.event(name, &["PlanInvalid"], word).await?;
             }
         }
     }
@@ -104,14 +104,14 @@ pub async fn what_is_not_there_yet_is_refused(space: Space) -> Result<()> {
 }
 
 /// Other field managers conflict only if their values differ. Changes to a child object are reverted.
-pub async fn other_managers(space: Space) -> Result<()> {
+pub async fn other_managers(ns: Namespace) -> Result<()> {
     let wanted = manifest("shared", &endless(1));
-    let job = Job::apply(&space, &wanted).await?;
+    let job = Job::apply(&ns, &wanted).await?;
     job.ready("Running").await?;
     let before = job.incarnation().await?;
-    space.apply_as("gitops", false, &wanted).await.context("the same manifest by another manager")?;
+    ns.apply_as("gitops", false, &wanted).await.context("the same manifest by another manager")?;
     let other = with(wanted.clone(), "/resources/memory", json!("512Mi"));
-    let error = space.apply_as("gitops", false, &other).await.err().context("a conflicting manifest was taken")?;
+    let error = ns.apply_as("gitops", false, &other).await.err().context("a conflicting manifest was accepted")?;
     ensure!(format!("{error:#}").contains("conflict"), "{error:#}");
     let back = job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "a second manager with the same values restarted the pod");
@@ -126,33 +126,33 @@ pub async fn other_managers(space: Space) -> Result<()> {
     }
 
     // A modified child object is restored.
-    let sets = space.list("apps/v1", "StatefulSet", "tiderace.dev/job=shared").await?;
+    let sets = ns.list("apps/v1", "StatefulSet", "tiderace.dev/job=shared").await?;
     let name = sets
         .first()
         .and_then(|s| s.pointer("/metadata/name"))
         .and_then(serde_json::Value::as_str)
         .context("no StatefulSet")?
         .to_owned();
-    space.merge("apps/v1", "StatefulSet", &name, &json!({"spec": {"replicas": 3}})).await?;
+    ns.merge("apps/v1", "StatefulSet", &name, &json!({"spec": {"replicas": 3}})).await?;
     until("the StatefulSet has one replica again", secs(60), async || {
-        let set = space.get("apps/v1", "StatefulSet", &name).await?;
+        let set = ns.get("apps/v1", "StatefulSet", &name).await?;
         ensure!(set.pointer("/spec/replicas") == Some(&json!(1)), "it has {}", set["spec"]["replicas"]);
         Ok(())
     })
     .await?;
-    let services = space.list("v1", "Service", "tiderace.dev/job=shared").await?;
+    let services = ns.list("v1", "Service", "tiderace.dev/job=shared").await?;
     ensure!(!services.is_empty(), "the job has no Service");
     for service in &services {
         let name = service.pointer("/metadata/name").and_then(serde_json::Value::as_str).context("no name")?;
         let uid = service.pointer("/metadata/uid").cloned();
-        space.delete_object("v1", "Service", name).await?;
+        ns.delete_object("v1", "Service", name).await?;
         until(format!("the Service {name} is there again"), secs(60), async || {
-            let service = space.get("v1", "Service", name).await?;
+            let service = ns.get("v1", "Service", name).await?;
             ensure!(service.pointer("/metadata/uid").cloned() != uid, "the old one is still there");
             Ok(())
         })
         .await?;
     }
     job.ready("Running").await?;
-    job.writes_on().await
+    job.keeps_writing().await
 }

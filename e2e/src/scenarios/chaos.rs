@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::install;
 use crate::job::{Job, condition, endless, manifest};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 async fn node_ready(cluster: &Cluster, name: &str) -> Result<bool> {
@@ -20,7 +20,7 @@ async fn node_ready(cluster: &Cluster, name: &str) -> Result<bool> {
 
 async fn until_node(cluster: &Cluster, name: &str, ready: bool) -> Result<()> {
     until(format!("the node {name} is {}ready", if ready { "" } else { "not " }), secs(90), async || {
-        ensure!(node_ready(cluster, name).await? == ready, "it is the other way round");
+        ensure!(node_ready(cluster, name).await? == ready, "not yet");
         Ok(())
     })
     .await
@@ -72,9 +72,9 @@ pub(super) async fn operators_off(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 /// Kills the leading operator, both idle and mid-change. Jobs keep running and the change is applied once.
-pub async fn operator_killed(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("steady", &endless(1))).await?;
+pub async fn operator_killed(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("steady", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
     let before = job.incarnation().await?;
@@ -83,7 +83,7 @@ pub async fn operator_killed(space: Space) -> Result<()> {
         cluster.kill_in_pod(&leader.uid().context("no uid")?, "tiderace-operat")
     };
     kill().await?;
-    job.writes_on().await?;
+    job.keeps_writing().await?;
     ensure!(job.incarnation().await? == before, "the pod was restarted with the operator");
     // Kill it slightly later in the change each time.
     for round in 1..=3_u64 {
@@ -106,16 +106,16 @@ pub async fn operator_killed(space: Space) -> Result<()> {
 }
 
 /// Kills the API server twice. Jobs keep running, and later changes are applied.
-pub async fn api_server_killed(space: Space) -> Result<()> {
-    let cluster = space.cluster();
-    let job = Job::apply(&space, &manifest("steady", &endless(1))).await?;
+pub async fn api_server_killed(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster();
+    let job = Job::apply(&ns, &manifest("steady", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
     let before = job.incarnation().await?;
     cluster.on_node("control", &["pkill", "-KILL", "-x", "kube-apiserver"]).await?;
     let after = until("the API server answers again", secs(90), async || job.incarnation().await).await?;
     ensure!(after == before, "the pod is {after:?}, was {before:?}");
-    job.writes_on().await?;
+    job.keeps_writing().await?;
     until("the change is taken", secs(60), async || job.patch(json!({"sql": {"inline": endless(1000)}})).await).await?;
     cluster.on_node("control", &["pkill", "-KILL", "-x", "kube-apiserver"]).await?;
     job.ready("Running").await?;
@@ -124,9 +124,9 @@ pub async fn api_server_killed(space: Space) -> Result<()> {
 }
 
 /// A leader resumes after its Lease has expired and another operator has taken over. It must not act again.
-pub async fn paused_operator_comes_back(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("steady", &endless(1))).await?;
+pub async fn paused_operator_comes_back(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("steady", &endless(1))).await?;
     job.ready("Running").await?;
     let old = install::leader(&cluster).await?;
     let old_uid = old.uid().context("no uid")?;
@@ -165,16 +165,16 @@ pub async fn paused_operator_comes_back(space: Space) -> Result<()> {
         (epoch.and_then(|e| e.as_u64()), job.get().await?.pointer("/status/deployed/epoch").and_then(serde_json::Value::as_u64));
     ensure!(epochs.1 == epochs.0.map(|e| e + 1), "one change, but the epoch went from {:?} to {:?}", epochs.0, epochs.1);
     let leader = install::leader(&cluster).await?;
-    ensure!(leader.uid() == new.uid(), "the Lease wandered on");
+    ensure!(leader.uid() == new.uid(), "the Lease changed hands again");
 
     // Simulate the old leader pausing between its last clock check and its call. The worker has seen the new token.
     let epoch = epochs.1.context("no epoch")?;
-    let refused = stop_order(&space, &job, old_token, epoch).await.err().context("an order of the old leader was taken")?;
+    let refused = stop_order(&ns, &job, old_token, epoch).await.err().context("an order of the old leader was accepted")?;
     ensure!(refused.contains("409") && refused.contains("TR-7016"), "the order was refused, but: {refused}");
-    job.writes_on().await?;
+    job.keeps_writing().await?;
     let token = token(&cluster).await?;
     ensure!(token > old_token, "the token went from {old_token} to {token}");
-    stop_order(&space, &job, token, epoch).await.map_err(anyhow::Error::msg).context("the leader's own order")?;
+    stop_order(&ns, &job, token, epoch).await.map_err(anyhow::Error::msg).context("the leader's own order")?;
     Ok(())
 }
 
@@ -186,23 +186,19 @@ async fn token(cluster: &Cluster) -> Result<u64> {
 }
 
 /// Sends a stop command with the given token, over mTLS with the operator's certificate for the job.
-async fn stop_order(space: &Space, job: &Job, token: u64, epoch: u64) -> Result<(), String> {
-    use tiderace_operator::worker_client::{Network, Target, Workers as _};
+async fn stop_order(ns: &Namespace, job: &Job, token: u64, epoch: u64) -> Result<(), String> {
+    use tiderace_operator::worker_client::{Network, Target, WorkerApi as _};
     let prepared = async {
-        let secrets = Api::<k8s_openapi::api::core::v1::Secret>::namespaced(space.client(), space.name());
+        let secrets = Api::<k8s_openapi::api::core::v1::Secret>::namespaced(ns.client(), ns.name());
         let data = secrets.get(&format!("{}-ca", job.name())).await?.data.unwrap_or_default();
         let contents = data.into_iter().map(|(key, value)| Ok((key, String::from_utf8(value.0)?))).collect::<Result<_>>()?;
         let identity = tiderace_operator::certificates::client_identity(&contents).context("no certificate")?;
         let address = job.worker().await?.status.and_then(|s| s.pod_ip).context("no address")?.parse()?;
-        let server_name = tiderace_operator::names::server_name(job.name(), space.name());
+        let server_name = tiderace_operator::names::server_name(job.name(), ns.name());
         anyhow::Ok(Target { address, server_name, identity: std::sync::Arc::new(identity), token })
     };
     let target = prepared.await.map_err(|error| format!("{error:#}"))?;
-    let order = tiderace_crds::admin::StopRequest {
-        operation_id: format!("e2e-{token}"),
-        epoch,
-        mode: tiderace_crds::admin::StopMode::Drain,
-    };
+    let order = tiderace_crds::admin::v1::StopRequest::new(format!("e2e-{token}"), epoch, tiderace_crds::admin::StopMode::Drain);
     Network.stop(&target, &order).await.map_err(|error| error.to_string())
 }
 
@@ -215,15 +211,15 @@ fn restarts(pod: &Pod) -> i32 {
 }
 
 /// Deletion waits for the operator, and happens when it is back.
-pub async fn deleted_while_the_operator_is_down(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("orphan", &endless(1))).await?;
+pub async fn deleted_while_the_operator_is_down(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("orphan", &endless(1))).await?;
     job.ready("Running").await?;
     install::scale_operator(&cluster, 0).await?;
     let outcome = async {
         job.delete().await?;
         let before = job.incarnation().await?;
-        job.writes_on().await?;
+        job.keeps_writing().await?;
         ensure!(job.incarnation().await? == before, "the pod was touched while no operator ran");
         ensure!(job.kstatus().await? == "Terminating", "kstatus says {}", job.kstatus().await?);
         anyhow::Ok(())
@@ -235,22 +231,22 @@ pub async fn deleted_while_the_operator_is_down(space: Space) -> Result<()> {
 }
 
 /// A namespace with jobs in several states is deleted in bounded time, even with an unresponsive worker.
-pub async fn namespace_deleted(space: Space) -> Result<()> {
-    let running = Job::apply(&space, &manifest("running", &endless(1))).await?;
-    let frozen = Job::apply(&space, &manifest("frozen", &endless(1))).await?;
-    let refused = Job::apply(&space, &manifest("refused", "SELECT;")).await?;
+pub async fn namespace_deleted(ns: Namespace) -> Result<()> {
+    let running = Job::apply(&ns, &manifest("running", &endless(1))).await?;
+    let frozen = Job::apply(&ns, &manifest("frozen", &endless(1))).await?;
+    let refused = Job::apply(&ns, &manifest("refused", "SELECT;")).await?;
     running.ready("Running").await?;
     frozen.ready("Running").await?;
     refused.stalled(&["PlanInvalid"], "TR-").await?;
     let uid = frozen.worker().await?.uid().context("no uid")?;
-    space.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;
-    space.delete().await
+    ns.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;
+    ns.delete().await
 }
 
 /// `kubectl drain`: the disruption budget allows evicting the only worker, which restarts elsewhere.
-pub async fn node_drained(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("moves", &endless(1))).await?;
+pub async fn node_drained(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("moves", &endless(1))).await?;
     job.ready("Running").await?;
     let node = node_of(&job.worker().await?)?;
     let drained = cluster.kubectl(&["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s"]).await;
@@ -268,9 +264,9 @@ pub async fn node_drained(space: Space) -> Result<()> {
 
 /// The worker's node loses power. The job reports that it isn't running, and no second worker starts while the first may be
 /// alive. The job recovers when the node returns or is removed for good.
-pub async fn node_killed(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("unlucky", &endless(1))).await?;
+pub async fn node_killed(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("unlucky", &endless(1))).await?;
     job.ready("Running").await?;
     let pod = job.worker().await?;
     let node = node_of(&pod)?;
@@ -284,7 +280,7 @@ pub async fn node_killed(space: Space) -> Result<()> {
             Ok(())
         })
         .await?;
-        ensure!(live_pods(&space, &job).await? <= 1, "two pods of one ordinal");
+        ensure!(live_pods(&ns, &job).await? <= 1, "two pods of one ordinal");
         anyhow::Ok(())
     }
     .await;
@@ -296,17 +292,17 @@ pub async fn node_killed(space: Space) -> Result<()> {
     Ok(())
 }
 
-async fn live_pods(space: &Space, job: &Job) -> Result<usize> {
-    let pods = Api::<Pod>::namespaced(space.client(), space.name());
+async fn live_pods(ns: &Namespace, job: &Job) -> Result<usize> {
+    let pods = Api::<Pod>::namespaced(ns.client(), ns.name());
     let label = format!("tiderace.dev/job={}", job.name());
     let list = pods.list(&ListParams::default().labels(&label)).await?;
     Ok(list.items.iter().filter(|p| p.owner_references().iter().any(|o| o.kind == "StatefulSet")).count())
 }
 
 /// The worker's node is partitioned and rejoins. Two workers of the job never write at once.
-pub async fn node_partitioned(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("islander", &endless(1))).await?;
+pub async fn node_partitioned(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("islander", &endless(1))).await?;
     job.ready("Running").await?;
     let pod = job.worker().await?;
     let uid = pod.uid().context("no uid")?;
@@ -323,7 +319,7 @@ pub async fn node_partitioned(space: Space) -> Result<()> {
         .await?;
         // The old process still runs on the isolated node, so there must be no other.
         let islander = crate::cluster::pod_processes(&uid, "tiderace")?.len();
-        let others = other_workers(&space, &job, &uid).await?;
+        let others = other_workers(&ns, &job, &uid).await?;
         ensure!(islander == 0 || others == 0, "{islander} workers on the island and {others} elsewhere");
         // A change during the partition must not start one either.
         job.patch(json!({"sql": {"inline": endless(7000)}})).await?;
@@ -333,7 +329,7 @@ pub async fn node_partitioned(space: Space) -> Result<()> {
         })
         .await?;
         let islander = crate::cluster::pod_processes(&uid, "tiderace")?.len();
-        let others = other_workers(&space, &job, &uid).await?;
+        let others = other_workers(&ns, &job, &uid).await?;
         ensure!(islander == 0 || others == 0, "after a change {islander} workers on the island and {others} elsewhere");
         anyhow::Ok(())
     }
@@ -347,7 +343,7 @@ pub async fn node_partitioned(space: Space) -> Result<()> {
 }
 
 /// The job's worker processes outside the given pod.
-async fn other_workers(space: &Space, job: &Job, uid: &str) -> Result<usize> {
+async fn other_workers(ns: &Namespace, job: &Job, uid: &str) -> Result<usize> {
     let mut count = 0;
     for pod in job.pods().await? {
         let other = pod.uid().context("no uid")?;
@@ -355,6 +351,6 @@ async fn other_workers(space: &Space, job: &Job, uid: &str) -> Result<usize> {
             count += crate::cluster::pod_processes(&other, "tiderace")?.len();
         }
     }
-    ensure!(live_pods(space, job).await? <= 1, "two pods of one ordinal");
+    ensure!(live_pods(ns, job).await? <= 1, "two pods of one ordinal");
     Ok(count)
 }

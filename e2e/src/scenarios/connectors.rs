@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::servers::{KAFKA_BROKERS, Servers};
 use crate::cluster::checkout;
 use crate::job::{Job, condition, manifest, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// Copies a table to a topic. The source isn't Kafka, so rows can arrive while the broker is down.
@@ -22,7 +22,7 @@ fn copy(added: u32) -> Value {
     with(job, "/deletion/timeoutSeconds", json!(5))
 }
 
-async fn says(job: &Job, kind: &str, text: &str) -> Result<()> {
+async fn has_condition(job: &Job, kind: &str, text: &str) -> Result<()> {
     job.until(&format!("has {kind} with {text:?}"), secs(120), |job| {
         condition(job, kind).filter(|found| found.status == "True" && found.message.contains(text)).map(drop).context("it hasn't")
     })
@@ -40,8 +40,8 @@ async fn has_unsent(job: &Job, rows: u32) -> Result<()> {
 }
 
 /// One scenario, as a broker is costly to start.
-pub async fn topics_outboxes_and_slots(space: Space) -> Result<()> {
-    let servers = Servers::start(&space).await?;
+pub async fn topics_outboxes_and_slots(ns: Namespace) -> Result<()> {
+    let servers = Servers::start(&ns).await?;
     let orders = [("ann", 5), ("bob", 3), ("ann", 7)].map(|(who, amount)| json!({"customer": who, "amount": amount}).to_string());
     servers.run("write orders", &orders.join("\n")).await?;
     let sql = format!(
@@ -51,31 +51,31 @@ pub async fn topics_outboxes_and_slots(space: Space) -> Result<()> {
          INSERT INTO out SELECT sum(amount) FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
            GROUP BY window_start, window_end;"
     );
-    let windows = Job::apply(&space, &manifest("windows", &sql)).await?;
-    example_sums_orders(&space, &servers).await?;
+    let windows = Job::apply(&ns, &manifest("windows", &sql)).await?;
+    example_sums_orders(&ns, &servers).await?;
 
     servers.run("kafka topic copies", "").await?;
     servers.run("postgres start", "").await?;
     servers.run("postgres sql", "CREATE TABLE t (n int PRIMARY KEY); ALTER TABLE t REPLICA IDENTITY FULL").await?;
-    let job = Job::apply(&space, &copy(10)).await?;
+    let job = Job::apply(&ns, &copy(10)).await?;
     job.ready("Running").await?;
-    says(&job, "ReplicationSlot", "slot 'copy'").await?;
-    ensure!(job.http("/metrics").await?.contains("tiderace_slot_retained_bytes{source=\"t\"}"), "no figure of the slot");
+    has_condition(&job, "ReplicationSlot", "slot 'copy'").await?;
+    ensure!(job.http("/metrics").await?.contains("tiderace_slot_retained_bytes{source=\"t\"}"), "no metric for the slot");
 
-    says(&windows, "WatermarkHeld", "orders/").await?;
+    has_condition(&windows, "WatermarkHeld", "orders/").await?;
     windows.ready("Running").await?;
     windows.delete().await?;
     windows.gone(secs(60)).await?;
 
-    change_sends_the_old_outbox_first(&space, &servers, &job).await?;
-    deletion_tells_what_is_left(&space, &servers, &job).await
+    change_sends_the_old_outbox_first(&ns, &servers, &job).await?;
+    deletion_reports_unsent_rows(&ns, &servers, &job).await
 }
 
 /// The published manifest: TLS and SCRAM from within the image, configured through Secrets.
-async fn example_sums_orders(space: &Space, servers: &Servers) -> Result<()> {
+async fn example_sums_orders(ns: &Namespace, servers: &Servers) -> Result<()> {
     let path = checkout().join("examples/kubernetes/orders-from-kafka.yaml").display().to_string();
-    space.cluster().kubectl(&["-n", space.name(), "apply", "-f", &path]).await?;
-    let job = Job::named(space, "orders-from-kafka");
+    ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &path]).await?;
+    let job = Job::named(ns, "orders-from-kafka");
     job.ready("Running").await?;
     let is_whole = |totals: &str| totals.contains(r#""ann","total":12"#) && totals.contains(r#""bob","total":3"#);
     let mut totals = servers.run("read totals 2", "").await?;
@@ -87,18 +87,18 @@ async fn example_sums_orders(space: &Space, servers: &Servers) -> Result<()> {
     job.delete().await
 }
 
-async fn change_sends_the_old_outbox_first(space: &Space, servers: &Servers, job: &Job) -> Result<()> {
+async fn change_sends_the_old_outbox_first(ns: &Namespace, servers: &Servers, job: &Job) -> Result<()> {
     servers.run("pause", "").await?;
     servers.run("postgres sql", "INSERT INTO t VALUES (1), (2), (3)").await?;
     let pod = job.worker().await?;
     let node = pod.spec.and_then(|spec| spec.node_name).context("the pod has no node")?;
     let grep = ["grep", "-rqF", "--include=v*.json", ".out:3:", "/var/lib/volumes"];
-    until("a checkpoint names a piece of three rows", secs(60), async || space.cluster().on_node(&node, &grep).await).await?;
-    Job::apply(space, &copy(20)).await?;
-    says(job, "Reconciling", "the worker brings").await?;
+    until("a checkpoint names a piece of three rows", secs(60), async || ns.cluster().on_node(&node, &grep).await).await?;
+    Job::apply(ns, &copy(20)).await?;
+    has_condition(job, "Reconciling", "the worker is draining").await?;
     // Avoids waiting a minute for a drain that can't succeed.
-    space.cluster().kubectl(&["-n", space.name(), "delete", "pod", "copy-0", "--grace-period=1", "--wait=false"]).await?;
-    says(job, "Reconciling", "a worker is being started").await?;
+    ns.cluster().kubectl(&["-n", ns.name(), "delete", "pod", "copy-0", "--grace-period=1", "--wait=false"]).await?;
+    has_condition(job, "Reconciling", "a worker is being started").await?;
     servers.run("resume", "").await?;
     job.ready("Running").await?;
     let records = servers.run("read copies 6", "").await?;
@@ -109,16 +109,16 @@ async fn change_sends_the_old_outbox_first(space: &Space, servers: &Servers, job
     has_unsent(job, 0).await
 }
 
-async fn deletion_tells_what_is_left(space: &Space, servers: &Servers, job: &Job) -> Result<()> {
+async fn deletion_reports_unsent_rows(ns: &Namespace, servers: &Servers, job: &Job) -> Result<()> {
     servers.run("pause", "").await?;
     servers.run("postgres sql", "INSERT INTO t VALUES (4), (5)").await?;
     has_unsent(job, 2).await?;
     let began = std::time::Instant::now();
     job.delete().await?;
-    space.event("copy", &["RowsNotSent"], "2 rows of sink `copies`").await?;
+    ns.event("copy", &["RowsNotSent"], "2 rows of sink `copies`").await?;
     // Status timestamps have one-second resolution.
     ensure!(began.elapsed() >= secs(4), "it waited only {:?}", began.elapsed());
-    space.event("copy", &["SlotDropped"], "slot 'copy'").await?;
+    ns.event("copy", &["SlotDropped"], "slot 'copy'").await?;
     job.gone(secs(60)).await?;
     let left = servers.run("postgres sql", "TABLE pg_replication_slots; TABLE pg_publication").await?;
     ensure!(left.trim().is_empty(), "the database still has {left}");

@@ -5,15 +5,14 @@ use serde_json::json;
 
 use crate::install;
 use crate::job::{Job, endless, manifest};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// A new operator with a new default image restarts no worker; `helm test` agrees that all is well.
-pub async fn upgrade_restarts_no_worker(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let plain = Job::apply(&space, &manifest("plain", &endless(1))).await?;
-    let stored =
-        Job::apply(&space, &crate::job::with(manifest("stored", &endless(1)), "/storage", json!({"size": "1Gi"}))).await?;
+pub async fn upgrade_restarts_no_worker(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let plain = Job::apply(&ns, &manifest("plain", &endless(1))).await?;
+    let stored = Job::apply(&ns, &crate::job::with(manifest("stored", &endless(1)), "/storage", json!({"size": "1Gi"}))).await?;
     plain.ready("Running").await?;
     stored.ready("Running").await?;
     let before = (plain.incarnation().await?, stored.incarnation().await?);
@@ -24,7 +23,7 @@ pub async fn upgrade_restarts_no_worker(space: Space) -> Result<()> {
         for job in [&plain, &stored] {
             job.patch(json!({"ttlSecondsAfterFinished": 3600})).await?;
             job.ready("Running").await?;
-            job.writes_on().await?;
+            job.keeps_writing().await?;
         }
         let after = (plain.incarnation().await?, stored.incarnation().await?);
         ensure!(after == before, "workers were restarted: {after:?}, were {before:?}");
@@ -47,17 +46,17 @@ pub async fn upgrade_restarts_no_worker(space: Space) -> Result<()> {
 
 /// Jobs keep running without the operator. An operator reinstalled for this namespace only, with Roles and nothing cluster-wide,
 /// adopts them unchanged.
-pub async fn uninstalled_operator_leaves_jobs_running(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &manifest("alone", &endless(1))).await?;
+pub async fn uninstalled_operator_leaves_jobs_running(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &manifest("alone", &endless(1))).await?;
     job.ready("Running").await?;
     let before = job.incarnation().await?;
     cluster.helm(&["uninstall", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--wait", "--timeout=60s"]).await?;
     cluster.helm(&["uninstall", "tiderace-crds", "-n", install::OPERATOR_NAMESPACE, "--wait", "--timeout=60s"]).await?;
     let outcome = async {
         ensure!(job.get().await.is_ok(), "the job went with the chart of the definitions");
-        job.writes_on().await?;
-        let watched = format!("watchNamespaces={{{}}}", space.name());
+        job.keeps_writing().await?;
+        let watched = format!("watchNamespaces={{{}}}", ns.name());
         install::charts(&cluster, install::TAG, &[&watched, "logLevel=info\\,tiderace_operator=debug"]).await?;
         let roles = cluster
             .kubectl(&["get", "clusterroles,clusterrolebindings", "-l", "app.kubernetes.io/name=tiderace", "-o", "name"])
@@ -73,7 +72,7 @@ pub async fn uninstalled_operator_leaves_jobs_running(space: Space) -> Result<()
             .await
             .context("helm test")?;
         // The operator ignores other namespaces.
-        let other = Space::create(&cluster, "unwatched").await?;
+        let other = Namespace::create(&cluster, "unwatched").await?;
         let ignored = Job::apply(&other, &manifest("ignored", &endless(1))).await?;
         job.patch(json!({"state": "Suspended"})).await?;
         job.ready("Suspended").await?;
@@ -92,7 +91,7 @@ pub async fn uninstalled_operator_leaves_jobs_running(space: Space) -> Result<()
 
 /// Invalid values are rejected by name before anything is written. Unusual but valid ones render to manifests that the API server
 /// accepts.
-pub async fn odd_values_are_refused(space: Space) -> Result<()> {
+pub async fn odd_values_are_refused(ns: Namespace) -> Result<()> {
     const REFUSED: [(&str, &str); 25] = [
         ("replica=2", "replica"),
         ("replicas=-1", "replicas"),
@@ -131,19 +130,19 @@ pub async fn odd_values_are_refused(space: Space) -> Result<()> {
         "jobs.allowPrivilegedPods=true,jobs.podMonitorLabels.release=prometheus,jobs.imagePullSecrets[0].name=regcred",
         "tracing.endpoint=http://[fd00::1]:4318/otlp,tracing.workers=false,priorityClassName=system-cluster-critical",
     ];
-    let cluster = space.cluster();
+    let cluster = ns.cluster();
     let chart = cluster.root().join("charts/tiderace").display().to_string();
     let render = async |values: &str| {
         cluster.helm(&["template", "odd", &chart, "-n", install::OPERATOR_NAMESPACE, "--skip-tests", "--set", values]).await
     };
     // Two installations must not manage the same jobs.
-    for (namespace, values) in [(space.name(), "replicas=1"), (install::OPERATOR_NAMESPACE, "watchNamespaces={shop}")] {
+    for (namespace, values) in [(ns.name(), "replicas=1"), (install::OPERATOR_NAMESPACE, "watchNamespaces={shop}")] {
         let second = cluster.helm(&["install", "second", &chart, "-n", namespace, "--dry-run=server", "--set", values]).await;
-        let Err(error) = second else { bail!("a second operator was taken with {values}") };
-        ensure!(format!("{error:#}").contains("watches all namespaces already"), "{values} was refused, but for {error:#}");
+        let Err(error) = second else { bail!("a second operator was accepted with {values}") };
+        ensure!(format!("{error:#}").contains("already watches all namespaces"), "{values} was refused, but for {error:#}");
     }
     for (values, word) in REFUSED {
-        let Err(error) = render(values).await else { bail!("{values} was taken") };
+        let Err(error) = render(values).await else { bail!("{values} was accepted") };
         let text = format!("{error:#}");
         ensure!(text.contains(word) && !text.contains("nil pointer"), "{values} was refused, but for {text}");
     }
@@ -152,7 +151,7 @@ pub async fn odd_values_are_refused(space: Space) -> Result<()> {
         cluster
             .run_with_input(&["kubectl", "apply", "--server-side", "--force-conflicts", "--dry-run=server", "-f", "-"], objects)
             .await
-            .with_context(|| format!("the API server refuses what comes of {values}"))?;
+            .with_context(|| format!("the API server rejects the objects rendered with {values}"))?;
     }
     Ok(())
 }

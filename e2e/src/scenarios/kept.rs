@@ -6,14 +6,14 @@ use kube::api::{DeleteParams, PropagationPolicy};
 use serde_json::{Value, json};
 
 use crate::job::{API_VERSION, Job, bounded, condition, endless, manifest, settled, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// A job deleted and reapplied on its retained volume runs its new definition.
-pub async fn reapplied_job_runs(space: Space) -> Result<()> {
+pub async fn reapplied_job_runs(ns: Namespace) -> Result<()> {
     let stored = |name: &str, sql: &str| with(manifest(name, sql), "/storage", json!({"size": "1Gi"}));
-    let endless_job = Job::apply(&space, &stored("again", &endless(1))).await?;
-    let report = Job::apply(&space, &stored("report", &bounded(5))).await?;
+    let endless_job = Job::apply(&ns, &stored("again", &endless(1))).await?;
+    let report = Job::apply(&ns, &stored("report", &bounded(5))).await?;
     endless_job.ready("Running").await?;
     endless_job.row(3).await?;
     report.ready("Finished").await?;
@@ -23,18 +23,18 @@ pub async fn reapplied_job_runs(space: Space) -> Result<()> {
     for job in [&endless_job, &report] {
         job.gone(secs(60)).await?;
     }
-    Job::apply(&space, &stored("again", &endless(1000))).await?;
-    Job::apply(&space, &stored("report", &bounded(7))).await?;
+    Job::apply(&ns, &stored("again", &endless(1000))).await?;
+    Job::apply(&ns, &stored("report", &bounded(7))).await?;
     endless_job.ready("Running").await?;
     endless_job.row(1003).await?;
     let finished = report.ready("Finished").await?;
-    ensure!(finished.pointer("/status/rows/written") == Some(&json!(7)), "it has the figures {}", finished["status"]["rows"]);
+    ensure!(finished.pointer("/status/rows/written") == Some(&json!(7)), "its row counts are {}", finished["status"]["rows"]);
     ensure!(report.numbers().await?.len() == 7, "it wrote {:?}", report.numbers().await?);
     Ok(())
 }
 
 /// The operator leaves a user's own claim and Job alone, even if they have the job's label.
-pub async fn labelled_things_of_others_stay(space: Space) -> Result<()> {
+pub async fn foreign_labelled_objects_are_kept(ns: Namespace) -> Result<()> {
     let labels = json!({"tiderace.dev/job": "orders"});
     let theirs = [
         json!({
@@ -50,17 +50,17 @@ pub async fn labelled_things_of_others_stay(space: Space) -> Result<()> {
     ];
     let mut uids = Vec::new();
     for object in &theirs {
-        uids.push(space.apply(object).await?["metadata"]["uid"].clone());
+        uids.push(ns.apply(object).await?["metadata"]["uid"].clone());
     }
     let storage = json!({"size": "1Gi", "retention": "Delete"});
-    let job = Job::apply(&space, &with(manifest("orders", &endless(1)), "/storage", storage)).await?;
+    let job = Job::apply(&ns, &with(manifest("orders", &endless(1)), "/storage", storage)).await?;
     job.ready("Running").await?;
     job.patch(json!({"storage": {"size": "2Gi"}})).await?; // only its own claim grows
     job.ready("Running").await?;
     job.delete().await?;
     job.gone(secs(90)).await?;
     until("the job's own claim is gone", secs(30), async || {
-        let left = space.list("v1", "PersistentVolumeClaim", "tiderace.dev/job=orders").await?;
+        let left = ns.list("v1", "PersistentVolumeClaim", "tiderace.dev/job=orders").await?;
         ensure!(left.len() == 1, "{} claims", left.len());
         Ok(())
     })
@@ -68,7 +68,7 @@ pub async fn labelled_things_of_others_stay(space: Space) -> Result<()> {
     for (object, uid) in theirs.iter().zip(&uids) {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let (kind, name) = (text("/kind"), text("/metadata/name"));
-        let now = space.get(text("/apiVersion"), kind, name).await.with_context(|| format!("the {kind} {name} is gone"))?;
+        let now = ns.get(text("/apiVersion"), kind, name).await.with_context(|| format!("the {kind} {name} is gone"))?;
         ensure!(now["metadata"]["uid"] == *uid && now["metadata"]["deletionTimestamp"].is_null(), "the {kind} {name} is {now}");
         let asked = now.pointer("/spec/resources/requests/storage");
         ensure!(asked.is_none_or(|size| *size == json!("1Gi")), "the {kind} {name} was grown to {asked:?}");
@@ -77,7 +77,7 @@ pub async fn labelled_things_of_others_stay(space: Space) -> Result<()> {
 }
 
 /// After reverting a change that plans but can't run, the job resumes where it left off.
-pub async fn change_taken_back_goes_on(space: Space) -> Result<()> {
+pub async fn reverted_change_resumes(ns: Namespace) -> Result<()> {
     let job = |sql: &str| {
         let job = with(manifest("back", sql), "/storage", json!({"size": "1Gi"}));
         with(job, "/config", json!({"checkpoint.directory": "checkpoints", "checkpoint.interval": "1 s"}))
@@ -86,10 +86,10 @@ pub async fn change_taken_back_goes_on(space: Space) -> Result<()> {
     let reads_nothing =
         "CREATE TABLE regions (id BIGINT) WITH (connector = 'filesystem', path = '/data/regions.csv', format = 'csv');";
     let bad = job(&format!("{reads_nothing}\n{}\nINSERT INTO out SELECT id FROM regions;", endless(1)));
-    let running = Job::apply(&space, &good).await?;
+    let running = Job::apply(&ns, &good).await?;
     running.ready("Running").await?;
     running.row(40).await?;
-    Job::apply(&space, &bad).await?;
+    Job::apply(&ns, &bad).await?;
     running
         .until("has tried the changed statements", secs(90), |job| {
             let failures = job.pointer("/status/restarts/count").and_then(Value::as_u64).unwrap_or_default();
@@ -98,7 +98,7 @@ pub async fn change_taken_back_goes_on(space: Space) -> Result<()> {
             Ok(())
         })
         .await?;
-    Job::apply(&space, &good).await?;
+    Job::apply(&ns, &good).await?;
     running.ready("Running").await?;
     running.row(41).await?;
     let first = running.numbers().await?.first().copied();
@@ -107,8 +107,8 @@ pub async fn change_taken_back_goes_on(space: Space) -> Result<()> {
 }
 
 /// A valid change followed at once by an invalid one leaves a valid revision running.
-pub async fn two_changes_within_a_second(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &manifest("hasty", &endless(1))).await?;
+pub async fn two_changes_within_a_second(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &manifest("hasty", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
     job.patch(json!({"sql": {"inline": endless(1000)}})).await?;
@@ -120,16 +120,16 @@ pub async fn two_changes_within_a_second(space: Space) -> Result<()> {
         Ok(())
     })
     .await?;
-    job.writes_on().await
+    job.keeps_writing().await
 }
 
 /// A finished bounded job's output stays readable until it expires.
-pub async fn output_of_a_finished_job_stays(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &manifest("printed", &bounded(5))).await?;
-    let brief = Job::apply(&space, &with(manifest("brief", &bounded(5)), "/podTtlSecondsAfterFinished", json!(0))).await?;
+pub async fn output_of_a_finished_job_stays(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &manifest("printed", &bounded(5))).await?;
+    let brief = Job::apply(&ns, &with(manifest("brief", &bounded(5)), "/podTtlSecondsAfterFinished", json!(0))).await?;
     job.ready("Finished").await?;
     brief.ready("Finished").await?;
-    until("a pod that may stay no second is gone", secs(30), async || {
+    until("the pod with a TTL of zero is gone", secs(30), async || {
         ensure!(brief.pods().await?.is_empty(), "it is there");
         Ok(())
     })
@@ -146,12 +146,12 @@ pub async fn output_of_a_finished_job_stays(space: Space) -> Result<()> {
 }
 
 /// `kubectl delete --cascade=orphan`, then apply: the job adopts its old worker.
-pub async fn orphaned_job_is_taken_up_again(space: Space) -> Result<()> {
+pub async fn orphaned_job_is_adopted(ns: Namespace) -> Result<()> {
     let wanted = manifest("orphan", &endless(1));
-    let job = Job::apply(&space, &wanted).await?;
+    let job = Job::apply(&ns, &wanted).await?;
     job.ready("Running").await?;
     let params = DeleteParams { propagation_policy: Some(PropagationPolicy::Orphan), ..DeleteParams::default() };
-    let api = space.api(API_VERSION, "StreamingJob");
+    let api = ns.api(API_VERSION, "StreamingJob");
     let old = api.get("orphan").await?.uid();
     api.delete("orphan", &params).await?;
     until("the old job is gone", secs(150), async || {
@@ -159,8 +159,8 @@ pub async fn orphaned_job_is_taken_up_again(space: Space) -> Result<()> {
         Ok(())
     })
     .await?;
-    Job::apply(&space, &wanted).await?;
+    Job::apply(&ns, &wanted).await?;
     job.ready("Running").await?;
     ensure!(job.pods().await?.len() == 1, "{} workers", job.pods().await?.len());
-    job.writes_on().await
+    job.keeps_writing().await
 }

@@ -4,19 +4,18 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::job::{Job, bounded, condition, endless, manifest, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// A new user's first steps: apply the example, wait, read the output.
-pub async fn example_writes_rows(space: Space) -> Result<()> {
-    let path = space.cluster().root().join("examples/kubernetes/bids-by-channel.yaml");
+pub async fn example_writes_rows(ns: Namespace) -> Result<()> {
+    let path = ns.cluster().root().join("examples/kubernetes/bids-by-channel.yaml");
     let path = path.display().to_string();
-    space.cluster().kubectl(&["-n", space.name(), "apply", "-f", &path]).await?;
-    space
-        .cluster()
-        .kubectl(&["-n", space.name(), "wait", "--for=condition=Ready", "streamingjob/bids-by-channel", "--timeout=90s"])
+    ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &path]).await?;
+    ns.cluster()
+        .kubectl(&["-n", ns.name(), "wait", "--for=condition=Ready", "streamingjob/bids-by-channel", "--timeout=90s"])
         .await?;
-    let job = Job::named(&space, "bids-by-channel");
+    let job = Job::named(&ns, "bids-by-channel");
     let status = job.ready("Running").await?;
     ensure!(status.pointer("/status/phase") == Some(&json!("Running")), "the phase is {}", status["status"]["phase"]);
     ensure!(job.kstatus().await? == "Current", "kstatus says {}", job.kstatus().await?);
@@ -29,9 +28,9 @@ pub async fn example_writes_rows(space: Space) -> Result<()> {
     })
     .await?;
     let metrics = job.http("/metrics").await?;
-    ensure!(metrics.lines().any(|l| l.starts_with("tiderace_")), "no figures of the worker in {metrics}");
-    space.event("bids-by-channel", &["Running"], "").await?;
-    let columns = space.cluster().kubectl(&["-n", space.name(), "get", "sj"]).await?;
+    ensure!(metrics.lines().any(|l| l.starts_with("tiderace_")), "no worker metrics in {metrics}");
+    ns.event("bids-by-channel", &["Running"], "").await?;
+    let columns = ns.cluster().kubectl(&["-n", ns.name(), "get", "sj"]).await?;
     ensure!(columns.contains("Running") && columns.contains("True"), "kubectl get shows {columns}");
     Ok(())
 }
@@ -50,12 +49,12 @@ fn ready_since(job: &Value) -> Result<f64> {
 
 /// Times startup and suspension on an idle machine with the image present. Runs three times, because timestamps have one-second
 /// resolution.
-pub async fn ready_and_suspended_in_time(space: Space) -> Result<()> {
+pub async fn ready_and_suspended_in_time(ns: Namespace) -> Result<()> {
     let now = || jiff::Timestamp::now().as_millisecond() as f64 / 1000.0;
     let mut worst = (0.0_f64, 0.0_f64, 0.0_f64);
     for round in 0..3 {
         let asked = now();
-        let job = Job::apply(&space, &manifest(&format!("timed-{round}"), &endless(1))).await?;
+        let job = Job::apply(&ns, &manifest(&format!("timed-{round}"), &endless(1))).await?;
         let ready = ready_since(&job.ready("Running").await?)? - asked;
         let asked = now();
         job.patch(json!({"state": "Suspended"})).await?;
@@ -75,20 +74,20 @@ pub async fn ready_and_suspended_in_time(space: Space) -> Result<()> {
 }
 
 /// A job suspends within seconds (no pod, still healthy), resumes on request, and can be created suspended.
-pub async fn suspend_and_resume(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &manifest("pauses", &endless(1))).await?;
+pub async fn suspend_and_resume(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &manifest("pauses", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(3).await?;
     job.patch(json!({"state": "Suspended"})).await?;
     job.ready("Suspended").await?;
     ensure!(job.pods().await?.is_empty(), "a suspended job has pods");
     ensure!(job.kstatus().await? == "Current", "kstatus of a suspended job is {}", job.kstatus().await?);
-    space.event("pauses", &["Suspended"], "").await?;
+    ns.event("pauses", &["Suspended"], "").await?;
     job.patch(json!({"state": "Running"})).await?;
     job.ready("Running").await?;
     job.row(3).await?;
 
-    let idle = Job::apply(&space, &with(manifest("idle", &endless(1)), "/state", json!("Suspended"))).await?;
+    let idle = Job::apply(&ns, &with(manifest("idle", &endless(1)), "/state", json!("Suspended"))).await?;
     idle.ready("Suspended").await?;
     ensure!(idle.pods().await?.is_empty(), "a job that was created suspended has pods");
     idle.patch(json!({"state": "Running"})).await?;
@@ -98,13 +97,14 @@ pub async fn suspend_and_resume(space: Space) -> Result<()> {
 }
 
 /// A bounded job writes each row once, then is Ready with reason `Finished` and doesn't run again.
-pub async fn bounded_job_finishes(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &manifest("ends", &bounded(1000))).await?;
+pub async fn bounded_job_finishes(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &manifest("ends", &bounded(1000))).await?;
     let finished = job.ready("Finished").await?;
     ensure!(finished.pointer("/status/phase") == Some(&json!("Finished")), "the phase is {}", finished["status"]["phase"]);
     ensure!(job.kstatus().await? == "Current", "kstatus of a finished job is {}", job.kstatus().await?);
     if !job.pods().await?.is_empty() {
-        let mut numbers = job.numbers().await?;
+        // The container runtime may still be writing the log.
+        let mut numbers = job.row(1000).await?;
         numbers.sort_unstable();
         ensure!(
             numbers == (1..=1000).collect::<Vec<_>>(),
@@ -115,28 +115,23 @@ pub async fn bounded_job_finishes(space: Space) -> Result<()> {
         ensure!(job.restarts().await? == 0, "its container was restarted");
     }
     // A change that has nothing to do with the run doesn't start it again.
-    space.merge(crate::job::API_VERSION, "StreamingJob", "ends", &json!({"metadata": {"labels": {"team": "a"}}})).await?;
+    ns.merge(crate::job::API_VERSION, "StreamingJob", "ends", &json!({"metadata": {"labels": {"team": "a"}}})).await?;
     let epoch = |job: &Value| job.pointer("/status/deployed/epoch").cloned();
     job.patch(json!({"ttlSecondsAfterFinished": 86400})).await?;
     let again = job.ready("Finished").await?;
-    ensure!(
-        epoch(&again) == epoch(&finished),
-        "a finished job was deployed anew: {} after {}",
-        again["status"],
-        finished["status"]
-    );
+    ensure!(epoch(&again) == epoch(&finished), "a finished job was redeployed: {} after {}", again["status"], finished["status"]);
     Ok(())
 }
 
 /// `ttlSecondsAfterFinished` removes the job and everything it owns.
-pub async fn finished_job_goes_after_its_time(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &with(manifest("brief", &bounded(10)), "/ttlSecondsAfterFinished", json!(1))).await?;
+pub async fn finished_job_is_deleted_after_its_ttl(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &with(manifest("brief", &bounded(10)), "/ttlSecondsAfterFinished", json!(1))).await?;
     job.gone(secs(120)).await
 }
 
 /// `activeDeadlineSeconds` stops a job that is still running.
-pub async fn deadline_ends_a_job(space: Space) -> Result<()> {
-    let job = Job::apply(&space, &with(manifest("overdue", &endless(1)), "/activeDeadlineSeconds", json!(5))).await?;
+pub async fn deadline_ends_a_job(ns: Namespace) -> Result<()> {
+    let job = Job::apply(&ns, &with(manifest("overdue", &endless(1)), "/activeDeadlineSeconds", json!(5))).await?;
     let failed = job.stalled(&["DeadlineExceeded"], "").await?;
     let ready = condition(&failed, "Ready").context("no condition Ready")?;
     ensure!(ready.status == "False", "a job that was stopped at its deadline is {ready:?}");
@@ -150,22 +145,22 @@ pub async fn deadline_ends_a_job(space: Space) -> Result<()> {
 }
 
 /// Deletion completes in any state: running, suspended, waiting for an image, rejected by the planner, with a dead worker.
-pub async fn deleted_in_each_state(space: Space) -> Result<()> {
-    let running = Job::apply(&space, &manifest("running", &endless(1))).await?;
-    let suspended = Job::apply(&space, &with(manifest("suspended", &endless(1)), "/state", json!("Suspended"))).await?;
-    let pulling = Job::apply(&space, &with(manifest("pulling", &endless(1)), "/image", json!("localhost/nothing:here"))).await?;
-    let refused = Job::apply(&space, &manifest("refused", "SELECT no_such_function(1);")).await?;
+pub async fn deleted_in_each_state(ns: Namespace) -> Result<()> {
+    let running = Job::apply(&ns, &manifest("running", &endless(1))).await?;
+    let suspended = Job::apply(&ns, &with(manifest("suspended", &endless(1)), "/state", json!("Suspended"))).await?;
+    let pulling = Job::apply(&ns, &with(manifest("pulling", &endless(1)), "/image", json!("localhost/nothing:here"))).await?;
+    let refused = Job::apply(&ns, &manifest("refused", "SELECT no_such_function(1);")).await?;
     running.ready("Running").await?;
     suspended.ready("Suspended").await?;
     refused.stalled(&["PlanInvalid"], "TR-").await?;
     // Deletion takes bounded time even with an unresponsive worker.
     let pod = running.worker().await?;
     let uid = kube::ResourceExt::uid(&pod).context("no uid")?;
-    space.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;
+    ns.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;
     for job in [&running, &suspended, &pulling, &refused] {
         job.delete().await?;
     }
-    let fresh = Job::apply(&space, &manifest("fresh", &endless(1))).await?;
+    let fresh = Job::apply(&ns, &manifest("fresh", &endless(1))).await?;
     fresh.delete().await?;
     for job in [&suspended, &pulling, &refused, &fresh] {
         job.gone(secs(60)).await?;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, cache, pod_processes};
 use crate::install;
 use crate::job::{Job, condition, endless, manifest, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 async fn definitions(cluster: &Cluster, verb: &[&str], file: &str) -> Result<()> {
@@ -21,16 +21,16 @@ async fn definitions(cluster: &Cluster, verb: &[&str], file: &str) -> Result<()>
 }
 
 /// With Prometheus Operator's CRDs installed, the chart's and the jobs' objects are accepted and have the expected content.
-pub async fn monitoring_objects(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
-    let job = Job::apply(&space, &with(manifest("watched", &endless(1)), "/monitoring", json!({"podMonitor": true}))).await?;
+pub async fn monitoring_objects(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
+    let job = Job::apply(&ns, &with(manifest("watched", &endless(1)), "/monitoring", json!({"podMonitor": true}))).await?;
     // Without the CRD the job runs and reports the problem; it isn't silently unmonitored.
     let ready = job.ready("Running").await?;
     ensure!(condition(&ready, "Warning").is_some_and(|c| c.message.contains("PodMonitor")), "it is {}", ready["status"]);
     definitions(&cluster, &["apply", "--server-side"], "monitoring.yaml").await?;
     let outcome = async {
         job.patch(json!({"monitoring": {"podMonitorLabels": {"release": "prometheus"}}})).await?;
-        let monitors = space.api("monitoring.coreos.com/v1", "PodMonitor");
+        let monitors = ns.api("monitoring.coreos.com/v1", "PodMonitor");
         let monitor = until("the PodMonitor is made", secs(60), async || Ok(monitors.get("watched").await?)).await?;
         ensure!(monitor.labels().get("release").is_some_and(|release| release == "prometheus"), "it has {:?}", monitor.labels());
         let monitor = serde_json::to_value(monitor)?;
@@ -90,11 +90,11 @@ pub async fn monitoring_objects(space: Space) -> Result<()> {
 }
 
 /// The webhook with certificates from cert-manager, which this program simulates using the chart's Certificate object.
-pub async fn webhook_by_cert_manager(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
+pub async fn webhook_by_cert_manager(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
     definitions(&cluster, &["apply", "--server-side"], "cert-manager.yaml").await?;
     let outcome = async {
-        cluster.kubectl(&["label", "namespace", space.name(), &format!("{}=yes", install::WEBHOOK_LABEL)]).await?;
+        cluster.kubectl(&["label", "namespace", ns.name(), &format!("{}=yes", install::WEBHOOK_LABEL)]).await?;
         let play = async {
             let certificate: Value = until("the chart's Certificate", secs(60), async || {
                 let text = cluster
@@ -146,13 +146,13 @@ pub async fn webhook_by_cert_manager(space: Space) -> Result<()> {
         let tries = AtomicU32::new(0);
         until("the webhook refuses bad SQL", secs(240), async || {
             let sql = format!("SELECT no_such_function({});", tries.fetch_add(1, Ordering::Relaxed));
-            let answer = space.apply(&manifest("refused", &sql)).await;
-            let text = answer.err().map(|error| format!("{error:#}")).context("it was taken")?;
+            let answer = ns.apply(&manifest("refused", &sql)).await;
+            let text = answer.err().map(|error| format!("{error:#}")).context("it was accepted")?;
             ensure!(text.contains("TR-"), "it was refused, but for: {text}");
             Ok(())
         })
         .await?;
-        let job = Job::apply(&space, &manifest("taken", &endless(1))).await?;
+        let job = Job::apply(&ns, &manifest("taken", &endless(1))).await?;
         job.ready("Running").await.map(drop)
     }
     .await;
@@ -176,17 +176,17 @@ fn issue(names: &[String]) -> Result<(String, String, String)> {
 }
 
 /// `spec.seccomp`: a profile missing from the node is reported; once it is present, the worker runs under it.
-pub async fn seccomp_profile_of_the_node(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
+pub async fn seccomp_profile_of_the_node(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
     // Use a unique name: other runs may have left the usual profile behind.
     let profile = "profiles/e2e-io-uring.json";
     let wanted = with(manifest("filtered", &endless(1)), "/seccomp", json!({"localhostProfile": profile}));
     let nodes: Vec<String> =
-        Api::<Node>::all(space.client()).list(&ListParams::default()).await?.items.iter().map(ResourceExt::name_any).collect();
+        Api::<Node>::all(ns.client()).list(&ListParams::default()).await?.items.iter().map(ResourceExt::name_any).collect();
     for node in &nodes {
         cluster.on_node(node, &["rm", "-f", &format!("/var/lib/kubelet/seccomp/{profile}")]).await?;
     }
-    let job = Job::apply(&space, &wanted).await?;
+    let job = Job::apply(&ns, &wanted).await?;
     job.stalled(&["ContainerCannotStart"], profile).await?;
     let source = cluster.root().join("deploy/seccomp/tiderace-io-uring.json").display().to_string();
     for node in &nodes {
@@ -208,10 +208,10 @@ pub async fn seccomp_profile_of_the_node(space: Space) -> Result<()> {
 
 /// Probes io_uring from the worker's pod under each profile. The profile in `deploy/seccomp` allows it. Without the io_uring
 /// syscalls (the default in newer container runtimes), the worker falls back to threads for file I/O.
-pub async fn io_uring_by_seccomp_profile(space: Space) -> Result<()> {
+pub async fn io_uring_by_seccomp_profile(ns: Namespace) -> Result<()> {
     const ALLOWED: &str = "profiles/e2e-with-io-uring.json";
     const REFUSED: &str = "profiles/e2e-without-io-uring.json";
-    let cluster = space.cluster().clone();
+    let cluster = ns.cluster().clone();
     let source = cluster.root().join("deploy/seccomp/tiderace-io-uring.json");
     let mut without: Value = serde_json::from_str(&std::fs::read_to_string(&source)?)?;
     let mut taken = 0;
@@ -225,7 +225,7 @@ pub async fn io_uring_by_seccomp_profile(space: Space) -> Result<()> {
     ensure!(taken == 3, "the profile allows {taken} calls of io_uring");
     let other = cache()?.join("without-io-uring.json");
     std::fs::write(&other, without.to_string())?;
-    let nodes = Api::<Node>::all(space.client()).list(&ListParams::default()).await?.items;
+    let nodes = Api::<Node>::all(ns.client()).list(&ListParams::default()).await?.items;
     for node in &nodes {
         for (file, profile) in [(&source, ALLOWED), (&other, REFUSED)] {
             let (file, to) = (file.display().to_string(), format!("/var/lib/kubelet/seccomp/{profile}"));
@@ -234,9 +234,9 @@ pub async fn io_uring_by_seccomp_profile(space: Space) -> Result<()> {
     }
     let of_profile =
         |name: &str, profile: &str| with(manifest(name, &endless(1)), "/seccomp", json!({"localhostProfile": profile}));
-    let allowed = Job::apply(&space, &of_profile("allowed", ALLOWED)).await?;
-    let refused = Job::apply(&space, &of_profile("refused", REFUSED)).await?;
-    let usual = Job::apply(&space, &manifest("usual", &endless(1))).await?;
+    let allowed = Job::apply(&ns, &of_profile("allowed", ALLOWED)).await?;
+    let refused = Job::apply(&ns, &of_profile("refused", REFUSED)).await?;
+    let usual = Job::apply(&ns, &manifest("usual", &endless(1))).await?;
     for job in [&allowed, &refused, &usual] {
         job.ready("Running").await?;
         job.row(1).await?;

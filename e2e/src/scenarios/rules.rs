@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::job::{endless, manifest, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 
 /// Manifests that `kubectl apply` must reject, each with part of the expected message.
 fn refused() -> Vec<(&'static str, Value, &'static str)> {
@@ -37,24 +37,24 @@ fn refused() -> Vec<(&'static str, Value, &'static str)> {
 }
 
 /// Each manifest is rejected with a helpful message, as are changes to immutable fields.
-pub async fn api_server_refuses_what_the_rules_refuse(space: Space) -> Result<()> {
+pub async fn api_server_refuses_what_the_rules_refuse(ns: Namespace) -> Result<()> {
     for (what, manifest, word) in refused() {
-        let error = space.apply(&manifest).await.err().with_context(|| format!("{what} was taken"))?;
+        let error = ns.apply(&manifest).await.err().with_context(|| format!("{what} was accepted"))?;
         let text = format!("{error:#}");
         ensure!(text.contains(word), "{what}: the refusal lacks {word:?}: {text}");
     }
     let job = with(manifest("fixed", &endless(1)), "/state", json!("Suspended"));
     let job = with(with(job, "/maxParallelism", json!(128)), "/storage", json!({"size": "2Gi", "storageClassName": "standard"}));
-    space.apply(&job).await?;
+    ns.apply(&job).await?;
     for (what, pointer, value) in [
         ("another number of partitions", "/maxParallelism", json!(256)),
         ("another storage class", "/storage/storageClassName", json!("standard-retain")),
     ] {
-        let result = space.apply(&with(job.clone(), pointer, value)).await;
-        ensure!(result.is_err(), "{what} was taken");
+        let result = ns.apply(&with(job.clone(), pointer, value)).await;
+        ensure!(result.is_err(), "{what} was accepted");
     }
     for size in ["3Gi", "1Gi"] {
-        space.apply(&with(job.clone(), "/storage/size", json!(size))).await.with_context(|| format!("a volume of {size}"))?;
+        ns.apply(&with(job.clone(), "/storage/size", json!(size))).await.with_context(|| format!("a volume of {size}"))?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::cluster::{checkout, output, output_with_input};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 
 /// The options of a table on that broker.
 pub(super) const KAFKA_BROKERS: &str = "'properties.bootstrap.servers' = '10.210.0.1:29092'";
@@ -15,9 +15,9 @@ pub(super) struct Servers;
 
 impl Servers {
     /// Starts an empty broker.
-    pub(super) async fn start(space: &Space) -> Result<Self> {
+    pub(super) async fn start(ns: &Namespace) -> Result<Self> {
         let servers = Self;
-        for words in ["down", &format!("up {}", space.name())] {
+        for words in ["down", &format!("up {}", ns.name())] {
             servers.run(words, "").await?;
         }
         Ok(servers)

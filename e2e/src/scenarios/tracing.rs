@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::collector::{Collector, Span};
 use crate::install;
 use crate::job::{Job, endless, manifest};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// This machine, as pods reach it (`e2e/cluster/README.md`).
@@ -17,14 +17,14 @@ const WORKER: &str = "tiderace";
 
 /// With `tracing.endpoint`, a collector receives the operator's reconcile passes with their steps, and the worker's job stages.
 /// Both name the job, namespace and operation. Logging only warnings drops no spans, and an unavailable collector blocks nothing.
-pub async fn spans_reach_a_collector(space: Space) -> Result<()> {
-    let cluster = space.cluster().clone();
+pub async fn spans_reach_a_collector(ns: Namespace) -> Result<()> {
+    let cluster = ns.cluster().clone();
     let collector = Collector::start(HOST).await?;
     let endpoint = format!("tracing.endpoint={}", collector.endpoint());
     let mut values = install::usual_values();
     values.extend([endpoint.as_str(), "logLevel=warn"]);
     install::operator(&cluster, install::TAG, &values).await?;
-    let outcome = watch(&space, collector).await;
+    let outcome = watch(&ns, collector).await;
     install::operator(&cluster, install::TAG, &install::usual_values()).await?;
     outcome
 }
@@ -39,16 +39,16 @@ async fn around(collector: &Collector, inner: &Span) -> Result<Span> {
     until(format!("the span around {}", inner.name), secs(30), async || collector.parent(inner)).await
 }
 
-async fn watch(space: &Space, collector: Collector) -> Result<()> {
-    let job = Job::apply(space, &manifest("traced", &endless(1))).await?;
+async fn watch(ns: &Namespace, collector: Collector) -> Result<()> {
+    let job = Job::apply(ns, &manifest("traced", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(1).await?;
-    let of_job = [("job", "traced"), ("namespace", space.name())];
+    let of_job = [("job", "traced"), ("namespace", ns.name())];
 
     let starting = [of_job.as_slice(), &[("operation", "Deploy"), ("step", "Starting"), ("generation", "1")]].concat();
     let pass = span(&collector, OPERATOR, "reconcile", &starting).await?;
     ensure!(pass.parent.is_none(), "a pass is inside of another span: {pass:?}");
-    let pods: Vec<_> = install::operator_pods(space.cluster()).await?.iter().map(ResourceExt::name_any).collect();
+    let pods: Vec<_> = install::operator_pods(ns.cluster()).await?.iter().map(ResourceExt::name_any).collect();
     let instance = pass.resource.get("service.instance.id").context("no service.instance.id")?;
     ensure!(pods.iter().any(|pod| instance.starts_with(pod.as_str())), "{instance} is none of the operators {pods:?}");
     ensure!(
@@ -65,9 +65,7 @@ async fn watch(space: &Space, collector: Collector) -> Result<()> {
     span(&collector, OPERATOR, "reconcile", &ready).await?;
 
     let plan = span(&collector, WORKER, "plan", &[("job", "traced"), ("epoch", "1")]).await?;
-    for (key, value) in
-        [("k8s.namespace.name", space.name()), ("service.instance.id", "traced-0"), ("tiderace.deploy_epoch", "1")]
-    {
+    for (key, value) in [("k8s.namespace.name", ns.name()), ("service.instance.id", "traced-0"), ("tiderace.deploy_epoch", "1")] {
         ensure!(plan.resource.get(key).map(String::as_str) == Some(value), "the worker's resource is {:?}", plan.resource);
     }
     span(&collector, WORKER, "open", &[("job", "traced"), ("epoch", "1")]).await?;
@@ -89,12 +87,12 @@ async fn watch(space: &Space, collector: Collector) -> Result<()> {
     drop(collector);
     job.patch(json!({"state": "Running"})).await?;
     job.ready("Running").await?;
-    job.writes_on().await?;
+    job.keeps_writing().await?;
     let variables =
         job.worker().await?.spec.and_then(|s| s.containers.into_iter().next()).and_then(|c| c.env).unwrap_or_default();
     ensure!(
         variables.iter().any(|v| serde_json::to_value(v).is_ok_and(|v| v["name"] == "TIDERACE_OTLP_ENDPOINT")),
-        "the worker that found no collector wasn't told of one"
+        "the worker has no TIDERACE_OTLP_ENDPOINT"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Jobs with three workers: failures under load, and lost volumes.
+//! Jobs with several workers: failures under load, and lost volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -17,7 +17,7 @@ use super::chaos::{node_of, operators_off, until_schedulable};
 use super::plugin::{has, printed};
 use super::servers::{KAFKA_BROKERS, Servers};
 use crate::job::{Job, condition, endless, http_get, manifest, with};
-use crate::namespace::Space;
+use crate::namespace::Namespace;
 use crate::wait::{secs, until};
 
 /// How long a start or a recovery may take, with unoptimized programs on a busy machine.
@@ -36,8 +36,8 @@ fn job_of(name: &str, replicas: u32, sql: &str) -> Value {
     with(with(job, "/resources/memory", json!("512Mi")), "/storage", json!({"size": "1Gi", "retention": "Delete"}))
 }
 
-/// Kafka → keyed aggregate → Kafka on three workers.
-async fn start_totals(space: &Space) -> Result<Job> {
+/// Kafka → keyed aggregate → Kafka.
+async fn start_totals(ns: &Namespace, replicas: u32) -> Result<Job> {
     let sql = format!(
         "CREATE TABLE orders (id BIGINT, customer BIGINT) WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'orders',
            'format' = 'json', 'scan.startup.mode' = 'earliest-offset');
@@ -46,7 +46,7 @@ async fn start_totals(space: &Space) -> Result<Job> {
            'sink.delivery-guarantee' = 'exactly-once');
          INSERT INTO totals SELECT customer, count(*), sum(id) FROM orders GROUP BY customer;"
     );
-    let job = Job::apply(space, &job_of("totals", 3, &sql)).await?;
+    let job = Job::apply(ns, &job_of("totals", replicas, &sql)).await?;
     job.ready_within("Running", RECOVERY).await?;
     Ok(job)
 }
@@ -142,11 +142,12 @@ async fn leader(job: &Job, except: &str) -> Result<(Pod, f64)> {
     .await
 }
 
-/// Waits until all three workers read and write rows in a run after `run`, and complete further checkpoints; returns that run.
+/// Waits until all workers read and write rows in a run after `run`, and complete further checkpoints; returns that run.
 async fn works_after(job: &Job, run: f64) -> Result<f64> {
+    let replicas = job.get().await?["spec"]["replicas"].clone();
     let (run, version) = until("all workers have rows in a new run", RECOVERY, async || {
         let pods = job.pods().await?;
-        ensure!(pods.len() == 3, "there are {} pods", pods.len());
+        ensure!(replicas == pods.len(), "there are {} pods", pods.len());
         for pod in &pods {
             for (name, least) in [("tiderace_run", run), ("tiderace_rows_in_total", 0.0), ("tiderace_rows_out_total", 0.0)] {
                 let value = metric(pod, name).await?;
@@ -177,14 +178,18 @@ async fn pod_uids(job: &Job) -> Result<BTreeSet<String>> {
 }
 
 /// Under load the leader's process is killed, and then the leader's pod is deleted. Every order is counted once.
-pub async fn three_workers(space: Space) -> Result<()> {
-    let (cluster, servers) = (space.cluster(), Servers::start(&space).await?);
+pub async fn three_workers(ns: Namespace) -> Result<()> {
+    let (cluster, servers) = (ns.cluster(), Servers::start(&ns).await?);
     let load = Load::start()?;
-    let job = start_totals(&space).await?;
+    let job = start_totals(&ns, 3).await?;
     let run = works_after(&job, 0.0).await?;
     let pods = pod_uids(&job).await?;
-    has(&cluster.kubectl(&["-n", space.name(), "get", "sj"]).await?, &["WORKERS", "3/3"])?;
-    has(&printed(&space, &["top", "totals"], None, 0).await?, &["totals-2", "leader", "follower"])?;
+    // A busy machine may cause an election, or time out a scrape.
+    until("kubectl shows the workers and their roles", RECOVERY, async || {
+        has(&cluster.kubectl(&["-n", ns.name(), "get", "sj"]).await?, &["WORKERS", "3/3"])?;
+        has(&printed(&ns, &["top", "totals"], None, 0).await?, &["totals-2", "leader", "follower"])
+    })
+    .await?;
 
     let (first, term) = leader(&job, "").await?;
     cluster.kill_in_pod(&first.uid().context("no uid")?, "tiderace")?;
@@ -192,10 +197,10 @@ pub async fn three_workers(space: Space) -> Result<()> {
     let (second, later_term) = leader(&job, "").await?;
     ensure!(later_term > term, "there was no election: the term is {later_term}");
 
-    space.delete_object("v1", "Pod", &second.name_any()).await?;
+    ns.delete_object("v1", "Pod", &second.name_any()).await?;
     works_after(&job, run).await?;
 
-    let scale = async |to: &str| cluster.kubectl(&["-n", space.name(), "scale", "sj", "totals", "--replicas", to]).await;
+    let scale = async |to: &str| cluster.kubectl(&["-n", ns.name(), "scale", "sj", "totals", "--replicas", to]).await;
     scale("2").await?;
     job.stalled(&["ReplicasImmutable"], "back to 3").await?;
     scale("3").await?;
@@ -205,11 +210,29 @@ pub async fn three_workers(space: Space) -> Result<()> {
     delete(&job).await
 }
 
-/// The leader's node is cut off. The others elect a leader and wait, and no order is lost or repeated.
-pub async fn worker_cut_off(space: Space) -> Result<()> {
-    let (cluster, servers) = (space.cluster(), Servers::start(&space).await?);
+/// Under load the processes of two of five workers, one of them the leader, are killed together. Every order is counted once.
+pub async fn five_workers(ns: Namespace) -> Result<()> {
+    let (cluster, servers) = (ns.cluster(), Servers::start(&ns).await?);
     let load = Load::start()?;
-    let job = start_totals(&space).await?;
+    // Each worker requests one core, the minimum, which every node of the test cluster has free.
+    let job = start_totals(&ns, 5).await?;
+    let run = works_after(&job, 0.0).await?;
+    let (first, _) = leader(&job, "").await?;
+    let second = job.pods().await?.into_iter().rfind(|pod| pod.uid() != first.uid()).context("no other worker")?;
+    let killed = [first.uid().context("no uid")?, second.uid().context("no uid")?];
+    for uid in &killed {
+        cluster.kill_in_pod(uid, "tiderace")?;
+    }
+    works_after(&job, run).await?;
+    load.check(&servers).await?;
+    delete(&job).await
+}
+
+/// The leader's node is cut off. The others elect a leader and wait, and no order is lost or repeated.
+pub async fn worker_cut_off(ns: Namespace) -> Result<()> {
+    let (cluster, servers) = (ns.cluster(), Servers::start(&ns).await?);
+    let load = Load::start()?;
+    let job = start_totals(&ns, 3).await?;
     let run = works_after(&job, 0.0).await?;
     let nodes: BTreeSet<String> = job.pods().await?.iter().map(node_of).collect::<Result<_>>()?;
     ensure!(nodes.len() == 3, "the workers are on {nodes:?}");
@@ -259,23 +282,23 @@ async fn until_lost(job: &Job, text: &str) -> Result<()> {
 }
 
 /// A deleted claim, a fresh start, and then an emptied volume, which only the workers can notice.
-async fn loses_state(space: &Space, name: &str, replicas: u32) -> Result<()> {
-    let cluster = space.cluster();
-    let job = Job::apply(space, &job_of(name, replicas, &endless(1))).await?;
+async fn loses_state(ns: &Namespace, name: &str, replicas: u32) -> Result<()> {
+    let cluster = ns.cluster();
+    let job = Job::apply(ns, &job_of(name, replicas, &endless(1))).await?;
     let pod = format!("{name}-{}", replicas - 1);
     let claim = format!("work-{pod}");
     until_checkpointed(&job).await?;
-    space.delete_object("v1", "PersistentVolumeClaim", &claim).await?;
-    space.delete_object("v1", "Pod", &pod).await?;
+    ns.delete_object("v1", "PersistentVolumeClaim", &claim).await?;
+    ns.delete_object("v1", "Pod", &pod).await?;
     until_lost(&job, &format!("claim {claim} was")).await?;
 
-    has(&printed(space, &["restart", name, "--fresh"], None, 0).await?, &["output repeats"])?;
+    has(&printed(ns, &["restart", name, "--fresh"], None, 0).await?, &["output repeats"])?;
     until_checkpointed(&job).await?;
 
     let node = node_of(job.pods().await?.last().context("no pod")?)?;
     job.patch(json!({"state": "Suspended"})).await?;
     job.ready_within("Suspended", RECOVERY).await?;
-    let found = space.get("v1", "PersistentVolumeClaim", &claim).await?;
+    let found = ns.get("v1", "PersistentVolumeClaim", &claim).await?;
     let volume = found["spec"]["volumeName"].as_str().context("the claim is not bound")?;
     let folder = cluster.kubectl(&["get", "pv", volume, "-o", "jsonpath={.spec.local.path}"]).await?;
     ensure!(folder.starts_with("/var/lib/volumes/") && folder.contains(volume), "the volume is at {folder:?}");
@@ -287,13 +310,13 @@ async fn loses_state(space: &Space, name: &str, replicas: u32) -> Result<()> {
 
     cluster.on_node(&node, &["find", &folder, "-mindepth", "1", "-delete"]).await?;
     cluster.on_node(&node, &["cp", "-aT", &aside, &folder]).await?;
-    printed(space, &["restart", name], None, 0).await?;
+    printed(ns, &["restart", name], None, 0).await?;
     job.ready_within("Running", RECOVERY).await.map(drop)
 }
 
 /// A job whose checkpoint is gone stays down until its volume is restored or a fresh start is requested.
-pub async fn state_lost(space: Space) -> Result<()> {
-    futures::try_join!(loses_state(&space, "one", 1), loses_state(&space, "three", 3)).map(drop)
+pub async fn state_lost(ns: Namespace) -> Result<()> {
+    futures::try_join!(loses_state(&ns, "one", 1), loses_state(&ns, "three", 3)).map(drop)
 }
 
 #[cfg(test)]

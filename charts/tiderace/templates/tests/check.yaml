@@ -1,4 +1,4 @@
-# `helm test`: are the definitions served, does the operator have the rights it needs, does one of its pods lead?
+# `helm test` checks that the CRDs are served, the operator has its permissions, and a leader is elected.
 apiVersion: v1
 kind: Pod
 metadata:
