@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::iter::repeat_with;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -12,14 +13,14 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
 use super::pods::Pods;
-use super::{FAST_CHECKPOINTS, holds, until};
+use super::{FAST_CHECKPOINTS, holds, next_port_slot, until};
 
 const KEYS: u64 = 30;
 const ORDERS_PER_BATCH: u64 = 600;
 
-struct Broker {
+pub(super) struct Broker {
     home: PathBuf,
-    port: u16,
+    pub port: u16,
     /// Kills the broker when its input closes, however this process ends.
     guard: Child,
     tools: Vec<Child>,
@@ -37,10 +38,10 @@ fn shell(home: &Path, port: u16, script: &str) -> Command {
 }
 
 impl Broker {
-    fn start() -> Self {
+    pub fn start() -> Self {
         // Below the ephemeral ports, and above those of the connector's own tests.
         let are_free = |first: &u16| (*first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-        let port = (20_000 + 4 * (std::process::id() % 1000) as u16..).step_by(4).find(are_free).unwrap();
+        let port = repeat_with(|| 20_000 + 4 * next_port_slot()).find(are_free).unwrap();
         let home = tempfile::tempdir().unwrap().keep();
         let script =
             r#"trap '' INT PIPE; "$0" start >&2 </dev/null && echo ready && cat; "$0" kill; rm -rf "$TIDERACE_E2E_HOME""#;
@@ -51,14 +52,14 @@ impl Broker {
         broker
     }
 
-    fn create_topics(&self, names: [&str; 2]) {
+    pub fn create_topics<const N: usize>(&self, names: [&str; N]) {
         let creating =
             names.map(|name| shell(&self.home, self.port, &format!("\"$0\" topic {name} 6")).stdout(Stdio::null()).spawn());
         creating.into_iter().for_each(|tool| assert!(tool.unwrap().wait().unwrap().success()));
     }
 
     /// Starts a tool that runs until the broker is dropped.
-    fn tool(&mut self, arguments: &str, stdout: Stdio) -> &mut Child {
+    pub fn tool(&mut self, arguments: &str, stdout: Stdio) -> &mut Child {
         let script = format!("\"$0\" tool {arguments} --bootstrap-server 127.0.0.1:{}", self.port);
         let mut command = shell(&self.home, self.port, &script);
         self.tools.push(command.process_group(0).stdin(Stdio::piped()).stdout(stdout).spawn().unwrap());

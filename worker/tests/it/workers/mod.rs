@@ -7,6 +7,8 @@ mod pods;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod serve;
+#[cfg(all(feature = "kafka", feature = "postgres"))]
+mod targets;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -36,6 +38,13 @@ fn until<T, E: Debug>(what: &str, mut check: impl FnMut() -> Result<T, E>) -> T 
 /// For [`until`]: `seen` is shown if the condition never holds.
 fn holds<T>(condition: bool, seen: T) -> Result<(), T> {
     if condition { Ok(()) } else { Err(seen) }
+}
+
+/// A number below 1000 that no other test of this process has had, so that servers that start together get different ports.
+#[cfg(any(feature = "kafka", feature = "postgres"))]
+fn next_port_slot() -> u16 {
+    static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
+    ((std::process::id() + NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed)) % 1000) as u16
 }
 
 fn signal(process: u32, signal: Signal) {

@@ -1,0 +1,124 @@
+//! `postgres-cdc` → `jdbc` on two real processes, written and read by `psql`.
+
+use std::fs::File;
+use std::io::Write;
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use super::{FAST_CHECKPOINTS, holds, next_port_slot, signal, until};
+
+pub(super) struct Server {
+    pub home: TempDir,
+    pub port: u16,
+}
+
+impl Server {
+    pub fn start() -> Self {
+        // Below the ephemeral ports, and above those of the connector's own tests.
+        let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+        let port = std::iter::repeat_with(|| 16_000 + next_port_slot()).find(is_free).unwrap();
+        let server = Self { home: tempfile::tempdir().unwrap(), port };
+        server.run("start", "");
+        server
+    }
+
+    pub fn spawn(&self, verb: &str, input: &str) -> Child {
+        let mut script = Command::new(crate::root().join("e2e/services/postgres.sh"));
+        script.arg(verb).env("TIDERACE_E2E_HOME", self.home.path()).env("TIDERACE_PG_PORT", self.port.to_string());
+        let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        child
+    }
+
+    pub fn run(&self, verb: &str, input: &str) -> String {
+        let output = self.spawn(verb, input).wait_with_output().unwrap();
+        assert!(output.status.success(), "{verb} {input}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop(self.spawn("stop", "").wait_with_output());
+    }
+}
+
+/// Its workers end with it.
+struct Parent(Child);
+
+impl Parent {
+    fn worker(&self, ordinal: usize) -> Option<u32> {
+        let is_it = |process: &u32| {
+            let read = |name: &str| std::fs::read_to_string(format!("/proc/{process}/{name}")).unwrap_or_default();
+            read("status").contains(&format!("\nPPid:\t{}\n", self.0.id()))
+                && read("cmdline").ends_with(&format!("run-worker\0{ordinal}\0"))
+        };
+        std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find(is_it)
+    }
+}
+
+impl Drop for Parent {
+    fn drop(&mut self) {
+        drop((self.0.kill(), self.0.wait()));
+    }
+}
+
+#[test]
+fn transfers_stay_whole_when_the_reading_worker_is_killed() {
+    let server = Server::start();
+    let (sql, folder, port) = (|sql: &str| server.run("sql", sql), server.home.path(), server.port);
+    sql("CREATE TABLE a (id int PRIMARY KEY, cents bigint); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE total (LIKE a INCLUDING ALL);
+         ALTER TABLE a REPLICA IDENTITY FULL; ALTER TABLE b REPLICA IDENTITY FULL; CREATE TABLE enough ();
+         INSERT INTO a SELECT n, 5 FROM generate_series(0, 99) n; INSERT INTO b TABLE a");
+    let transfers = server.spawn(
+        "sql",
+        "DO $$ DECLARE n int := 0; BEGIN WHILE NOT EXISTS (TABLE enough) LOOP n := n + 1;
+           UPDATE a SET cents = cents - n WHERE id = n % 100; UPDATE b SET cents = cents + n WHERE id = n * 7 % 99;
+           ASSERT (SELECT coalesce(sum(cents), 1000) = 1000 FROM total), 'the target has a total that never existed';
+           COMMIT; PERFORM pg_sleep(0.005);
+         END LOOP; END $$",
+    );
+    let login = "'username' = 'tiderace', 'password' = 'tiderace'";
+    let cdc = |name: &str| {
+        format!(
+            "CREATE TABLE {name} (id INT, cents BIGINT) WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{port}',
+               {login}, 'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = '{name}', 'slot.name' = 'bank');"
+        )
+    };
+    let job = format!(
+        "{FAST_CHECKPOINTS} {} {}
+         CREATE TABLE total (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+           WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace', {login}, 'table-name' = 'total');
+         INSERT INTO total SELECT a.id % 10, sum(a.cents + b.cents) FROM a JOIN b ON a.id = b.id GROUP BY a.id % 10;",
+        cdc("a"),
+        cdc("b")
+    );
+    std::fs::write(folder.join("job.sql"), job).unwrap();
+    let parent = Command::new(env!("CARGO_BIN_EXE_tiderace"))
+        .args(["run", "job.sql", "--workers", "2", "--cores", "1", "--checkpoint-dir", "state"])
+        .current_dir(folder)
+        .envs([("TMPDIR", folder), ("XDG_RUNTIME_DIR", folder)])
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(File::create(folder.join("stderr")).unwrap())
+        .spawn();
+    let parent = Parent(parent.unwrap());
+    let notes = || std::fs::read_to_string(folder.join("stderr")).unwrap();
+    let await_commits = || {
+        for _ in 0..4 {
+            let before = sql("TABLE total ORDER BY id");
+            until("a commit", || holds(sql("TABLE total ORDER BY id") != before, notes()));
+        }
+    };
+    await_commits();
+    signal(until("worker 0", || parent.worker(0).ok_or_else(notes)), Signal::KILL);
+    await_commits();
+    sql("INSERT INTO enough DEFAULT VALUES");
+    let transfers = transfers.wait_with_output().unwrap();
+    assert!(transfers.status.success(), "{transfers:?}");
+    let expected = sql("SELECT id % 10, sum(a.cents + b.cents) FROM a JOIN b USING (id) GROUP BY 1 ORDER BY 1");
+    until("the final totals", || holds(sql("TABLE total ORDER BY id") == expected, notes()));
+}

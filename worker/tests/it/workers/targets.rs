@@ -1,0 +1,157 @@
+//! The target judges each sink: after random changes and kills, it must hold PostgreSQL's own answer to the query.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs::File;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::kafka::Broker;
+use super::postgres::Server;
+use super::{holds, signal, until};
+
+/// Each has the columns `id` and `v`.
+const QUERIES: [(&str, &str); 2] =
+    [("copy", "SELECT id, v FROM t WHERE k > 0"), ("totals", "SELECT k AS id, sum(v) AS v FROM t GROUP BY k")];
+/// Name, options, and whether rows appear only with a checkpoint.
+const SINKS: [(&str, &str, bool); 6] = [
+    ("jdbc", "'connector' = 'jdbc'", true),
+    ("jdbc_buffered", "'connector' = 'jdbc', 'sink.buffer-flush.interval' = '50 ms'", false),
+    ("upsert", "'connector' = 'upsert-kafka', 'value.format' = 'json'", false),
+    ("upsert_none", "'connector' = 'upsert-kafka', 'value.format' = 'json', 'sink.delivery-guarantee' = 'none'", false),
+    ("upsert_once", "'connector' = 'upsert-kafka', 'value.format' = 'json', 'sink.delivery-guarantee' = 'exactly-once'", true),
+    ("debezium", "'connector' = 'kafka', 'value.format' = 'debezium-json', 'key.fields' = 'target;id'", false),
+];
+
+/// By target and ID.
+type Rows = BTreeMap<(String, i64), i64>;
+
+struct Run(Child);
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        drop((self.0.kill(), self.0.wait()));
+    }
+}
+
+fn job(postgres: u16, kafka: u16) -> String {
+    let login = "'username' = 'tiderace', 'password' = 'tiderace'";
+    let jdbc = format!("'url' = 'jdbc:postgresql://127.0.0.1:{postgres}/tiderace', {login}, 'table-name' = 'targets'");
+    let topic = format!("'topic' = 'targets', 'properties.bootstrap.servers' = '127.0.0.1:{kafka}', 'key.format' = 'json'");
+    // Checkpoints are taken only at a start and a stop, so every kill loses changes that were written.
+    let mut sql = format!(
+        "SET 'checkpoint.interval' = '1 h';
+         CREATE TABLE t (id INT, k INT, v BIGINT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'postgres-cdc',
+           'hostname' = '127.0.0.1', 'port' = '{postgres}', {login}, 'database-name' = 'tiderace', 'schema-name' = 'public',
+           'table-name' = 't', 'slot.name' = 'targets');"
+    );
+    for (sink, options, _) in SINKS {
+        for (name, query) in QUERIES {
+            let address = if sink.starts_with("jdbc") { &jdbc } else { &topic };
+            write!(
+                sql,
+                "CREATE TABLE {sink}_{name} (target STRING, id INT, v BIGINT, PRIMARY KEY (target, id) NOT ENFORCED)
+                   WITH ({options}, {address});
+                 INSERT INTO {sink}_{name} SELECT '{sink}_{name}', id, v FROM ({query});"
+            )
+            .unwrap();
+        }
+    }
+    sql
+}
+
+/// Inserts, updates, deletes and key moves over so few values that many undo each other.
+fn changes(seed: &mut u64) -> String {
+    let mut below = |limit: u64| {
+        *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (*seed >> 33) % limit
+    };
+    let change = |_| {
+        let (id, other, k, v) = (below(16), below(16), below(8), below(2));
+        match below(4) {
+            0 | 1 => format!("INSERT INTO t VALUES ({id}, {k}, {v}) ON CONFLICT (id) DO UPDATE SET v = {v};"),
+            2 => format!("DELETE FROM t WHERE id = {id} OR k = {k};"),
+            _ => format!("UPDATE t SET id = {other} WHERE id = {id} AND NOT EXISTS (SELECT FROM t WHERE id = {other});"),
+        }
+    };
+    (0..40).map(change).collect()
+}
+
+fn selected(server: &Server, query: &str) -> Rows {
+    let row = |line: &str| {
+        let cells: Vec<_> = line.split('|').collect();
+        ((cells[0].to_owned(), cells[1].parse().unwrap()), cells[2].parse().unwrap())
+    };
+    server.run("sql", query).lines().map(row).collect()
+}
+
+/// The topic as compaction would leave it.
+fn compacted(records: &Path) -> Rows {
+    let (text, mut rows) = (std::fs::read_to_string(records).unwrap(), Rows::new());
+    for line in text.split_inclusive('\n').filter(|line| line.starts_with('{') && line.ends_with('\n')) {
+        let (key, value) = line.split_once('\t').unwrap();
+        let [key, value] = [key, value].map(|text| serde_json::from_str::<Value>(text).unwrap());
+        let key = (key["target"].as_str().unwrap().to_owned(), key["id"].as_i64().unwrap());
+        match value.get("after").unwrap_or(&value)["v"].as_i64() {
+            Some(v) => rows.insert(key, v),
+            None => rows.remove(&key),
+        };
+    }
+    rows
+}
+
+#[test]
+fn every_target_equals_the_batch_answer_after_kills() {
+    let (server, mut broker) = (Server::start(), Broker::start());
+    let (folder, mut seed) = (server.home.path(), 1);
+    broker.create_topics(["targets"]);
+    let consumer = "consumer.ConsoleConsumer --topic targets --from-beginning --isolation-level read_committed \
+                    --formatter-property print.key=true --timeout-ms 600000";
+    broker.tool(consumer, File::create(folder.join("records")).unwrap().into());
+    server.run(
+        "sql",
+        "CREATE TABLE t (id int PRIMARY KEY, k int, v bigint); ALTER TABLE t REPLICA IDENTITY FULL;
+         CREATE TABLE targets (target text, id int, v bigint, PRIMARY KEY (target, id))",
+    );
+    std::fs::write(folder.join("job.sql"), job(server.port, broker.port)).unwrap();
+    let notes = || std::fs::read_to_string(folder.join("stderr")).unwrap();
+    let await_targets = |has_checkpoint: bool| {
+        let sinks = SINKS.iter().filter(|(.., needs_checkpoint)| has_checkpoint || !needs_checkpoint);
+        let targets: Vec<_> =
+            sinks.flat_map(|(sink, ..)| QUERIES.map(|(name, query)| (format!("{sink}_{name}"), query))).collect();
+        let answers = targets.iter().map(|(target, query)| format!("SELECT '{target}', id, v FROM ({query}) q;"));
+        let expected = selected(&server, &answers.collect::<String>());
+        until("the targets to equal the batch answer", || {
+            let mut found = compacted(&folder.join("records"));
+            found.extend(selected(&server, "TABLE targets"));
+            found.retain(|(target, _), _| targets.iter().any(|(judged, _)| judged == target));
+            let wrong = found.keys().chain(expected.keys()).filter(|key| found.get(key) != expected.get(key));
+            holds(found == expected, (format!("{:?}", wrong.collect::<Vec<_>>()), notes()))
+        });
+    };
+    for (round, end) in [Signal::KILL, Signal::TERM, Signal::KILL, Signal::KILL, Signal::TERM].into_iter().enumerate() {
+        server.run("sql", &changes(&mut seed));
+        let run = Command::new(env!("CARGO_BIN_EXE_tiderace"))
+            .args(["run", "job.sql", "--cores", "2", "--checkpoint-dir", "state"])
+            .current_dir(folder)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::create(folder.join("stderr")).unwrap())
+            .spawn();
+        let mut run = Run(run.unwrap());
+        // A row that no earlier run has written shows that this one has caught up.
+        server.run("sql", &format!("{} INSERT INTO t VALUES (100 + {round}, 100, 1)", changes(&mut seed)));
+        await_targets(false);
+        server.run("sql", &format!("{} INSERT INTO t VALUES (200 + {round}, 200, 1)", changes(&mut seed)));
+        await_targets(false);
+        signal(run.0.id(), end);
+        let status = until("the exit", || run.0.try_wait().unwrap().ok_or_else(notes));
+        if end == Signal::TERM {
+            assert!(status.success(), "{}", notes());
+            await_targets(true);
+        }
+    }
+}
